@@ -69,15 +69,22 @@ fn await_file(file: &Path) {
 }
 
 /// `lines GO STOP PER-SECOND CODE`: after GO exists, numbered lines `L00000000E` until STOP exists; exits with CODE.
+/// A GO that is not empty allows as many lines as it has bytes, and may grow.
 fn lines(go: &Path, stop: &Path, per_second: u64, code: u64) -> io::Result<ExitCode> {
     let mut out = io::stdout().lock();
     writeln!(out, "waiting")?;
     out.flush()?;
     await_file(go);
-    let started = Instant::now();
+    let (mut since, mut before) = (Instant::now(), 0);
     let mut written: u64 = 0;
     while !stop.exists() {
-        let due = u64::try_from(started.elapsed().as_millis()).unwrap_or(0) * per_second / 1000;
+        let allowed = Some(go.metadata()?.len()).filter(|lines| *lines > 0).unwrap_or(u64::MAX);
+        if written >= allowed {
+            // The time of waiting is not made up for by a burst.
+            (since, before) = (Instant::now(), written);
+        }
+        let elapsed_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(0);
+        let due = allowed.min(before + elapsed_ms * per_second / 1000);
         let mut batch = String::new();
         while written < due && batch.len() < CHUNK_BYTES {
             batch.push_str(&format!("L{written:08}E\n"));

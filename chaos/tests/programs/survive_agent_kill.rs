@@ -12,7 +12,12 @@ use stratavore_chaos::processes::is_alive;
 use stratavore_chaos::survival;
 
 /// Fast enough that every instant of the outage would show in the output, slow enough to stay in the log.
-const LINES_PER_SECOND: &str = "20000";
+const LINES_PER_SECOND: &str = "5000";
+/// Lines that the runner may be ahead of its client. A terminal that falls behind by 256 KiB is redrawn instead of
+/// given every line, and whether it does must not depend on the speed of the machine.
+const LEAD: usize = 6_000;
+/// Lines that arrive between two kills.
+const STEP: usize = 2_000;
 /// The runner's exit code: no code that a shell or a signal makes by accident.
 const EXIT_CODE: i64 = 42;
 
@@ -35,7 +40,14 @@ impl Flood {
     }
 
     fn go(&self) {
-        fs::write(&self.go, "").expect("let the runner start");
+        self.allow(LEAD);
+    }
+
+    /// Lets it write so many lines in all.
+    fn allow(&self, lines: usize) {
+        let next = self.go.with_extension("next");
+        File::create(&next).and_then(|file| file.set_len(lines as u64)).expect("note the lines");
+        fs::rename(next, &self.go).expect("let the runner write");
     }
 
     fn stop(&self) {
@@ -53,16 +65,22 @@ impl Flood {
 /// Kills the agent and starts it again, as soon as `arrived` has grown by some thousand lines, three times a round.
 fn kill_agent_under_output(farm: &mut LocalFarm, flood: &Flood, mut arrived: impl FnMut() -> usize) {
     let child = farm.pid_of(&flood.runner);
-    for _ in 0..3 * survival::rounds() {
+    let mut flows = || {
         let before = arrived();
-        eventually_true("output to flow", SOON, || arrived() > before + 5_000);
+        eventually_true("output to flow", SOON, || {
+            let now = arrived();
+            flood.allow(now + LEAD);
+            now > before + STEP
+        });
+    };
+    for _ in 0..3 * survival::rounds() {
+        flows();
         farm.kill_agent(0);
         assert!(is_alive(child), "the runner died with its agent");
         farm.start_agent(0);
         assert_eq!(farm.pid_of(&flood.runner), child, "another process than before is shown as the runner");
     }
-    let before = arrived();
-    eventually_true("output to flow after the last restart", SOON, || arrived() > before + 5_000);
+    flows();
     assert!(is_alive(child));
 }
 
