@@ -1,6 +1,48 @@
 //! One file per command: its fields, who may ask for it, what it does, its line in the audit chain, its tests.
 //! Its form in the log is a line in `raft/src/record/commands.rs`.
 
+// Not declared by `commands!`: rustfmt does not follow a macro into files.
+mod adopt_runner;
+mod assign;
+mod change_ca;
+mod confirm_reboot;
+mod cordon_host;
+mod create_project;
+mod create_token;
+mod cut_keys;
+mod declare_host_dead;
+mod declare_runner_dead;
+mod drain_host;
+mod drop_history;
+mod fence_host;
+mod finalize;
+mod forgo_list;
+mod host_connect;
+mod host_reachable;
+mod host_unreachable;
+mod init_cluster;
+mod kill;
+mod label_host;
+mod launch;
+mod lease_bounded;
+mod note_forgotten;
+mod note_history;
+mod note_node;
+mod raise_incarnation;
+mod redeem_token;
+mod register_key;
+mod remove_host;
+mod remove_node;
+mod report;
+mod reserve_node;
+mod reset_clock;
+mod restart;
+mod revoke_token;
+mod set_maintenance;
+mod set_node_address;
+mod set_quota;
+mod trim;
+
 use serde::Serialize;
 
 use crate::audit::Arguments;
@@ -88,8 +130,7 @@ macro_rules! content {
 /// Makes the enum of all commands, and has each answer by its own [`Body`].
 macro_rules! commands {
     ($($module:ident::$name:ident $(in $pointer:ident)?,)*) => {
-        $(mod $module;
-        pub use $module::$name;)*
+        $(pub use $module::$name;)*
 
         /// Everything that can change replicated state.
         #[derive(Debug, Clone, PartialEq, Eq)]

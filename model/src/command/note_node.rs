@@ -1,9 +1,9 @@
 //! What a node says about itself, so that history has it: its quarantine (P24), its clock (P4).
 
-use crate::identity::Actor;
 use crate::command::{Body, Success, Verdict, Who};
 use crate::event::EventKind;
 use crate::id::NodeId;
+use crate::identity::Actor;
 use crate::limits::bounded;
 use crate::reply::Reply;
 use crate::tx::Tx;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::identity::Actor;
 use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
 use crate::end::{self, Next, before};
 use crate::event::EventKind;
 use crate::host::{Fence, HostRecord, HostState};
 use crate::id::{Epoch, HostId, RunnerId};
+use crate::identity::Actor;
 use crate::lease::placed_hold;
 use crate::lifecycle::{self, DECLARED_DEAD, End, HOST_FENCED, HOST_REBOOTED, conclude, recover};
 use crate::limits::bounded;

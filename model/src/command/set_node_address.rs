@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 
 use super::finalize::check_new_enough;
-use crate::identity::Actor;
 use crate::cluster::{NodeAddresses, NodeRecord};
 use crate::command::{Body, Success, Verdict, Who};
 use crate::id::NodeId;
+use crate::identity::Actor;
 use crate::limits::bounded;
 use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
