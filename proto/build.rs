@@ -2,6 +2,11 @@
 
 use std::path::Path;
 
+use protox::prost_reflect::prost_types::{FileDescriptorSet, MethodDescriptorProto};
+
+/// Services of `stratavore.v1` that have other callers than people, and handlers of their own.
+const NOT_API: [&str; 2] = ["JoinService", "PeerService"];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = Path::new("proto");
     let mut files = Vec::new();
@@ -20,6 +25,50 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(&files, [root])?;
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(Path::new(&out).join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
+    std::fs::write(Path::new(&out).join("api_services.rs"), api_services(&descriptors))?;
     tonic_prost_build::configure().btree_map(".").bytes(".").compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The source of the macro `api_services!`, from which transports make their handlers.
+fn api_services(descriptors: &FileDescriptorSet) -> String {
+    let files = descriptors.file.iter().filter(|file| file.package() == "stratavore.v1");
+    let mut list = String::new();
+    for service in files.flat_map(|file| &file.service).filter(|service| !NOT_API.contains(&service.name())) {
+        let methods = |streams: (bool, bool)| -> String {
+            let all = service.method.iter();
+            all.filter(|method| (method.client_streaming(), method.server_streaming()) == streams)
+                .map(signature)
+                .collect()
+        };
+        let (name, module) = (service.name(), snake_case(service.name()));
+        let [unary, streaming, duplex] = [(false, false), (false, true), (true, true)].map(methods);
+        list += &format!(
+            "{module}_server::{name} in {name}Server unary {{{unary}}} streaming {{{streaming}}} duplex {{{duplex}}}\n"
+        );
+    }
+    format!(
+        "/// Calls the given macro with every service of the API and its methods, by the names of tonic's code.\n\
+         #[macro_export]\nmacro_rules! api_services {{ ($with:ident) => {{ $with! {{\n{list}}} }}; }}\n"
+    )
+}
+
+/// `method(Request) -> Response,`; a stream of responses with the name of its type in the service's trait.
+fn signature(method: &MethodDescriptorProto) -> String {
+    let [request, response] =
+        [method.input_type(), method.output_type()].map(|path| path.trim_start_matches(".stratavore.v1."));
+    let stream =
+        if method.server_streaming() { format!(" as {}Stream", method.name()) } else { String::new() };
+    format!("\n{}({request}) -> {response}{stream},", snake_case(method.name()))
+}
+
+fn snake_case(name: &str) -> String {
+    let mut snake = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !snake.is_empty() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
 }

@@ -19,6 +19,8 @@ pub mod gather;
 pub mod typed;
 pub mod window;
 
+include!(concat!(env!("OUT_DIR"), "/api_services.rs"));
+
 /// Descriptors of every file, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
