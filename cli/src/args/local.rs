@@ -1,4 +1,4 @@
-//! Arguments of the local cluster: `up`, `down` and the hidden supervisor between them.
+//! Arguments of the local cluster: of `up` and its hidden supervisor, which `local` carries out.
 
 use std::path::PathBuf;
 
@@ -56,14 +56,6 @@ pub(crate) struct PortArgs {
     /// Metrics, on loopback (default 9091).
     #[arg(long, value_name = "PORT")]
     pub(crate) metrics_port: Option<u16>,
-}
-
-/// `down`.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct DownArgs {
-    /// Remove its data and its context too.
-    #[arg(long)]
-    pub(crate) purge: bool,
 }
 
 /// The supervisor that `up` leaves behind.

@@ -1,15 +1,10 @@
-//! The command line as typed. What it means is decided elsewhere; here it is only parsed.
+//! The command line as typed, and the arguments that commands share. The grammar of each command is in its file in `cmd`.
 //!
 //! Bare `stratavore PROJECT …` is an external subcommand for clap, so its rest is parsed a second time with the
 //! arguments of `launch`. The second parser knows the global flags too, because after a project name clap leaves
 //! them in the rest.
 
-mod audit;
-mod cluster;
-mod fleet;
 mod globals;
-mod history;
-mod launch;
 mod local;
 mod runner;
 pub(crate) mod usage;
@@ -17,16 +12,14 @@ pub(crate) mod value;
 
 use std::ffi::OsString;
 
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser};
 
-pub(crate) use audit::{AuditArgs, AuditCommand, AuditFilter, AuditRange};
-pub(crate) use cluster::*;
-pub(crate) use fleet::*;
+use crate::cmd::smart::SmartArgs;
+use crate::cmd::{Action, Command};
+
 pub(crate) use globals::{Globals, Output};
-pub(crate) use history::{Component, HealthArgs, HistoryArgs, HistoryCommand, TestArgs};
-pub(crate) use launch::{LaunchArgs, OnDisconnect, Restart};
-pub(crate) use local::{DownArgs, PortArgs, SuperviseArgs, UpArgs};
-pub(crate) use runner::*;
+pub(crate) use local::{PortArgs, SuperviseArgs, UpArgs};
+pub(crate) use runner::{RunnerArg, State};
 
 /// stratavore: coding-agent sessions on a farm of machines, as if they were one terminal.
 #[derive(Debug, Parser)]
@@ -45,121 +38,11 @@ struct Cli {
     command: Command,
 }
 
-/// Every command.
-// Only the grammar of the one on the line is built: forty take longer than all else that a command does before it dials.
-#[derive(Debug, Clone, Subcommand)]
-#[command(defer = true)]
-pub(crate) enum Command {
-    /// Start a cluster on this machine (again).
-    Up(UpArgs),
-    /// Stop the cluster of this machine and everything it runs.
-    Down(DownArgs),
-    /// Register a project: a directory on the hosts and a command to run in it.
-    New(NewArgs),
-    /// Show the projects.
-    #[command(visible_alias = "project")]
-    Projects(ProjectsArgs),
-    /// Show or change quotas.
-    Quotas(QuotasArgs),
-    /// Start runners of a project.
-    Launch(LaunchArgs),
-    /// Show runners.
-    #[command(visible_alias = "ps", args_conflicts_with_subcommands = true)]
-    Runners(RunnersArgs),
-    /// Everything about one runner.
-    Describe(RunnerArg),
-    /// Why a runner is where it is, or why it still waits.
-    Explain(RunnerArg),
-    /// Your terminal becomes the runner's.
-    Attach(AttachArgs),
-    /// A runner's screen as text.
-    Screen(RunnerArg),
-    /// Type into a runner's terminal without attaching.
-    Send(SendArgs),
-    /// What a runner wrote, safe for a terminal.
-    Logs(LogsArgs),
-    /// Stop runners with every process they started.
-    Kill(KillArgs),
-    /// Start an ended or live runner anew, under the same id.
-    Restart(RestartArgs),
-    /// Wait until a runner ends or reaches a state.
-    Wait(WaitArgs),
-    /// The cluster at a glance.
-    Status(StatusArgs),
-    /// Runners, live.
-    Watch(WatchArgs),
-    /// Show and manage hosts.
-    #[command(visible_alias = "host", args_conflicts_with_subcommands = true)]
-    Hosts(HostsArgs),
-    /// Show and manage the control plane.
-    Cluster(ClusterArgs),
-    /// What happened, and what happens.
-    Events(EventsArgs),
-    /// What happened, by filters, page by page: months of it where Postgres is configured.
-    #[command(args_conflicts_with_subcommands = true)]
-    History(HistoryArgs),
-    /// Who did what, and proof that nobody changed what is written about it.
-    Audit(AuditArgs),
-    /// How the API, Postgres and RabbitMQ do.
-    Health(HealthArgs),
-    /// Test one connection: database, messaging or api.
-    Test(TestArgs),
-    /// Tokens with which nodes, hosts and people join.
-    Token(TokenArgs),
-    /// Join a cluster as a person, with a token.
-    Login(LoginArgs),
-    /// Check what could be wrong, from here.
-    Doctor,
-    /// Clusters this machine knows.
-    #[command(visible_alias = "contexts")]
-    Context(ContextArgs),
-    /// Shell completion: source the output.
-    Completion(CompletionArgs),
-    /// Versions of this program and of the node it talks to.
-    Version,
-    /// Help about a command or a topic.
-    Help(HelpArgs),
-    #[command(hide = true)]
-    Supervise(SuperviseArgs),
-    #[command(external_subcommand)]
-    Smart(Vec<OsString>),
-}
-
 /// A whole command line.
 #[derive(Debug, Clone)]
 pub(crate) struct Invocation {
     pub(crate) globals: Globals,
     pub(crate) action: Action,
-}
-
-/// What to do.
-#[derive(Debug, Clone)]
-pub(crate) enum Action {
-    Command(Command),
-    /// Bare `stratavore PROJECT …`.
-    Smart(SmartArgs),
-}
-
-/// `stratavore PROJECT …`: what `launch` takes, and `--new`.
-#[derive(Debug, Clone, clap::Args)]
-pub(crate) struct SmartArgs {
-    #[command(flatten)]
-    pub(crate) launch: LaunchArgs,
-    /// Launch another one even if one is live.
-    #[arg(long)]
-    pub(crate) new: bool,
-}
-
-impl SmartArgs {
-    /// Only a project was named, so its live runner will do.
-    pub(crate) fn is_bare(&self, typed: &ArgMatches) -> bool {
-        let ids = ["name", "env", "workdir", "host", "labels", "cpu", "memory", "command", "request_id"];
-        let options =
-            ["count", "slots", "no_tty", "restart", "on_disconnect", "hold", "no_queue", "detach", "new"];
-        !ids.iter().chain(&options).any(|id| {
-            typed.value_source(id).is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
-        })
-    }
 }
 
 #[derive(Debug, Parser)]

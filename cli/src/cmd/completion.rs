@@ -2,12 +2,28 @@
 
 use std::process::ExitCode;
 
+use clap::{Args, ValueEnum};
 use clap_complete::env::Shells;
 
 use super::OK;
-use crate::args::{CompletionArgs, Shell};
 use crate::errors::{Exit, Failure, Result};
 use crate::{program, view};
+
+/// Shells with completion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Shell {
+    Bash,
+    Zsh,
+    Fish,
+    Powershell,
+    Elvish,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct CompletionArgs {
+    #[arg(value_enum)]
+    pub(crate) shell: Shell,
+}
 
 /// Prints the registration script.
 ///

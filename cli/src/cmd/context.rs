@@ -1,19 +1,50 @@
 //! `context`: the clusters this machine knows.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use serde::Serialize;
 use stratavore_settings::chain;
 use stratavore_settings::context::{self, Context, ContextError, Contexts};
 
-use super::{App, OK};
-use crate::args::{ContextArgs, ContextCommand};
+use super::{App, OK, complete};
 use crate::context::{Target, contexts_file};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::style::GOOD;
 use crate::view::table::{Cell, Table};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ContextArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<ContextCommand>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum ContextCommand {
+    /// Show the contexts.
+    List,
+    /// Make a context the current one.
+    Use {
+        #[arg(add = complete::contexts())]
+        name: String,
+    },
+    /// Take over the context of a file, such as the admin.yaml of a node.
+    Add {
+        /// Name it gets.
+        name: String,
+        /// The context file.
+        #[arg(long, value_name = "FILE")]
+        from: PathBuf,
+        /// Replace a context of that name.
+        #[arg(long)]
+        replace: bool,
+        /// Do not make it the current one.
+        #[arg(long)]
+        keep_current: bool,
+    },
+}
 
 #[derive(Debug, Serialize)]
 struct ContextJson {

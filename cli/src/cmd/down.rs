@@ -2,12 +2,20 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
+
 use super::{App, OK};
-use crate::args::DownArgs;
 use crate::errors::Result;
 use crate::local::record::Record;
 use crate::local::{Layout, stop};
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DownArgs {
+    /// Remove its data and its context too.
+    #[arg(long)]
+    pub(crate) purge: bool,
+}
 
 /// Stops, and with `--purge` forgets.
 ///

@@ -3,16 +3,37 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use stratavore_proto::v1::{EventId, SubscribeEventsRequest, SubscribeEventsResponse};
 
-use super::{App, OK, status};
-use crate::args::{EventsArgs, value::EventPosition};
+use super::{App, OK, complete, status};
+use crate::args::value::{self, EventPosition};
 use crate::client::{self, Once};
 use crate::errors::{Failure, Result};
 use crate::view;
 
 /// Pause before a lost stream is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct EventsArgs {
+    /// Accepted and without effect: events are always a subscription.
+    #[arg(value_name = "subscribe", value_parser = ["subscribe"], hide_possible_values = true)]
+    pub(crate) subscribe: Option<String>,
+    /// After this event (1.42.0), or after everything of a log index (42).
+    #[arg(long, value_name = "ID|INDEX", value_parser = value::event_position)]
+    pub(crate) since: Option<EventPosition>,
+    /// Print what is there and end.
+    #[arg(long)]
+    pub(crate) no_follow: bool,
+    /// Only this project's.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), add = complete::projects())]
+    pub(crate) project: Option<String>,
+    /// Only these: a type (runner.started), a prefix (runner.*), alerts, or a pattern of routing keys (runner.*.web).
+    #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
+    pub(crate) types: Vec<String>,
+}
 
 /// Prints events until interrupted, or until there are no more.
 ///

@@ -3,16 +3,51 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::{Args, ValueEnum};
 use stratavore_proto::v1::{CheckHealthRequest, ComponentHealth, Health};
 
 use super::App;
-use crate::args::{Component, HealthArgs, TestArgs};
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
 /// A server that does not answer is waited for by the node, for ten seconds at most, one after the other.
 const WITHIN: Duration = Duration::from_secs(40);
+
+/// What can be looked at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Component {
+    Api,
+    Database,
+    Messaging,
+}
+
+impl Component {
+    /// As the API calls it.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Api => "api",
+            Self::Database => "database",
+            Self::Messaging => "messaging",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct HealthArgs {
+    /// Only this one.
+    #[arg(value_enum)]
+    pub(crate) component: Option<Component>,
+    /// With details.
+    #[arg(long, short)]
+    pub(crate) verbose: bool,
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct TestArgs {
+    #[arg(value_enum)]
+    pub(crate) component: Component,
+}
 
 /// Prints how each part does; exit 1 when one of them is bad.
 ///

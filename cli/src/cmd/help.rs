@@ -2,11 +2,20 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
+
 use super::OK;
-use crate::args::{self, HelpArgs};
+use crate::args;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::table::Table;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HelpArgs {
+    /// A command, or `exit-codes`.
+    #[arg(value_name = "COMMAND|TOPIC")]
+    pub(crate) topic: Vec<String>,
+}
 
 /// Prints the help.
 ///

@@ -2,14 +2,60 @@
 
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use stratavore_proto::v1::{DropHistoryRequest, EventId, ListHistoryRequest, RebuildHistoryRequest};
 
-use super::{App, OK, status, sure};
-use crate::args::value::{EventPosition, unix_ms};
-use crate::args::{HistoryArgs, HistoryCommand};
+use super::{App, OK, complete, status, sure};
+use crate::args::value::{self, EventPosition, unix_ms};
 use crate::client;
 use crate::errors::Result;
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HistoryArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<HistoryCommand>,
+    #[command(flatten)]
+    pub(crate) filter: HistoryFilter,
+}
+
+/// Which events.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HistoryFilter {
+    /// Only this project's.
+    #[arg(long, add = complete::projects())]
+    pub(crate) project: Option<String>,
+    /// Only this runner's: its whole id, which is known here even when the cluster has forgotten the runner.
+    #[arg(long, value_name = "ID", add = complete::runners())]
+    pub(crate) runner: Option<String>,
+    /// Only these types: exact (runner.started), a prefix (runner.*), or alerts.
+    #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
+    pub(crate) types: Vec<String>,
+    /// From this time on: 10m (ago) or 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
+    pub(crate) since: Option<i64>,
+    /// Before this time.
+    #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
+    pub(crate) until: Option<i64>,
+    /// Behind this event: the next page.
+    #[arg(long, value_name = "ID", value_parser = value::event_position)]
+    pub(crate) after: Option<EventPosition>,
+    /// So many events.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) limit: u32,
+}
+
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub(crate) enum HistoryCommand {
+    /// Fill the tables in Postgres again from the cluster's state; what was lost becomes a gap row.
+    Rebuild,
+    /// Give up the oldest events that Postgres, or without it the broker, does not have yet, until there is room again.
+    Drop {
+        /// Do not ask.
+        #[arg(short = 'y', long)]
+        yes: bool,
+    },
+}
 
 /// Prints a page of events, or has the tables filled again.
 ///

@@ -2,16 +2,86 @@
 
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use stratavore_proto::v1::{
     DeclareHostDeadRequest, DrainHostRequest, Host, LabelHostRequest, ListHostsRequest, ListHostsResponse,
     ReadOptions, RemoveHostRequest, SetHostCordonRequest,
 };
+use uuid::Uuid;
 
-use super::{App, OK, seen, sure};
-use crate::args::{HostArg, HostsArgs, HostsCommand, HostsListArgs, Output, value::LabelChange};
+use super::{App, OK, complete, seen, sure};
+use crate::args::Output;
+use crate::args::value::{self, LabelChange};
 use crate::client;
 use crate::errors::Result;
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HostsArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<HostsCommand>,
+    #[command(flatten)]
+    pub(crate) list: HostsListArgs,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HostsListArgs {
+    /// Removed ones too.
+    #[arg(short = 'a', long)]
+    pub(crate) all: bool,
+    /// Answer from the node's own state, without asking the leader.
+    #[arg(long)]
+    pub(crate) stale: bool,
+    /// Further columns.
+    #[arg(long)]
+    pub(crate) verbose: bool,
+}
+
+/// A host and an idempotency key.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HostArg {
+    /// Name or id.
+    #[arg(value_name = "HOST", add = complete::hosts())]
+    pub(crate) host: String,
+    /// Idempotency key.
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<Uuid>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum HostsCommand {
+    /// Show the hosts.
+    List(HostsListArgs),
+    /// Place nothing new on a host.
+    Cordon(HostArg),
+    /// Place on it again.
+    Uncordon(HostArg),
+    /// Set (KEY=VALUE) and remove (KEY-) labels.
+    Label {
+        #[command(flatten)]
+        host: HostArg,
+        #[arg(required = true, value_name = "KEY=VALUE|KEY-", value_parser = value::label_change)]
+        changes: Vec<LabelChange>,
+    },
+    /// Cordon a host, and move what may run elsewhere (--on-disconnect stop); what is kept stays until it ends.
+    Drain(HostArg),
+    /// Vouch that nothing runs on a silent host any more: its runners end, or start elsewhere.
+    DeclareDead {
+        #[command(flatten)]
+        host: HostArg,
+        /// Do not ask.
+        #[arg(short = 'y', long)]
+        yes: bool,
+    },
+    /// Take a host out of the cluster for good: its key is void at once and its runners are stopped.
+    Remove {
+        #[command(flatten)]
+        host: HostArg,
+        /// Although it has live runners.
+        #[arg(long)]
+        force: bool,
+    },
+}
 
 /// Shows the hosts, or changes one.
 ///

@@ -4,17 +4,37 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use stratavore_proto::v1::{KillRunnersRequest, Runner, RunnerFilter, RunnerState};
+use uuid::Uuid;
 
 use super::watch::Changes;
-use super::{App, OK, sure};
-use crate::args::KillArgs;
+use super::{App, OK, complete, sure};
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
 /// The ladder takes under ten seconds; the rest is for the way there and back.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct KillArgs {
+    /// Names, ids or unique id prefixes; `all` for every live runner.
+    #[arg(value_name = "RUNNER", required_unless_present = "project", add = complete::runners())]
+    pub(crate) targets: Vec<String>,
+    /// Every live runner of a project.
+    #[arg(long, value_name = "PROJECT", num_args = 0..=1, default_missing_value = "", add = complete::projects())]
+    pub(crate) project: Option<String>,
+    /// KILL at once; closes the record of a lost runner that is kept.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Do not ask before a bulk kill.
+    #[arg(short = 'y', long)]
+    pub(crate) yes: bool,
+    /// Idempotency key.
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<Uuid>,
+}
 
 /// What is meant by the words of the command line.
 #[derive(Debug, PartialEq, Eq)]

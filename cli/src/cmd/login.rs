@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::Args;
 use stratavore_certs::{Credentials, JoinToken, KeyPair, Role, tls};
 use stratavore_proto::v1::join_service_client::JoinServiceClient;
 use stratavore_proto::v1::{self, JoinRequest, JoinResponse};
@@ -11,7 +12,6 @@ use stratavore_settings::chain;
 use stratavore_settings::context::{Context, Contexts};
 
 use super::{App, OK};
-use crate::args::LoginArgs;
 use crate::client::{Client, Dialer};
 use crate::context::{check_endpoint, contexts_file};
 use crate::errors::{Exit, Failure, Result};
@@ -21,6 +21,25 @@ const TOKEN_VARIABLE: &str = "STRATAVORE_TOKEN";
 
 /// Longest user name of a cluster.
 const NAME_CHARS_MAX: usize = 63;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct LoginArgs {
+    /// Join address of any node.
+    #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',')]
+    pub(crate) server: Vec<String>,
+    /// File with the token; `-` reads standard input. Without it: $STRATAVORE_TOKEN.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Name of the context to write; by default the cluster's id.
+    #[arg(long, value_name = "CONTEXT")]
+    pub(crate) name: Option<String>,
+    /// User name wanted; by default $USER, or one that is free.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// Replace a context of that name.
+    #[arg(long)]
+    pub(crate) replace: bool,
+}
 
 /// Redeems the token and writes the context.
 ///

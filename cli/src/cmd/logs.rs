@@ -6,12 +6,13 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use stratavore_proto::v1::{Epoch, ReadLogsRequest, ReadLogsResponse, RunnerState};
 use tonic::Streaming;
 
 use super::again::{self, After};
-use super::{App, OK, describe};
-use crate::args::LogsArgs;
+use super::{App, OK, complete, describe};
+use crate::args::value;
 use crate::client::{self, Once};
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
@@ -23,6 +24,35 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
 /// How much earlier than the last chunk a continued read begins: clocks of chunks are coarse, offsets decide.
 const OVERLAP_MS: i64 = 2_000;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct LogsArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "RUNNER", required_unless_present = "runner_flag", add = complete::runners())]
+    pub(crate) runner: Option<String>,
+    #[arg(long = "runner", hide = true, conflicts_with = "runner", value_name = "RUNNER")]
+    pub(crate) runner_flag: Option<String>,
+    /// Go on with new output.
+    #[arg(short = 'f', long)]
+    pub(crate) follow: bool,
+    /// Only the last N lines.
+    #[arg(long, visible_alias = "limit", value_name = "N")]
+    pub(crate) tail: Option<u64>,
+    /// The start before this one, or the Nth before it.
+    #[arg(
+        long,
+        conflicts_with = "follow",
+        value_name = "N",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "1",
+        value_parser = clap::value_parser!(u32).range(1..)
+    )]
+    pub(crate) previous: Option<u32>,
+    /// Only what was written since: 10m (ago) or an RFC 3339 time.
+    #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
+    pub(crate) since: Option<i64>,
+}
 
 /// Prints the log of the newest start; with `--follow` of every start that comes after it, with `--previous` of the one
 /// before.

@@ -1,4 +1,4 @@
-//! One file per verb.
+//! The list of commands. Each has a file with its grammar and what it does.
 
 mod again;
 mod attach;
@@ -29,7 +29,7 @@ mod restart;
 pub(crate) mod runners;
 mod screen;
 mod send;
-mod smart;
+pub(crate) mod smart;
 mod snapshot;
 pub(crate) mod status;
 pub(crate) mod token;
@@ -39,16 +39,105 @@ mod wait;
 mod watch;
 
 use std::cell::{Cell, OnceCell};
+use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::Subcommand;
 use stratavore_proto::v1::{Epoch, ReadInfo};
 
-use crate::args::{Action, Command, Globals, Output};
+use crate::args::{Globals, Output, RunnerArg, SuperviseArgs, UpArgs};
 use crate::client::Client;
 use crate::context::{Target, resolve};
 use crate::errors::{Exit, Failure, Result};
-use crate::local;
-use crate::term;
+use crate::{local, term};
+
+/// Every command.
+// Only the grammar of the one on the line is built: forty take longer than all else that a command does before it dials.
+#[derive(Debug, Clone, Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Command {
+    /// Start a cluster on this machine (again).
+    Up(UpArgs),
+    /// Stop the cluster of this machine and everything it runs.
+    Down(down::DownArgs),
+    /// Register a project: a directory on the hosts and a command to run in it.
+    New(new::NewArgs),
+    /// Show the projects.
+    #[command(visible_alias = "project")]
+    Projects(projects::ProjectsArgs),
+    /// Show or change quotas.
+    Quotas(quotas::QuotasArgs),
+    /// Start runners of a project.
+    Launch(launch::LaunchArgs),
+    /// Show runners.
+    #[command(visible_alias = "ps", args_conflicts_with_subcommands = true)]
+    Runners(runners::RunnersArgs),
+    /// Everything about one runner.
+    Describe(RunnerArg),
+    /// Why a runner is where it is, or why it still waits.
+    Explain(RunnerArg),
+    /// Your terminal becomes the runner's.
+    Attach(attach::AttachArgs),
+    /// A runner's screen as text.
+    Screen(RunnerArg),
+    /// Type into a runner's terminal without attaching.
+    Send(send::SendArgs),
+    /// What a runner wrote, safe for a terminal.
+    Logs(logs::LogsArgs),
+    /// Stop runners with every process they started.
+    Kill(kill::KillArgs),
+    /// Start an ended or live runner anew, under the same id.
+    Restart(restart::RestartArgs),
+    /// Wait until a runner ends or reaches a state.
+    Wait(wait::WaitArgs),
+    /// The cluster at a glance.
+    Status(status::StatusArgs),
+    /// Runners, live.
+    Watch(watch::WatchArgs),
+    /// Show and manage hosts.
+    #[command(visible_alias = "host", args_conflicts_with_subcommands = true)]
+    Hosts(hosts::HostsArgs),
+    /// Show and manage the control plane.
+    Cluster(cluster::ClusterArgs),
+    /// What happened, and what happens.
+    Events(events::EventsArgs),
+    /// What happened, by filters, page by page: months of it where Postgres is configured.
+    #[command(args_conflicts_with_subcommands = true)]
+    History(history::HistoryArgs),
+    /// Who did what, and proof that nobody changed what is written about it.
+    Audit(audit::AuditArgs),
+    /// How the API, Postgres and RabbitMQ do.
+    Health(health::HealthArgs),
+    /// Test one connection: database, messaging or api.
+    Test(health::TestArgs),
+    /// Tokens with which nodes, hosts and people join.
+    Token(token::TokenArgs),
+    /// Join a cluster as a person, with a token.
+    Login(login::LoginArgs),
+    /// Check what could be wrong, from here.
+    Doctor,
+    /// Clusters this machine knows.
+    #[command(visible_alias = "contexts")]
+    Context(context::ContextArgs),
+    /// Shell completion: source the output.
+    Completion(completion::CompletionArgs),
+    /// Versions of this program and of the node it talks to.
+    Version,
+    /// Help about a command or a topic.
+    Help(help::HelpArgs),
+    #[command(hide = true)]
+    Supervise(SuperviseArgs),
+    #[command(external_subcommand)]
+    Smart(Vec<OsString>),
+}
+
+/// What to do.
+#[derive(Debug, Clone)]
+pub(crate) enum Action {
+    Command(Command),
+    /// Bare `stratavore PROJECT …`.
+    Smart(smart::SmartArgs),
+}
 
 /// What every command works with; nothing is read or dialled before it is needed.
 #[derive(Debug)]

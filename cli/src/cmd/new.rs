@@ -2,13 +2,33 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
 use stratavore_proto::v1::CreateProjectRequest;
+use uuid::Uuid;
 
 use super::{App, OK};
-use crate::args::{NewArgs, Output, usage};
+use crate::args::{Output, usage};
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct NewArgs {
+    /// Name: a-z, 0-9 and hyphens, at most 63.
+    pub(crate) name: String,
+    /// Directory on the host in which its runners start; by default the current one.
+    #[arg(long, value_name = "DIR-ON-HOST")]
+    pub(crate) path: Option<String>,
+    /// How many runners may live at once (default 5).
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_runners: Option<u32>,
+    /// Idempotency key.
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<Uuid>,
+    /// The command of its runners; by default the host's $SHELL.
+    #[arg(last = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<String>,
+}
 
 /// Registers the project and says how to use it.
 ///

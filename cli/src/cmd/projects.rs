@@ -2,13 +2,26 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
 use stratavore_proto::v1::{ListProjectsRequest, Project, ReadOptions};
 
-use super::{App, OK};
-use crate::args::ProjectsArgs;
+use super::{App, OK, complete};
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ProjectsArgs {
+    /// Only this one.
+    #[arg(add = complete::projects())]
+    pub(crate) name: Option<String>,
+    /// Answer from the node's own state, without asking the leader.
+    #[arg(long)]
+    pub(crate) stale: bool,
+    /// Further columns.
+    #[arg(long)]
+    pub(crate) verbose: bool,
+}
 
 /// Prints the projects.
 ///

@@ -2,13 +2,45 @@
 
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand, ValueEnum};
 use stratavore_proto::v1::SetQuotaRequest;
+use uuid::Uuid;
 
-use super::{App, OK, projects};
-use crate::args::{Quota, QuotasArgs, QuotasCommand};
+use super::{App, OK, complete, projects};
 use crate::client;
 use crate::errors::Result;
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct QuotasArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<QuotasCommand>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum QuotasCommand {
+    /// Show every project's quota.
+    List,
+    /// Change a quota.
+    Set {
+        #[arg(add = complete::projects())]
+        project: String,
+        /// How many of its runners may live at once.
+        #[arg(value_enum)]
+        quota: Quota,
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        value: u32,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+}
+
+/// What can be limited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Quota {
+    MaxRunners,
+}
 
 /// Shows the quotas, or changes one.
 ///

@@ -2,13 +2,24 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
 use stratavore_proto::v1::RestartRunnerRequest;
+use uuid::Uuid;
 
-use super::{App, OK};
-use crate::args::RestartArgs;
+use super::{App, OK, complete};
 use crate::client;
 use crate::errors::Result;
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RestartArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "RUNNER", add = complete::runners())]
+    pub(crate) runner: String,
+    /// Idempotency key.
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<Uuid>,
+}
 
 /// Restarts; returns when that is committed.
 ///

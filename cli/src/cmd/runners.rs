@@ -2,17 +2,80 @@
 
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use stratavore_proto::v1::{
     AdoptRunnerRequest, DeclareRunnerDeadRequest, Epoch, ListRunnersRequest, ReadOptions, Runner,
     RunnerFilter,
 };
 use uuid::Uuid;
 
-use super::{App, OK, describe, seen, sure};
-use crate::args::{Output, RunnersArgs, RunnersCommand, RunnersListArgs, State};
+use super::{App, OK, complete, describe, seen, sure};
+use crate::args::{Output, State};
 use crate::client;
 use crate::errors::Result;
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RunnersArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<RunnersCommand>,
+    #[command(flatten)]
+    pub(crate) list: RunnersListArgs,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum RunnersCommand {
+    /// Give a project and a name to a runner that a host had and the cluster did not know (project `orphaned`).
+    Adopt {
+        /// Name, id or unique id prefix.
+        #[arg(value_name = "RUNNER", add = complete::runners())]
+        runner: String,
+        /// Where it belongs; it counts against that quota.
+        #[arg(long, value_name = "PROJECT", add = complete::projects())]
+        project: String,
+        /// Its new name.
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+    /// Vouch that a lost runner is dead: it ends, or starts elsewhere (--on-disconnect stop).
+    DeclareDead {
+        /// Name, id or unique id prefix.
+        #[arg(value_name = "RUNNER", add = complete::runners())]
+        runner: String,
+        /// Do not ask.
+        #[arg(short = 'y', long)]
+        yes: bool,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+}
+
+/// What `runners` shows.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RunnersListArgs {
+    /// Only this project's (same as --project).
+    #[arg(value_name = "PROJECT", add = complete::projects())]
+    pub(crate) only: Option<String>,
+    /// Only this project's.
+    #[arg(long, conflicts_with = "only", add = complete::projects())]
+    pub(crate) project: Option<String>,
+    /// Ended ones too.
+    #[arg(short = 'a', long)]
+    pub(crate) all: bool,
+    /// Only those in these states.
+    #[arg(long, visible_alias = "status", value_enum, value_delimiter = ',')]
+    pub(crate) state: Vec<State>,
+    /// Answer from the node's own state, without asking the leader.
+    #[arg(long)]
+    pub(crate) stale: bool,
+    /// Further columns.
+    #[arg(long)]
+    pub(crate) verbose: bool,
+}
 
 /// Prints runners, the live ones by default, or adopts one, or declares one dead.
 ///

@@ -3,14 +3,34 @@
 use std::cell::Cell;
 use std::process::ExitCode;
 
+use clap::Args;
 use stratavore_proto::v1::SendInputRequest;
 use tonic::Status;
+use uuid::Uuid;
 
-use super::{App, OK};
-use crate::args::SendArgs;
+use super::{App, OK, complete};
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::keys;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SendArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "RUNNER", add = complete::runners())]
+    pub(crate) runner: String,
+    /// Text to type, as it is (no newline is added); several words are joined by a blank.
+    #[arg(value_name = "TEXT", required_unless_present = "keys")]
+    pub(crate) text: Vec<String>,
+    /// A key to press after the text: enter, tab, esc, up, f5, ctrl-c, alt-x, …
+    #[arg(short = 'k', long = "key", value_name = "KEY", add = complete::keys())]
+    pub(crate) keys: Vec<String>,
+    /// Although somebody else drives.
+    #[arg(long)]
+    pub(crate) steal: bool,
+    /// Idempotency key: under the same one it is typed once.
+    #[arg(long, value_name = "UUID")]
+    pub(crate) request_id: Option<Uuid>,
+}
 
 /// What is known of the attempts before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

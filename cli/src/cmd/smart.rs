@@ -4,13 +4,37 @@
 use std::io::{BufRead, Write};
 use std::process::ExitCode;
 
+use clap::ArgMatches;
 use stratavore_proto::v1;
 
-use super::{App, attach, launch, new, runners};
-use crate::args::{NewArgs, SmartArgs, usage};
+use super::launch::{self, LaunchArgs};
+use super::new::{self, NewArgs};
+use super::{App, attach, runners};
+use crate::args::usage;
 use crate::errors::{Exit, Failure, Result};
-use crate::term;
-use crate::view;
+use crate::{term, view};
+
+/// `stratavore PROJECT …`: what `launch` takes, and `--new`.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct SmartArgs {
+    #[command(flatten)]
+    pub(crate) launch: LaunchArgs,
+    /// Launch another one even if one is live.
+    #[arg(long)]
+    pub(crate) new: bool,
+}
+
+impl SmartArgs {
+    /// Only a project was named, so its live runner will do.
+    pub(crate) fn is_bare(&self, typed: &ArgMatches) -> bool {
+        let ids = ["name", "env", "workdir", "host", "labels", "cpu", "memory", "command", "request_id"];
+        let options =
+            ["count", "slots", "no_tty", "restart", "on_disconnect", "hold", "no_queue", "detach", "new"];
+        !ids.iter().chain(&options).any(|id| {
+            typed.value_source(id).is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
+        })
+    }
+}
 
 /// Attaches or launches.
 ///

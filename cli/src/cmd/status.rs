@@ -3,16 +3,23 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use stratavore_proto::v1::{GetStatusRequest, GetStatusResponse, ReadOptions};
 
 use super::{App, OK};
-use crate::args::StatusArgs;
 use crate::client::{self, Client};
 use crate::errors::{Exit, Result};
 use crate::view;
 
 /// A fresh answer is worth this long a wait before the node's own state must do.
 const FRESH_WITHIN: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct StatusArgs {
+    /// Answer from the node's own state, without asking the leader.
+    #[arg(long)]
+    pub(crate) stale: bool,
+}
 
 /// Prints the status.
 ///

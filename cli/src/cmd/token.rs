@@ -1,24 +1,68 @@
 //! `token`: lets nodes, hosts and people join. The secret is made here; the cluster gets its hash only.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
+use clap::{ArgAction, Args, Subcommand, ValueEnum};
 use stratavore_certs::{JoinToken, Role, SpkiHash};
 use stratavore_proto::v1::{self, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest};
 use uuid::Uuid;
 
 use super::{App, OK};
-use crate::args::{Output, TokenArgs, TokenCommand, TokenRole};
+use crate::args::{Output, value};
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::json::{self, List};
 use crate::view::token::TokenJson;
 
+/// What a join token admits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TokenRole {
+    Node,
+    Host,
+    User,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct TokenArgs {
+    #[command(subcommand)]
+    pub(crate) command: TokenCommand,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Make a token for one join, and print it with the line to run on the other side.
+    Create {
+        #[arg(long, value_enum)]
+        role: TokenRole,
+        /// How long it may be used (default 300s).
+        #[arg(long, value_name = "DURATION", value_parser = value::duration)]
+        ttl: Option<Duration>,
+        /// Given to the host that joins with it.
+        #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::pair, action = ArgAction::Append)]
+        labels: Vec<(String, String)>,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+    /// Show the tokens (never their secrets).
+    List,
+    /// Make a token useless.
+    Revoke {
+        #[arg(value_name = "TOKEN-ID")]
+        id: String,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+}
+
 /// What a new token is to admit.
 #[derive(Debug, Clone)]
 pub(crate) struct Wanted {
     pub(crate) role: TokenRole,
-    pub(crate) ttl: Option<std::time::Duration>,
+    pub(crate) ttl: Option<Duration>,
     pub(crate) labels: Vec<(String, String)>,
     pub(crate) request_id: Option<Uuid>,
 }

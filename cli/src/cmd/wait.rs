@@ -2,13 +2,27 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
 use stratavore_proto::v1::{Runner, RunnerFilter};
 
 use super::watch::Changes;
-use super::{App, OK, describe};
-use crate::args::{State, WaitArgs};
+use super::{App, OK, complete, describe};
+use crate::args::State;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct WaitArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "RUNNER", add = complete::runners())]
+    pub(crate) runner: String,
+    /// Wait for this state; by default for the end.
+    #[arg(long = "for", value_name = "STATE", value_enum)]
+    pub(crate) state: Option<State>,
+    /// Exit as the runner's command did (128 + signal when one ended it).
+    #[arg(long)]
+    pub(crate) propagate_exit: bool,
+}
 
 /// What a runner's present state means to the one who waits.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,11 +6,12 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use stratavore_proto::v1::{Runner, RunnerFilter, WatchRunnersRequest, WatchRunnersResponse};
 use tonic::Streaming;
 
-use super::App;
-use crate::args::{Output, WatchArgs};
+use super::{App, complete};
+use crate::args::Output;
 use crate::client::{self, Once};
 use crate::errors::{Failure, Result};
 use crate::view::runner::RunnerJson;
@@ -21,6 +22,16 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
 /// Ages move on even when nothing happens.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct WatchArgs {
+    /// Only this project's runners.
+    #[arg(value_name = "PROJECT", add = complete::projects())]
+    pub(crate) only: Option<String>,
+    /// Only this project's runners.
+    #[arg(long, conflicts_with = "only", add = complete::projects())]
+    pub(crate) project: Option<String>,
+}
 
 /// Shows the runners until interrupted.
 ///

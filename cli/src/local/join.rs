@@ -6,9 +6,8 @@ use super::programs::Programs;
 use super::record::{Member, Record};
 use super::start::nudge_supervisor;
 use super::{Layout, ports, tool};
-use crate::args::TokenRole;
 use crate::cmd::App;
-use crate::cmd::token::{self, Wanted};
+use crate::cmd::token::{self, TokenRole, Wanted};
 use crate::errors::Result;
 use crate::view;
 

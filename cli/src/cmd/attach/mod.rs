@@ -10,6 +10,7 @@ mod wire;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
+use clap::Args;
 use stratavore_proto::v1::{Epoch, Exit, Runner, RunnerFilter, RunnerState};
 
 use self::attachment::{Attachment, End};
@@ -17,13 +18,31 @@ use self::progress::{Progress, Wish};
 use self::wire::Wire;
 use super::again::{self, After};
 use super::watch::Changes;
-use super::{App, OK, describe, logs, runners};
-use crate::args::AttachArgs;
+use super::{App, OK, complete, describe, logs, runners};
 use crate::errors::{Exit as ExitWith, Failure, Result};
 use crate::term::detach::{DEFAULT_KEYS, DetachParser};
 use crate::term::input::{self, Kind};
 use crate::term::raw;
 use crate::view;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct AttachArgs {
+    /// Name, id or unique id prefix; without it the only live runner, or the newest.
+    #[arg(value_name = "RUNNER", add = complete::runners())]
+    pub(crate) runner: Option<String>,
+    /// Watch only: no key reaches the runner.
+    #[arg(long, visible_alias = "read-only", conflicts_with = "steal")]
+    pub(crate) observe: bool,
+    /// Take over the keyboard from whoever has it.
+    #[arg(long)]
+    pub(crate) steal: bool,
+    /// Keys that detach, e.g. ctrl-p,ctrl-q (default: ctrl-],d).
+    #[arg(long, value_name = "KEYS", env = "STRATAVORE_DETACH_KEYS", hide_env_values = true)]
+    pub(crate) detach_keys: Option<String>,
+    /// Without a terminal: from the first byte instead of from now.
+    #[arg(long)]
+    pub(crate) from_start: bool,
+}
 
 /// Attaches to the runner that was named, or the only or newest one.
 ///
