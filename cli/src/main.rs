@@ -15,9 +15,9 @@ mod readable;
 mod term;
 mod view;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use stratavore_cli::filter;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::errors::{Exit, Failure, Result};
@@ -28,13 +28,13 @@ const EXIT_HANGUP: u8 = 128 + 1;
 
 fn main() -> ExitCode {
     clap_complete::CompleteEnv::with_factory(cmd::complete::with_projects).complete();
-    let line: Vec<std::ffi::OsString> = std::env::args_os().collect();
+    let line: Vec<OsString> = std::env::args_os().collect();
     if let Some(word) = line.first().and_then(|word| word.to_str()) {
         program::set(word);
     }
-    let invocation = match args::parse(line) {
+    let invocation = match args::parse(line.clone()) {
         Ok(invocation) => invocation,
-        Err(error) => return refused(&error),
+        Err(error) => return refused(&error, &line),
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -83,8 +83,8 @@ fn failed(failure: &Failure) -> ExitCode {
 }
 
 /// Help and version are answers; everything else clap says is a wrong command line.
-fn refused(error: &clap::Error) -> ExitCode {
-    match args::usage::failure(error) {
+fn refused(error: &clap::Error, line: &[OsString]) -> ExitCode {
+    match args::usage::failure(error, line) {
         Some(failure) => failed(&failure),
         None => {
             // With the reader of the help gone there is nobody to tell.

@@ -74,8 +74,7 @@ pub(crate) fn command_names() -> Vec<String> {
 /// # Errors
 /// clap's own error; `--help` and `--version` come this way too.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocation, clap::Error> {
-    let line: Vec<OsString> = line.into_iter().collect();
-    let Cli { globals, command } = Cli::try_parse_from(&line).map_err(|error| usage::placed(error, &line))?;
+    let Cli { globals, command } = Cli::try_parse_from(line)?;
     let Command::Smart(rest) = command else {
         return Ok(Invocation { globals, action: Action::Command(command) });
     };

@@ -1,10 +1,11 @@
 //! A wrong command line in the three lines of every other error, and the third fix of the smart launch: a mistyped
 //! command is never taken for a project.
 
+use std::error::Error as _;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::{ContextKind, ErrorKind};
 
 use crate::errors::{Exit, Failure};
 use crate::filter;
@@ -76,64 +77,64 @@ const RESERVED: [&str; 36] = [
 /// How many letters may differ between what was typed and the command that was meant.
 const TYPO_DISTANCE_MAX: usize = 2;
 
-/// clap's error as ours. `None` for help and version, which are printed and end with success.
-pub(crate) fn failure(error: &clap::Error) -> Option<Failure> {
-    match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return None,
-        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => return None,
-        _ => {}
-    }
-    let text = error.to_string();
-    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let first = lines.next().unwrap_or("the command line is wrong");
-    let first = first.strip_prefix("error: ").unwrap_or(first);
-    // The third line says where help is.
-    let is_detail = |line: &&str| !line.starts_with("Usage:") && !line.starts_with("For more information");
-    let rest: Vec<&str> = lines.take_while(is_detail).collect();
-    let details = rest.join(" ");
-    let (what, why) = match (error.kind(), first.split_once("': ")) {
-        // clap puts what is wrong with a value behind it.
-        (ErrorKind::ValueValidation, Some((what, why))) if details.is_empty() => (format!("{what}'"), why),
-        _ => (first.to_owned(), details.trim_matches(['[', ']'])),
+/// What clap may know of the right line, and how it is introduced.
+const HINTS: [(ContextKind, &str); 6] = [
+    (ContextKind::ValidValue, "possible values"),
+    (ContextKind::ValidSubcommand, "subcommands"),
+    (ContextKind::SuggestedArg, "a similar argument exists"),
+    (ContextKind::SuggestedSubcommand, "a similar subcommand exists"),
+    (ContextKind::SuggestedValue, "a similar value exists"),
+    (ContextKind::Suggested, "tip"),
+];
+
+/// clap's error about `line` as ours. `None` for help and version, which clap prints.
+pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure> {
+    let part = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let (argument, value) = (part(ContextKind::InvalidArg), part(ContextKind::InvalidValue));
+    let (subcommand, prior) = (part(ContextKind::InvalidSubcommand), part(ContextKind::PriorArg));
+    let mut causes: Vec<String> = error.source().map(ToString::to_string).into_iter().collect();
+    let what = match error.kind() {
+        ErrorKind::UnknownArgument => format!("unexpected argument '{argument}' found"),
+        ErrorKind::InvalidSubcommand => format!("unrecognized subcommand '{subcommand}'"),
+        ErrorKind::InvalidValue if value.is_empty() => {
+            format!("a value is required for '{argument}' but none was supplied")
+        }
+        ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
+            format!("invalid value '{value}' for '{argument}'")
+        }
+        ErrorKind::TooManyValues => format!("unexpected value '{value}' for '{argument}'"),
+        ErrorKind::ArgumentConflict if argument.is_empty() => {
+            format!("the subcommand '{subcommand}' cannot be used with '{prior}'")
+        }
+        ErrorKind::ArgumentConflict if argument == prior => {
+            format!("the argument '{argument}' cannot be used multiple times")
+        }
+        ErrorKind::ArgumentConflict => format!("the argument '{argument}' cannot be used with '{prior}'"),
+        other => {
+            causes.extend(error.get(ContextKind::InvalidArg).map(ToString::to_string));
+            other.as_str()?.to_owned()
+        }
     };
-    let mut failure = Failure::usage(what);
-    if !why.is_empty() {
-        failure = failure.cause(why);
-    } else if let Some(usage) = text.lines().find_map(|line| line.trim().strip_prefix("Usage: ")) {
-        failure = failure.cause(format!("the usage is {usage}"));
+    let hints = HINTS.into_iter().map(|(kind, label)| (label, part(kind)));
+    causes.extend(hints.filter(|(_, text)| !text.is_empty()).map(|(label, text)| format!("{label}: {text}")));
+    let mut command = command_of(line);
+    if causes.is_empty() {
+        let usage = error
+            .get(ContextKind::Usage)
+            .map_or_else(|| command.render_usage().to_string(), ToString::to_string);
+        causes.extend(usage.lines().next().map(str::to_owned));
     }
-    Some(failure.next(format!("{} --help", command_path(error))))
+    let next = format!("{} --help", command.get_bin_name().unwrap_or("stratavore"));
+    Some(Failure::usage(what).cause(causes.join("; ")).next(next))
 }
 
-/// The error with the usage of the command it is about; clap leaves that out where a value is wrong.
-pub(crate) fn placed(mut error: clap::Error, line: &[OsString]) -> clap::Error {
-    if error.get(ContextKind::Usage).is_some() {
-        return error;
-    }
+/// The innermost command that a wrong line names.
+fn command_of(line: &[OsString]) -> clap::Command {
+    let matches = super::grammar().ignore_errors(true).try_get_matches_from(line).unwrap_or_default();
+    let names = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand());
     let mut grammar = super::grammar();
     grammar.build();
-    let words = line.iter().skip(1).filter_map(|word| word.to_str());
-    let found = words.fold(&grammar, |command, word| command.find_subcommand(word).unwrap_or(command));
-    let usage = found.clone().render_usage();
-    error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
-    error
-}
-
-/// The command the error is about, as it would be typed.
-fn command_path(error: &clap::Error) -> String {
-    let usage = match error.get(ContextKind::Usage) {
-        Some(ContextValue::StyledStr(usage)) => usage.to_string(),
-        _ => String::new(),
-    };
-    let words = usage.split_whitespace().skip_while(|word| *word != "stratavore").skip(1);
-    let names = words.take_while(|word| {
-        word.chars().all(|c| c.is_ascii_lowercase() || c == '-') && !word.starts_with('-')
-    });
-    names.fold("stratavore".to_owned(), |mut path, name| {
-        path.push(' ');
-        path.push_str(name);
-        path
-    })
+    names.fold(&grammar, |command, (name, _)| command.find_subcommand(name).unwrap_or(command)).clone()
 }
 
 /// The failure that a bare `stratavore NAME` deserves when there is no such project but a command that looks
@@ -184,7 +185,24 @@ mod tests {
 
     fn rendered(line: &str) -> String {
         let words = std::iter::once("stratavore").chain(line.split_whitespace()).map(OsString::from);
-        failure(&super::super::parse(words).unwrap_err()).unwrap().render()
+        let line: Vec<OsString> = words.collect();
+        failure(&super::super::parse(line.clone()).unwrap_err(), &line).unwrap().render()
+    }
+
+    #[test]
+    fn each_kind_of_mistake_names_its_words_and_its_command() {
+        for (line, said, command) in [
+            ("attach x --observe --steal", "'--observe' cannot be used with '--steal'", "attach"),
+            ("status --stale --stale", "'--stale' cannot be used multiple times", "status"),
+            ("status --stale=yes", "unexpected value 'yes' for '--stale'", "status"),
+            ("cluster stauts", "a similar subcommand exists: status", "cluster"),
+            ("launch demo --name", "a value is required for '--name <NAME>'", "launch"),
+            ("--context status hosts label h", "<KEY=VALUE|KEY->", "hosts label"),
+        ] {
+            let text = rendered(line);
+            assert!(text.contains(said), "{line}: {text}");
+            assert!(text.ends_with(&format!("next: stratavore {command} --help\n")), "{line}: {text}");
+        }
     }
 
     #[test]
@@ -193,7 +211,7 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 3, "{text}");
         assert_eq!(lines[0], "error: unexpected argument '--cuont' found");
-        assert!(lines[1].starts_with("cause: tip: a similar argument exists: '--count'"), "{text}");
+        assert!(lines[1].starts_with("cause: a similar argument exists: --count"), "{text}");
         assert_eq!(lines[2], "next: stratavore launch --help");
     }
 
