@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use crate::epoch::RunnerKey;
-use crate::failure::{Failure, exit};
+use crate::failure::{Code, Failure};
 use crate::lock;
 
 /// Name of lock files.
@@ -146,15 +146,15 @@ impl LockError {
         match self {
             Self::Held { path } => {
                 let next = "stop it with `stratavore-agent stop --data-dir DIR`, or name another --data-dir";
-                Failure::new(exit::CONFLICT, self.to_string(), held(path), next)
+                Failure::new(Code::Conflict, self.to_string(), held(path), next)
             }
             Self::HostHeld { path } => {
                 let cause = format!("{}; this data directory is a copy of that agent's", held(path));
                 let next = "let this one join with a token of its own and an empty --data-dir";
-                Failure::new(exit::CONFLICT, self.to_string(), cause, next)
+                Failure::new(Code::Conflict, self.to_string(), cause, next)
             }
             Self::Io { .. } => {
-                Failure::of(exit::GENERIC, self, "check the permissions of the data directory")
+                Failure::of(Code::Generic, self, "check the permissions of the data directory")
             }
         }
     }

@@ -22,7 +22,7 @@ use tracing::{debug, warn};
 
 use crate::args;
 use crate::data_dir::DataDir;
-use crate::failure::{Failure, exit};
+use crate::failure::{Code, Failure};
 use crate::membership::{Gateway, Membership, Trust};
 
 /// TCP and TLS to one server.
@@ -45,7 +45,7 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     if token.role() != Role::Host {
         let cause = format!("this token is for a {}", role_name(token.role()));
         return Err(Failure::new(
-            exit::USAGE,
+            Code::Usage,
             "cannot join as a host",
             cause,
             "create one with `stratavore token create --role host`",
@@ -56,7 +56,7 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     let _lock = dir.lock().map_err(|error| error.failure())?;
     let host_id = if args.again { known_host(&dir, &token)? } else { refuse_second_cluster(&dir)? };
     let key = KeyPair::load_or_generate(&dir.pki().join(format!("{CREDENTIALS}.key"))).map_err(|error| {
-        Failure::of(exit::GENERIC, &error, "check the data directory and its permissions")
+        Failure::of(Code::Generic, &error, "check the data directory and its permissions")
     })?;
     let response = redeem(&args, &token, &key, host_id).await?;
     let membership = keep(&dir, &args, &token, key, response)?;
@@ -71,13 +71,13 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
 
 pub(crate) fn data_dir(path: &Path) -> Result<DataDir, Failure> {
     DataDir::new(path)
-        .map_err(|error| Failure::of(exit::GENERIC, &error, "name the data directory by its full path"))
+        .map_err(|error| Failure::of(Code::Generic, &error, "name the data directory by its full path"))
 }
 
 fn directory_failure(dir: &DataDir, error: &std::io::Error) -> Failure {
     let what = format!("cannot make {}", dir.root().display());
     Failure::new(
-        exit::GENERIC,
+        Code::Generic,
         what,
         error.to_string(),
         "name a --data-dir that this user may write, on a disk with room",
@@ -89,9 +89,9 @@ fn read_token(file: Option<&Path>) -> Result<JoinToken, Failure> {
     let token = match (file, std::env::var(TOKEN_VARIABLE)) {
         (Some(file), _) => JoinToken::read(file),
         (None, Ok(text)) => JoinToken::parse(text.trim()).map_err(Into::into),
-        (None, Err(_)) => return Err(Failure::new(exit::USAGE, "no token", "", next)),
+        (None, Err(_)) => return Err(Failure::new(Code::Usage, "no token", "", next)),
     };
-    token.map_err(|error| Failure::new(exit::USAGE, "cannot use the token", chain(&error), next))
+    token.map_err(|error| Failure::new(Code::Usage, "cannot use the token", chain(&error), next))
 }
 
 fn role_name(role: Role) -> &'static str {
@@ -105,9 +105,9 @@ fn role_name(role: Role) -> &'static str {
 /// The id that this host had in the cluster of the token, which a restore made forget it.
 fn known_host(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
     let found = Membership::load(dir)
-        .map_err(|error| Failure::of(exit::USAGE, &error, "join without --again: this host is a new one"))?;
+        .map_err(|error| Failure::of(Code::Usage, &error, "join without --again: this host is a new one"))?;
     token.check_cluster(&found.cluster_id).map_err(|error| {
-        Failure::of(exit::CONFLICT, &error, "ask for a token of the cluster that this host belongs to")
+        Failure::of(Code::Conflict, &error, "ask for a token of the cluster that this host belongs to")
     })?;
     Ok(found.host_id)
 }
@@ -115,11 +115,11 @@ fn known_host(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
 /// A host belongs to one cluster for the life of its data directory. A new one has no id yet.
 fn refuse_second_cluster(dir: &DataDir) -> Result<String, Failure> {
     let found = Membership::find(dir)
-        .map_err(|error| Failure::of(exit::GENERIC, &error, "repair or remove that file"))?;
+        .map_err(|error| Failure::of(Code::Generic, &error, "repair or remove that file"))?;
     let Some(found) = found else { return Ok(String::new()) };
     let cause = format!("{} is host {} of cluster {}", dir.root().display(), found.name, found.cluster_id);
     let next = "run `stratavore-agent run` with it, or join with another --data-dir";
-    Err(Failure::new(exit::CONFLICT, "this data directory belongs to a cluster already", cause, next))
+    Err(Failure::new(Code::Conflict, "this data directory belongs to a cluster already", cause, next))
 }
 
 /// Asks every server in turn until one has answered.
@@ -129,7 +129,7 @@ async fn redeem(
     key: &KeyPair,
     host_id: String,
 ) -> Result<v1::JoinResponse, Failure> {
-    let csr_der = key.csr_der().map_err(|error| Failure::of(exit::GENERIC, &error, ""))?;
+    let csr_der = key.csr_der().map_err(|error| Failure::of(Code::Generic, &error, ""))?;
     let request = v1::JoinRequest {
         role: v1::Role::Host.into(),
         cluster_id: token.cluster_prefix().to_owned(),
@@ -161,7 +161,7 @@ async fn redeem(
     }
     let next =
         "check the address and that a node runs there; the same token and data directory can be used again";
-    Err(Failure::new(exit::UNREACHABLE, "no node answered the join", last.unwrap_or_default(), next))
+    Err(Failure::new(Code::Unreachable, "no node answered the join", last.unwrap_or_default(), next))
 }
 
 enum Problem {
@@ -180,7 +180,7 @@ async fn ask(server: &str, token: &JoinToken, request: v1::JoinRequest) -> Resul
 
 /// The pin is verified in the handshake, before the secret is sent.
 async fn connect(server: &str, token: &JoinToken) -> Result<Channel, Problem> {
-    let setup = |error: &dyn std::error::Error| Problem::Final(Failure::of(exit::GENERIC, error, ""));
+    let setup = |error: &dyn std::error::Error| Problem::Final(Failure::of(Code::Generic, error, ""));
     let config = tls::join_client(token.pin(), token.cluster_prefix()).map_err(|error| setup(&error))?;
     let endpoint =
         Endpoint::from_static("https://join").timeout(CALL_TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
@@ -188,7 +188,7 @@ async fn connect(server: &str, token: &JoinToken) -> Result<Channel, Problem> {
     let connector = tower::service_fn(move |_| dial(server.clone(), Arc::clone(&config)));
     endpoint.connect_with_connector(connector).await.map_err(|error| match Refusal::find(&error) {
         Some(refusal @ (Refusal::Server(_) | Refusal::ForeignServer)) => Problem::Final(Failure::new(
-            exit::PERMISSION,
+            Code::Permission,
             "this is not the cluster that the token was made for; the secret was not sent",
             refusal.to_string(),
             "check --server; if the address is right, create a new token on that cluster",
@@ -217,17 +217,17 @@ fn judge(status: &Status) -> Problem {
     debug!(code = ?status.code(), reason, "the join is answered with an error");
     let (code, next) = match reason {
         "token_expired" | "token_used" | "token_revoked" | "token_unknown" => {
-            (exit::PERMISSION, "create a new token with `stratavore token create --role host`")
+            (Code::Permission, "create a new token with `stratavore token create --role host`")
         }
-        "token_foreign" => (exit::PERMISSION, "check --server: the token was made by another cluster"),
-        "token_role" => (exit::PERMISSION, "create one with `stratavore token create --role host`"),
+        "token_foreign" => (Code::Permission, "check --server: the token was made by another cluster"),
+        "token_role" => (Code::Permission, "create one with `stratavore token create --role host`"),
         // Of a new host the API node chooses the id, and chooses again.
-        "id_taken" => (exit::CONFLICT, "the cluster knows this host: run `stratavore-agent run` with it"),
-        "name_taken" | "bad_name" => (exit::CONFLICT, "join with another --name"),
+        "id_taken" => (Code::Conflict, "the cluster knows this host: run `stratavore-agent run` with it"),
+        "name_taken" | "bad_name" => (Code::Conflict, "join with another --name"),
         _ => match status.code() {
-            Code::InvalidArgument => (exit::USAGE, ""),
-            Code::PermissionDenied | Code::Unauthenticated => (exit::PERMISSION, ""),
-            Code::AlreadyExists | Code::FailedPrecondition | Code::ResourceExhausted => (exit::CONFLICT, ""),
+            Code::InvalidArgument => (Code::Usage, ""),
+            Code::PermissionDenied | Code::Unauthenticated => (Code::Permission, ""),
+            Code::AlreadyExists | Code::FailedPrecondition | Code::ResourceExhausted => (Code::Conflict, ""),
             _ => return Problem::Again(status.message().to_owned()),
         },
     };
@@ -250,7 +250,7 @@ fn keep(
 ) -> Result<Membership, Failure> {
     let unusable = |cause: String| {
         Failure::new(
-            exit::GENERIC,
+            Code::Generic,
             "the cluster's answer cannot be used",
             cause,
             "create a new token and join again with another --data-dir",
@@ -283,7 +283,7 @@ fn keep(
     stored.map_err(|cause| {
         let next =
             "make room or fix permissions, then run the same line again: the same key gets the same answer";
-        Failure::new(exit::GENERIC, "joined, but the data directory cannot be written", cause, next)
+        Failure::new(Code::Generic, "joined, but the data directory cannot be written", cause, next)
     })?;
     Ok(membership)
 }

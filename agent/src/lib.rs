@@ -38,5 +38,4 @@ mod systemd;
 mod trust;
 
 pub use config::{AgentConfig, AgentSection};
-pub use failure::exit;
 pub use program::main;

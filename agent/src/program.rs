@@ -9,7 +9,7 @@ use stratavore_settings::log::{self, LogFormat, LogOptions};
 
 use crate::args::{Arguments, Command, Run};
 use crate::config::AgentConfig;
-use crate::failure::{Failure, exit};
+use crate::failure::{Code, Failure};
 use crate::{join, run, stop, trust};
 
 /// An agent waits; two threads keep a slow one from delaying the other, and more would only cost memory.
@@ -25,7 +25,7 @@ pub fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => {
             let _closed = error.print();
-            return if error.use_stderr() { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS };
+            return if error.use_stderr() { ExitCode::from(Code::Usage as u8) } else { ExitCode::SUCCESS };
         }
     };
     match execute(arguments) {
@@ -38,7 +38,7 @@ pub fn main() -> ExitCode {
         }
         Err(failure) => {
             log::finish(&format!("{failure}\n"));
-            ExitCode::from(failure.code)
+            ExitCode::from(failure.code as u8)
         }
     }
 }
@@ -70,15 +70,15 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
 /// Commands that a person waits for log only what went wrong.
 fn log_briefly(format: Option<LogFormat>) -> Result<(), Failure> {
     let options = LogOptions { format: format.unwrap_or_default(), level: "warn".into() };
-    log::init(&options).map_err(|error| Failure::of(exit::USAGE, &error, ""))
+    log::init(&options).map_err(|error| Failure::of(Code::Usage, &error, ""))
 }
 
 fn configure(args: &Run, format: Option<LogFormat>) -> Result<AgentConfig, Failure> {
     let sources = Sources::new(args.config.clone()).flag("--log-format", "log.format", format);
     let loaded = stratavore_settings::load::<AgentConfig>(sources).map_err(|error| {
-        Failure::of(exit::USAGE, &error, "correct the configuration, or leave it out: defaults suffice")
+        Failure::of(Code::Usage, &error, "correct the configuration, or leave it out: defaults suffice")
     })?;
-    log::init(&loaded.value.log).map_err(|error| Failure::of(exit::USAGE, &error, "correct log.level"))?;
+    log::init(&loaded.value.log).map_err(|error| Failure::of(Code::Usage, &error, "correct log.level"))?;
     Ok(loaded.value)
 }
 
@@ -88,7 +88,7 @@ fn block_on<T>(task: impl Future<Output = Result<T, Failure>>) -> Result<T, Fail
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .enable_all()
         .build()
-        .map_err(|error| Failure::of(exit::GENERIC, &error, "raise the limit of threads and open files"))?;
+        .map_err(|error| Failure::of(Code::Generic, &error, "raise the limit of threads and open files"))?;
     let result = runtime.block_on(task);
     // A blocking call into a hung disk must not keep the process.
     runtime.shutdown_background();

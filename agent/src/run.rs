@@ -16,7 +16,7 @@ use crate::adopt::adopt_all;
 use crate::config::AgentConfig;
 use crate::control::Control;
 use crate::data_dir::{DataDir, lock_host};
-use crate::failure::{Failure, exit};
+use crate::failure::{Code, Failure};
 use crate::ledger::Ledger;
 use crate::link::{self, Link};
 use crate::membership::{JOIN_FIRST, Membership, Trust};
@@ -35,7 +35,7 @@ const MOVE_ON_MAX: usize = 1;
 
 /// Runs the agent of `dir` until a signal, an order or the cluster ends it.
 pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure> {
-    let membership = Membership::load(&dir).map_err(|error| Failure::of(exit::USAGE, &error, JOIN_FIRST))?;
+    let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
     let _lock = dir.lock().map_err(|error| error.failure())?;
     let credentials = credentials(&dir, &membership)?;
     raise_open_files();
@@ -46,7 +46,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
     let sockets = sockets(&dir, &membership)?;
     let _host_lock = lock_host(&sockets).map_err(|error| error.failure())?;
     let control = Control::bind(&[dir.root(), &sockets])
-        .map_err(|error| Failure::of(exit::GENERIC, &error, format!("check {}", sockets.display())))?;
+        .map_err(|error| Failure::of(Code::Generic, &error, format!("check {}", sockets.display())))?;
     let (move_on, moves) = mpsc::channel(MOVE_ON_MAX);
     let parts = supervise(&dir, &membership, &config, sockets, move_on).await?;
     let registry = Arc::clone(&parts.registry);
@@ -94,7 +94,7 @@ fn conclude(ending: Ending, membership: &Membership) -> Result<(), Failure> {
             );
             let next = "to use this machine again, join with a new token and another --data-dir";
             return Err(Failure::new(
-                exit::REMOVED,
+                Code::Removed,
                 "this host no longer belongs to the cluster",
                 cause,
                 next,
@@ -107,14 +107,14 @@ fn conclude(ending: Ending, membership: &Membership) -> Result<(), Failure> {
 fn credentials(dir: &DataDir, membership: &Membership) -> Result<Credentials, Failure> {
     let next = "restore the files of pki/ or join again with a new token and another --data-dir";
     let credentials =
-        Credentials::load(&dir.pki(), "host").map_err(|error| Failure::of(exit::GENERIC, &error, next))?;
+        Credentials::load(&dir.pki(), "host").map_err(|error| Failure::of(Code::Generic, &error, next))?;
     let expected =
         CertificateIdentity::Host { cluster: membership.cluster_id.clone(), id: membership.host_id.clone() };
     if *credentials.identity() == expected {
         Ok(credentials)
     } else {
         let cause = format!("the certificate is for {}, agent.json says {expected}", credentials.identity());
-        Err(Failure::new(exit::CONFLICT, "the data directory mixes two identities", cause, next))
+        Err(Failure::new(Code::Conflict, "the data directory mixes two identities", cause, next))
     }
 }
 
@@ -127,7 +127,7 @@ async fn supervise(
     move_on: mpsc::Sender<Move>,
 ) -> Result<shell::Parts, Failure> {
     let unusable = |error: std::io::Error| {
-        Failure::of(exit::GENERIC, &error, format!("check {} and the disk it is on", dir.root().display()))
+        Failure::of(Code::Generic, &error, format!("check {} and the disk it is on", dir.root().display()))
     };
     let ledger = Ledger::open(dir.clone()).map_err(unusable)?;
     let mut launcher = launcher(membership, sockets);
@@ -178,7 +178,7 @@ fn raise_open_files() {
 /// SIGTERM and SIGINT mean: leave, and leave runners alive.
 fn watch_signals(leave: CancellationToken) -> Result<(), Failure> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        let mut signals = signal(kind).map_err(|error| Failure::of(exit::GENERIC, &error, ""))?;
+        let mut signals = signal(kind).map_err(|error| Failure::of(Code::Generic, &error, ""))?;
         let leave = leave.clone();
         tokio::spawn(async move {
             if signals.recv().await.is_some() {

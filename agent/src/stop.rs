@@ -17,7 +17,7 @@ use crate::control::{self, Request};
 use crate::data_dir::{DataDir, Lock, LockError, lock_host};
 use crate::dismiss::dismiss;
 use crate::epoch::RunnerKey;
-use crate::failure::{Failure, exit};
+use crate::failure::{Code, Failure};
 use crate::join::data_dir;
 use crate::membership::{JOIN_FIRST, Membership};
 use crate::registry::Registry;
@@ -44,7 +44,7 @@ const SILENT_PATIENCE: Duration = Duration::from_secs(8);
 /// Ends the agent of `args.data_dir`; says what was done.
 pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
     let dir = data_dir(&args.data_dir)?;
-    let membership = Membership::load(&dir).map_err(|error| Failure::of(exit::USAGE, &error, JOIN_FIRST))?;
+    let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
     let deadline = Instant::now() + args.timeout;
     let sockets = noted(&dir).filter(|noted| noted.is_dir()).map_or_else(|| choose(&membership), Ok)?;
     let (request, finish) = match (args.runners, args.shutdown) {
@@ -93,7 +93,7 @@ async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lo
 fn late(args: &args::Stop) -> Failure {
     let cause = format!("not done within {}", humantime::format_duration(args.timeout));
     let next = "run it again with a longer --timeout; what was asked to stop goes on stopping";
-    Failure::new(exit::TIMEOUT, "the agent or a runner has not ended yet", cause, next)
+    Failure::new(Code::Timeout, "the agent or a runner has not ended yet", cause, next)
 }
 
 /// The directory for the sockets of an agent that starts: the one of before, as long as it is there.
@@ -116,7 +116,7 @@ fn noted(dir: &DataDir) -> Option<PathBuf> {
 
 fn choose(membership: &Membership) -> Result<PathBuf, Failure> {
     dirs::socket_dir(&dirs::host_scope(&membership.host_id)).map_err(|error| {
-        Failure::of(exit::GENERIC, &error, "check XDG_RUNTIME_DIR, or the permissions of /run and /tmp")
+        Failure::of(Code::Generic, &error, "check XDG_RUNTIME_DIR, or the permissions of /run and /tmp")
     })
 }
 
@@ -131,7 +131,7 @@ async fn wait_for(
             Err(LockError::Io { path, source }) => {
                 let what = format!("cannot lock {}", path.display());
                 return Err(Some(Failure::new(
-                    exit::GENERIC,
+                    Code::Generic,
                     what,
                     source.to_string(),
                     "check its permissions",
@@ -154,7 +154,7 @@ async fn stop_left(
     let registry = Arc::new(Registry::new(dir.clone()));
     let adopted = adopt_all(&launcher, &registry, Seen::default())
         .await
-        .map_err(|error| Failure::of(exit::GENERIC, &error, "check the data directory"))?;
+        .map_err(|error| Failure::of(Code::Generic, &error, "check the data directory"))?;
     let mut tasks = JoinSet::new();
     let clients = registry.drain();
     let living = clients.len() + adopted.open.len();

@@ -6,17 +6,17 @@ use stratavore_certs::Credentials;
 
 use crate::args;
 use crate::data_dir::LockError;
-use crate::failure::{Failure, exit};
+use crate::failure::{Code, Failure};
 use crate::join::data_dir;
 use crate::membership::{Gateway, JOIN_FIRST, Membership, Trust};
 
 /// Replaces the trust bundle; the first welcome brings a new one.
 pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
     let dir = data_dir(&args.data_dir)?;
-    let membership = Membership::load(&dir).map_err(|error| Failure::of(exit::USAGE, &error, JOIN_FIRST))?;
+    let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
     let _lock = dir.lock().map_err(|error| match error {
         LockError::Held { .. } => Failure::new(
-            exit::CONFLICT,
+            Code::Conflict,
             "the agent runs, and would not notice",
             format!("it holds {}", dir.root().display()),
             format!(
@@ -27,7 +27,7 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
         other => other.failure(),
     })?;
     let unusable = |error: &stratavore_certs::Error| {
-        Failure::of(exit::GENERIC, error, "restore the files of pki/, or join again with a new token")
+        Failure::of(Code::Generic, error, "restore the files of pki/, or join again with a new token")
     };
     Credentials::load(&dir.pki(), "host")
         .and_then(|present| present.trusting(present.issuer_der())?.save(&dir.pki(), "host"))
@@ -35,7 +35,7 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
     let nodes = (0..).zip(&args.node).map(|(id, quic)| Gateway { id, quic: quic.clone() }).collect();
     Trust { nodes, ..Trust::default() }
         .save(&dir)
-        .map_err(|error| Failure::of(exit::GENERIC, &error, "check that the disk has room"))?;
+        .map_err(|error| Failure::of(Code::Generic, &error, "check that the disk has room"))?;
     Ok(format!(
         "host {} will follow the node of cluster {} that answers at {}\nrun: stratavore-agent run --data-dir {}",
         membership.name,

@@ -4,6 +4,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use stratavore_settings::failure;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
@@ -53,16 +54,13 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// A failed command: what failed, why, what to do next, and the exit code.
+/// A failed command: the three lines of every program, and what only the command line needs to know of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure(Box<Lines>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Lines {
-    exit: Exit,
-    error: String,
-    cause: String,
-    next: String,
+    text: failure::Failure<Exit>,
     /// The machine-readable refusal reason: the cluster's, or one of our own ([`NO_CONTEXT`]), else empty.
     reason: String,
     /// Nothing is printed: the reader of our output went away, or the user interrupted.
@@ -79,10 +77,7 @@ impl Failure {
     /// A failure with its first line; cause and next step follow by [`Self::cause`] and [`Self::next`].
     pub(crate) fn new(exit: Exit, error: impl Into<String>) -> Self {
         Self(Box::new(Lines {
-            exit,
-            error: error.into(),
-            cause: String::new(),
-            next: String::new(),
+            text: failure::Failure::new(exit, error, "", ""),
             reason: String::new(),
             silent: false,
         }))
@@ -114,19 +109,19 @@ impl Failure {
 
     #[must_use]
     pub(crate) fn cause(mut self, cause: impl Into<String>) -> Self {
-        self.0.cause = cause.into();
+        self.0.text.cause = cause.into();
         self
     }
 
     #[must_use]
     pub(crate) fn next(mut self, next: impl Into<String>) -> Self {
-        self.0.next = next.into();
+        self.0.text.next = next.into();
         self
     }
 
     /// The code this failure ends the program with.
     pub(crate) fn exit(&self) -> Exit {
-        self.0.exit
+        self.0.text.code
     }
 
     /// The cluster's refusal reason (`project_not_found`, …), empty for local failures.
@@ -139,7 +134,7 @@ impl Failure {
         let detail = Detail::of(status);
         let exit = exit_of(status.code());
         let mut failure = Self::new(exit, format!("cannot {doing}"));
-        failure.0.cause = match (status.message(), detail.field.as_str()) {
+        failure.0.text.cause = match (status.message(), detail.field.as_str()) {
             ("", _) => default_message(status.code()).to_owned(),
             (message, "") => message.to_owned(),
             // Only a wrong argument is cured by knowing which one it was.
@@ -148,7 +143,7 @@ impl Failure {
             }
             (message, field) => format!("{message} (field {field})"),
         };
-        failure.0.next =
+        failure.0.text.next =
             if detail.next_step.is_empty() { next_for(&detail.reason).to_owned() } else { detail.next_step };
         failure.0.reason = detail.reason;
         failure
@@ -159,10 +154,8 @@ impl Failure {
         if self.0.silent {
             return String::new();
         }
-        let cause = if self.0.cause.is_empty() { default_cause(self.0.exit) } else { &self.0.cause };
-        let next = if self.0.next.is_empty() { default_next(self.0.exit) } else { &self.0.next };
         let mut out = String::new();
-        for (label, text) in [("error", self.0.error.as_str()), ("cause", cause), ("next", next)] {
+        for (label, text) in self.0.text.lines() {
             out.push_str(label);
             out.push_str(": ");
             let text = filter::one_line(text);
@@ -259,25 +252,29 @@ fn default_message(code: Code) -> &'static str {
     }
 }
 
-fn default_cause(exit: Exit) -> &'static str {
-    match exit {
-        Exit::Usage => "the command line does not parse",
-        Exit::Unreachable => "no node of the cluster replied",
-        Exit::Timeout => "the time given by --timeout is over",
-        _ => "no further reason is known",
-    }
-}
+impl failure::Code for Exit {
+    const GENERIC: Self = Self::Generic;
 
-fn default_next(exit: Exit) -> &'static str {
-    match exit {
-        Exit::Usage => "stratavore --help",
-        Exit::NotFound => "stratavore runners --all, stratavore projects, stratavore hosts",
-        Exit::Permission => "stratavore context list, or ask for a new token and run stratavore login",
-        Exit::Conflict => "stratavore status",
-        Exit::Quota => "stratavore quotas",
-        Exit::Timeout => "repeat with a longer --timeout",
-        Exit::Ok | Exit::Generic | Exit::Unreachable | Exit::Tampered | Exit::Interrupted => {
-            "stratavore doctor"
+    fn cause(self) -> &'static str {
+        match self {
+            Self::Usage => "the command line does not parse",
+            Self::Unreachable => "no node of the cluster replied",
+            Self::Timeout => "the time given by --timeout is over",
+            _ => "no further reason is known",
+        }
+    }
+
+    fn next(self) -> &'static str {
+        match self {
+            Self::Usage => "stratavore --help",
+            Self::NotFound => "stratavore runners --all, stratavore projects, stratavore hosts",
+            Self::Permission => "stratavore context list, or ask for a new token and run stratavore login",
+            Self::Conflict => "stratavore status",
+            Self::Quota => "stratavore quotas",
+            Self::Timeout => "repeat with a longer --timeout",
+            Self::Ok | Self::Generic | Self::Unreachable | Self::Tampered | Self::Interrupted => {
+                "stratavore doctor"
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
 //! What the three programs share about being configured: layers of values with their origins, log output, context
-//! files of the command line, and where things lie on this machine.
+//! files of the command line, where things lie on this machine, and the three lines of a failure.
 //!
 //! A value comes from the first of: flag, environment variable `STRATAVORE_SECTION__KEY`, configuration file, default.
 //! This crate knows no other crate of the project: what may be configured is the type that the caller asks for.
@@ -7,6 +7,7 @@
 pub mod context;
 pub mod dirs;
 mod error;
+pub mod failure;
 mod file;
 mod loaded;
 pub mod log;

@@ -12,7 +12,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::countdown::Countdown;
 use super::fork::KillTimer;
-use super::program::Failure;
+use super::program::StartFailure;
 use super::serve::Shim;
 use super::wire::{self, kind};
 
@@ -120,8 +120,8 @@ impl Shim {
 }
 
 /// A start that came too late; nothing was executed.
-pub(super) fn too_late() -> Failure {
-    Failure::new(REASON, TOO_LATE.into())
+pub(super) fn too_late() -> StartFailure {
+    StartFailure::new(REASON, TOO_LATE.into())
 }
 
 /// Whether a dead shim had reached its deadline, in the boot that wrote it.

@@ -48,7 +48,7 @@ use fence::{Fence, descend::Stat, guardian};
 use fork::Side;
 use identity::Identity;
 use log::writer::{Limits, LogWriter};
-use program::{Failure, Program};
+use program::{Program, StartFailure};
 use screen::{DEFAULT_SIZE, Screen, Size};
 use serve::{Parts, Shim};
 use state::State;
@@ -259,7 +259,7 @@ fn launch(
     size: Size,
     oom_score_adj: &Option<Vec<u8>>,
     deadline: &Deadline,
-) -> Result<(Program, Identity), Failure> {
+) -> Result<(Program, Identity), StartFailure> {
     let mut identity = None;
     let program = Program::start(order, fence, size, oom_score_adj, |child, kind| {
         let made = identify(order, child.as_raw_pid(), kind);
@@ -282,7 +282,7 @@ fn record_panics(dir: &Path) {
     std::panic::set_hook(Box::new(move |panic| drop(std::fs::write(&path, format!("{panic}\n")))));
 }
 
-fn fail(mut state: State, reserved: &Reserved, failure: Failure) -> io::Result<()> {
+fn fail(mut state: State, reserved: &Reserved, failure: StartFailure) -> io::Result<()> {
     state.failed(failure.reason, failure.message, log::wall_ms());
     reserved.write(state.record())?;
     reserved.sync()?;

@@ -60,7 +60,7 @@ enum Ends {
 
 /// Why a command did not start.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub(super) struct StartFailure {
     /// `program_missing`, `workdir_missing` or `start_failed`.
     pub(super) reason: &'static str,
     pub(super) message: String,
@@ -68,19 +68,19 @@ pub(super) struct Failure {
     pub(super) namespace: bool,
 }
 
-impl Failure {
+impl StartFailure {
     pub(super) const fn new(reason: &'static str, message: String) -> Self {
         Self { reason, message, namespace: false }
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for StartFailure {
     fn from(error: io::Error) -> Self {
         Self::new("start_failed", error.to_string())
     }
 }
 
-impl From<Errno> for Failure {
+impl From<Errno> for StartFailure {
     fn from(error: Errno) -> Self {
         io::Error::from(error).into()
     }
@@ -95,7 +95,7 @@ impl Program {
         size: Size,
         oom_score_adj: &Option<Vec<u8>>,
         ready: impl FnOnce(Pid, Kind) -> io::Result<()>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, StartFailure> {
         let (ends, child_ends) = open_ends(order.tty, size)?;
         let (gate, gate_key) = pipe()?;
         let (report, reporter) = pipe()?;
@@ -118,9 +118,9 @@ impl Program {
             oom_score_adj: oom_score_adj.clone(),
             maps: maps(),
         };
-        let (waited, kind) = spawn(child, kind).map_err(|error| Failure {
+        let (waited, kind) = spawn(child, kind).map_err(|error| StartFailure {
             namespace: namespaces != Namespaces::Shared,
-            ..Failure::from(error)
+            ..StartFailure::from(error)
         })?;
         drop((reporter, init_reporter));
         let slave = child_ends.keep_slave();
@@ -370,7 +370,7 @@ fn maps() -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Waits for the exec: an empty report means that it happened.
-fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), Failure> {
+fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), StartFailure> {
     let mut bytes = Vec::new();
     std::fs::File::from(report).read_to_end(&mut bytes)?;
     let Some((step, errno)) = failure::read(&bytes) else { return Ok(()) };
@@ -379,12 +379,13 @@ fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), Failur
     let error = io::Error::from_raw_os_error(errno);
     let program = order.command.first().map_or("", String::as_str);
     Err(match step {
-        Step::Workdir => Failure::new("workdir_missing", format!("{}: {error}", order.workdir)),
-        Step::Program => Failure::new("program_missing", format!("{program}: {error}")),
-        Step::Terminal => Failure::new("start_failed", format!("terminal: {error}")),
-        Step::Namespace => {
-            Failure { namespace: true, ..Failure::new("start_failed", format!("PID namespace: {error}")) }
-        }
+        Step::Workdir => StartFailure::new("workdir_missing", format!("{}: {error}", order.workdir)),
+        Step::Program => StartFailure::new("program_missing", format!("{program}: {error}")),
+        Step::Terminal => StartFailure::new("start_failed", format!("terminal: {error}")),
+        Step::Namespace => StartFailure {
+            namespace: true,
+            ..StartFailure::new("start_failed", format!("PID namespace: {error}"))
+        },
     })
 }
 
@@ -394,9 +395,9 @@ fn child_of(init: Pid) -> i32 {
 }
 
 /// Where the program may lie: as given with a slash in it, else along the PATH the command will have.
-fn search(order: &Order) -> Result<Vec<CString>, Failure> {
+fn search(order: &Order) -> Result<Vec<CString>, StartFailure> {
     let Some(program) = order.command.first().filter(|program| !program.is_empty()) else {
-        return Err(Failure::new("program_missing", "the command is empty".into()));
+        return Err(StartFailure::new("program_missing", "the command is empty".into()));
     };
     if program.contains('/') {
         return Ok(vec![string(program.as_bytes())?]);

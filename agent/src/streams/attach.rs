@@ -8,7 +8,7 @@ use stratavore_proto::v1::host_stream_reply::Reply;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{Failure, PRIORITY_ATTACH, Writer, ended, key_of};
+use super::{PRIORITY_ATTACH, StreamFailure, Writer, ended, key_of};
 use crate::registry::Registry;
 use crate::runner::{Attachment, ClientError};
 
@@ -19,7 +19,7 @@ pub(super) async fn serve(
     writer: &mut Writer,
     reader: FrameReader<RecvStream>,
     registry: &Registry,
-) -> Result<(), Failure> {
+) -> Result<(), StreamFailure> {
     let key = key_of(&attach.runner, attach.epoch.as_ref())?;
     let open = attach.open.unwrap_or_default();
     let _closed = writer.send.set_priority(PRIORITY_ATTACH);
@@ -80,11 +80,11 @@ async fn show(
     responses: &mut mpsc::Receiver<v1::AttachResponse>,
     writer: &mut Writer,
     shown: &mut Shown,
-) -> Result<(), Failure> {
+) -> Result<(), StreamFailure> {
     loop {
         let first = tokio::select! {
             response = responses.recv() => response,
-            () = writer.abandoned() => return Err(Failure::Closed),
+            () = writer.abandoned() => return Err(StreamFailure::Closed),
         };
         let Some(first) = first else { return Ok(()) };
         shown.note(&first);

@@ -7,7 +7,7 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::attach_response::Message as Tell;
 use stratavore_proto::v1::host_stream_reply::Reply;
 
-use super::{Failure, Writer, next_while_wanted};
+use super::{StreamFailure, Writer, next_while_wanted};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 use crate::ledger::unstarted;
@@ -27,8 +27,8 @@ pub(super) async fn serve(
     offset: Option<u64>,
     writer: &mut Writer,
     dir: &DataDir,
-) -> Result<(), Failure> {
-    let Some(end) = end_of(dir, key) else { return Err(Failure::not_found(key)) };
+) -> Result<(), StreamFailure> {
+    let Some(end) = end_of(dir, key) else { return Err(StreamFailure::not_found(key)) };
     let ready = v1::AttachReady { epoch: Some(key.epoch().into()), ..Default::default() };
     tell(writer, Tell::Ready(ready)).await?;
     replay(key, offset, end, writer, dir).await
@@ -40,7 +40,7 @@ pub(super) async fn finish(
     offset: Option<u64>,
     writer: &mut Writer,
     dir: &DataDir,
-) -> Result<(), Failure> {
+) -> Result<(), StreamFailure> {
     let recorded = async {
         loop {
             match end_of(dir, key) {
@@ -49,7 +49,8 @@ pub(super) async fn finish(
             }
         }
     };
-    let lost = |_| Failure::refused("internal", "the runner's shim is gone and its end is not recorded yet");
+    let lost =
+        |_| StreamFailure::refused("internal", "the runner's shim is gone and its end is not recorded yet");
     let end = tokio::time::timeout(END_TIMEOUT, recorded).await.map_err(lost)?;
     replay(key, offset, end, writer, dir).await
 }
@@ -60,13 +61,13 @@ async fn replay(
     end: v1::Observation,
     writer: &mut Writer,
     dir: &DataDir,
-) -> Result<(), Failure> {
+) -> Result<(), StreamFailure> {
     let tail_lines = offset.is_none().then_some(TAIL_LINES);
     let request = v1::ReadLogsRequest { tail_lines, ..Default::default() };
     let mut chunks = runner::read_logs(&dir.runner(key), request, None);
     while let Some(chunk) = next_while_wanted(&mut chunks, writer).await {
         let chunk = chunk.map_err(|error| {
-            Failure::refused("internal", &format!("the output log cannot be read: {error}"))
+            StreamFailure::refused("internal", &format!("the output log cannot be read: {error}"))
         })?;
         if let Some(output) = behind(chunk, offset.unwrap_or(0)) {
             tell(writer, Tell::Output(output)).await?;
@@ -75,7 +76,7 @@ async fn replay(
     tell(writer, Tell::Exit(v1::AttachExit { exit: end.exit })).await
 }
 
-async fn tell(writer: &mut Writer, message: Tell) -> Result<(), Failure> {
+async fn tell(writer: &mut Writer, message: Tell) -> Result<(), StreamFailure> {
     writer.write(Reply::Attach(v1::AttachResponse { message: Some(message) })).await
 }
 

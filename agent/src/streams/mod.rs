@@ -63,20 +63,24 @@ async fn serve(send: SendStream, recv: RecvStream, registry: &Registry) {
         Some(Request::Logs(logs)) => serve_logs(logs, &mut writer, registry).await,
         Some(Request::Screen(screen)) => serve_screen(screen, &mut writer, registry).await,
         Some(Request::Input(input)) => serve_input(input, &mut writer, registry).await,
-        None => Err(Failure::refused("internal", "this agent does not know that kind of stream")),
+        None => Err(StreamFailure::refused("internal", "this agent does not know that kind of stream")),
     };
-    if let Err(Failure::Refused(error)) = served {
+    if let Err(StreamFailure::Refused(error)) = served {
         debug!(code = error.code, message = error.message, "a stream is refused");
         let _gone = writer.write(Reply::Error(error)).await;
     }
     writer.finish();
 }
 
-async fn serve_logs(logs: v1::LogStream, writer: &mut Writer, registry: &Registry) -> Result<(), Failure> {
+async fn serve_logs(
+    logs: v1::LogStream,
+    writer: &mut Writer,
+    registry: &Registry,
+) -> Result<(), StreamFailure> {
     let key = key_of(&logs.runner, logs.epoch.as_ref())?;
     let dir = registry.dir().runner(&key);
     if !dir.is_dir() {
-        return Err(Failure::not_found(&key));
+        return Err(StreamFailure::not_found(&key));
     }
     if unstarted(registry.dir(), &key).is_some() {
         return Ok(());
@@ -87,7 +91,10 @@ async fn serve_logs(logs: v1::LogStream, writer: &mut Writer, registry: &Registr
         match chunk {
             Ok(chunk) => writer.write(Reply::Logs(chunk)).await?,
             Err(error) => {
-                return Err(Failure::refused("internal", &format!("the output log cannot be read: {error}")));
+                return Err(StreamFailure::refused(
+                    "internal",
+                    &format!("the output log cannot be read: {error}"),
+                ));
             }
         }
     }
@@ -126,7 +133,7 @@ async fn serve_screen(
     screen: v1::ScreenStream,
     writer: &mut Writer,
     registry: &Registry,
-) -> Result<(), Failure> {
+) -> Result<(), StreamFailure> {
     let client = client_of(&screen.runner, screen.epoch.as_ref(), registry)?;
     writer.write(Reply::Screen(client.screen().await?)).await
 }
@@ -135,7 +142,7 @@ async fn serve_input(
     input: v1::InputStream,
     writer: &mut Writer,
     registry: &Registry,
-) -> Result<(), Failure> {
+) -> Result<(), StreamFailure> {
     let client = client_of(&input.runner, input.epoch.as_ref(), registry)?;
     let v1::InputStream { data, steal, viewer, request_id, .. } = input;
     let taken = if request_id.is_empty() {
@@ -146,30 +153,31 @@ async fn serve_input(
     writer.write(Reply::Input(v1::SendInputResponse { taken })).await
 }
 
-fn key_of(runner: &str, epoch: Option<&v1::Epoch>) -> Result<RunnerKey, Failure> {
-    RunnerKey::from_wire(runner, epoch).map_err(|error| Failure::refused("not_found", &error.to_string()))
+fn key_of(runner: &str, epoch: Option<&v1::Epoch>) -> Result<RunnerKey, StreamFailure> {
+    RunnerKey::from_wire(runner, epoch)
+        .map_err(|error| StreamFailure::refused("not_found", &error.to_string()))
 }
 
-fn client_of(runner: &str, epoch: Option<&v1::Epoch>, registry: &Registry) -> Result<Client, Failure> {
+fn client_of(runner: &str, epoch: Option<&v1::Epoch>, registry: &Registry) -> Result<Client, StreamFailure> {
     let key = key_of(runner, epoch)?;
     match registry.client(&key) {
         Some(client) => Ok(client),
         None if registry.dir().acknowledged(&key).exists() => {
-            Err(Failure::refused("ended", &format!("{key} has ended; `logs` still shows its output")))
+            Err(StreamFailure::refused("ended", &format!("{key} has ended; `logs` still shows its output")))
         }
-        None => Err(Failure::not_found(&key)),
+        None => Err(StreamFailure::not_found(&key)),
     }
 }
 
 /// Why a stream is not served.
 #[derive(Debug)]
-enum Failure {
+enum StreamFailure {
     Refused(v1::StreamError),
     /// The gateway or the viewer went away.
     Closed,
 }
 
-impl Failure {
+impl StreamFailure {
     fn refused(code: &str, message: &str) -> Self {
         Self::Refused(v1::StreamError { code: code.to_owned(), message: message.to_owned() })
     }
@@ -179,7 +187,7 @@ impl Failure {
     }
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for StreamFailure {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::Refused { code, message } => Self::refused(&code, &message),
@@ -201,17 +209,17 @@ impl Writer {
         Self { send, buffer: BytesMut::new() }
     }
 
-    async fn write(&mut self, reply: Reply) -> Result<(), Failure> {
+    async fn write(&mut self, reply: Reply) -> Result<(), StreamFailure> {
         self.gather(reply)?;
         self.flush().await
     }
 
     /// Adds one reply to the next write.
-    fn gather(&mut self, reply: Reply) -> Result<(), Failure> {
+    fn gather(&mut self, reply: Reply) -> Result<(), StreamFailure> {
         let reply = v1::HostStreamReply { reply: Some(reply) };
         frame::encode(&reply, &mut self.buffer).map_err(|error| {
             warn!(%error, bytes = reply.encoded_len(), "a reply does not fit one frame");
-            Failure::refused("internal", "a reply does not fit one frame")
+            StreamFailure::refused("internal", "a reply does not fit one frame")
         })
     }
 
@@ -219,9 +227,9 @@ impl Writer {
         self.buffer.len() < WRITE_BYTES
     }
 
-    async fn flush(&mut self) -> Result<(), Failure> {
+    async fn flush(&mut self) -> Result<(), StreamFailure> {
         let chunk = self.buffer.split().freeze();
-        self.send.write_chunk(chunk).await.map_err(|_| Failure::Closed)
+        self.send.write_chunk(chunk).await.map_err(|_| StreamFailure::Closed)
     }
 
     /// Returns when the other side no longer wants this stream.

@@ -90,7 +90,7 @@ pub(crate) async fn binds(config: &Config, host: &str, ports: Ports) -> Result<B
     let prometheus = &config.metrics.prometheus;
     if prometheus.listen.parse::<IpAddr>().is_err() {
         let message = format!("metrics.prometheus.listen: {:?} is no address", prometheus.listen);
-        return Err(Failure::new(Code::Usage, message, ""));
+        return Err(Failure::saying(Code::Usage, message, ""));
     }
     let at = listen::own_address(host).await?;
     let metrics = if prometheus.enabled {

@@ -71,7 +71,7 @@ impl Config {
     /// # Errors
     /// [`Code::Usage`] with every problem, or with file, line and column of what cannot be read.
     pub fn load(sources: Sources) -> Result<Loaded<Self>, Failure> {
-        let invalid = |what: &str, next| Failure::new(Code::Usage, format!("{INVALID}: {what}"), next);
+        let invalid = |what: &str, next| Failure::saying(Code::Usage, format!("{INVALID}: {what}"), next);
         let loaded: Loaded<Self> = stratavore_settings::load(sources).map_err(|error| {
             let text = stratavore_settings::chain(&error);
             let later = LATER_SECTIONS.iter().any(|section| text.contains(&format!("`{section}`")));

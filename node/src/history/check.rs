@@ -38,7 +38,7 @@ pub async fn servers(config: &Config) -> Result<String, Failure> {
     let Some((_, next)) = troubles.first() else { return Ok(lines) };
     let next = next.clone();
     let what: Vec<String> = troubles.into_iter().map(|(what, _)| what).collect();
-    Err(Failure::new(Code::Usage, what.join("; "), next))
+    Err(Failure::saying(Code::Usage, what.join("; "), next))
 }
 
 impl History {

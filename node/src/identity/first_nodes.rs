@@ -66,7 +66,7 @@ impl Trust {
             Err(error) => return Err(Failure::generic(&format!("cannot read {}", path.display()), &error)),
         };
         serde_json::from_str(&text).map_err(|error| {
-            Failure::new(
+            Failure::saying(
                 Code::Corrupt,
                 format!("{} cannot be read: {error}", path.display()),
                 "restore this file from a copy, or join again with an empty directory",

@@ -87,7 +87,7 @@ impl RemovedKeys {
 /// It cannot be read, or a whole line of it is not one of ours: a wrong file must not pass for an empty list.
 pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
     let failed = |error: &io::Error| {
-        Failure::new(
+        Failure::saying(
             Code::Usage,
             format!("cannot read {}: {error}", path.display()),
             format!("name the `{FILE}` file of a node of the old cluster, or leave --removed-keys out"),
@@ -101,7 +101,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
     let mut keys = Vec::new();
     for (number, line) in (1..).zip(text[..whole].lines()).filter(|(_, line)| !line.is_empty()) {
         let Some((spki, identity)) = parse(line) else {
-            return Err(Failure::new(
+            return Err(Failure::saying(
                 Code::Usage,
                 format!("{} is no list of removed keys: line {number} is not `KEY IDENTITY`", path.display()),
                 format!("name the `{FILE}` file of a node of the old cluster, or leave --removed-keys out"),
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3)]);
         append(&path, "\n").unwrap();
         let wrong = read(&path).unwrap_err();
-        assert!(wrong.message.contains("line 5"), "{wrong}");
+        assert!(wrong.message().contains("line 5"), "{wrong}");
         assert_eq!(read(&dir.path().join("none")).unwrap_err().code, Code::Usage);
     }
 }

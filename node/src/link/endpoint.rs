@@ -187,7 +187,7 @@ async fn connect(
 
 fn server_config(tls: Arc<rustls::ServerConfig>) -> Result<ServerConfig, Failure> {
     let crypto = QuicServerConfig::try_from(tls).map_err(|error| {
-        Failure::new(Code::Generic, format!("the TLS configuration does not suit QUIC: {error}"), "")
+        Failure::saying(Code::Generic, format!("the TLS configuration does not suit QUIC: {error}"), "")
     })?;
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(Arc::new(transport()));

@@ -77,12 +77,12 @@ fn refused(port: Port, protocol: &str, at: SocketAddr, error: &std::io::Error) -
     let Port { name, flag, key } = port;
     let number = at.port();
     match error.kind() {
-        std::io::ErrorKind::AddrInUse => Failure::new(
+        std::io::ErrorKind::AddrInUse => Failure::saying(
             Code::Conflict,
             format!("{name} port {number}/{protocol} on {} is taken by another process", at.ip()),
             format!("stop that process, or choose another port with {flag} or the key {key}"),
         ),
-        _ => Failure::new(
+        _ => Failure::saying(
             Code::Generic,
             format!("cannot listen on {at}/{protocol} ({name} port): {error}"),
             format!("check {flag} and the key {key}"),
@@ -110,7 +110,7 @@ async fn own_address_within(host: &str, patience: Duration) -> Result<IpAddr, Fa
             return Err(failure);
         }
         if !std::mem::replace(&mut told, true) {
-            tracing::warn!("{}; waiting for it", failure.message);
+            tracing::warn!("{}; waiting for it", failure.message());
         }
         tokio::time::sleep(ADDRESS_LOOK_PAUSE).await;
     }
@@ -119,7 +119,7 @@ async fn own_address_within(host: &str, patience: Duration) -> Result<IpAddr, Fa
 async fn look_for(host: &str) -> Result<IpAddr, Failure> {
     let missing = |message: String| {
         let next = "give an address of this machine, or a name of one, with daemon.listen or --advertise";
-        Failure::new(Code::Generic, message, next)
+        Failure::saying(Code::Generic, message, next)
     };
     let resolved = lookup_host((host, 0)).await.map(|mut found| found.next());
     let address = match resolved {

@@ -76,7 +76,7 @@ pub(crate) fn out(node: NodeId, out: &Out, dir: &DataDir) -> Failure {
             DataDir::mark_removed(dir.path(), how);
             removed(node.0, how)
         }
-        Out::LeftBehind(by) => Failure::new(
+        Out::LeftBehind(by) => Failure::saying(
             Code::Removed,
             format!(
                 "node {node} has no quorum: {} went on without it and say that it was removed, and no other member answers",
@@ -94,7 +94,7 @@ pub(crate) fn out(node: NodeId, out: &Out, dir: &DataDir) -> Failure {
 
 /// What an operator reads when the node was removed.
 pub(crate) fn removed(node: u64, how: &str) -> Failure {
-    Failure::new(
+    Failure::saying(
         Code::Removed,
         format!("node {node} was removed from its cluster: {how}"),
         "join again with a new token and an empty --data-dir; this one can be deleted",
@@ -119,7 +119,7 @@ impl DataDir {
         let data_dir = Self::lock(path)?;
         data_dir.refuse_present()?;
         if let Some(found) = OURS.iter().find(|name| path.join(name).exists()) {
-            return Err(Failure::new(
+            return Err(Failure::saying(
                 Code::Conflict,
                 format!(
                     "{} is not empty: it holds {found}, of an agent or of an interrupted init",
@@ -134,7 +134,7 @@ impl DataDir {
     fn refuse_present(&self) -> Result<(), Failure> {
         let Some(present) = self.node_file()? else { return Ok(()) };
         let path = self.path.display();
-        Err(Failure::new(
+        Err(Failure::saying(
             Code::Conflict,
             format!("{path} already holds node {} of cluster {}", present.node_id, present.cluster_id),
             format!("start it with `stratavored run --data-dir {path}`, or choose an empty directory"),
@@ -199,13 +199,13 @@ impl DataDir {
         if !path.join("node.json").exists() {
             if path.join("agent.json").exists() {
                 let message = format!("{} belongs to an agent", path.display());
-                return Err(Failure::new(
+                return Err(Failure::saying(
                     Code::Usage,
                     message,
                     "name the directory of a node with --data-dir",
                 ));
             }
-            return Err(Failure::new(
+            return Err(Failure::saying(
                 Code::Usage,
                 format!("{} holds no node", path.display()),
                 format!(
@@ -216,14 +216,14 @@ impl DataDir {
         }
         let data_dir = Self::lock(path)?;
         let Some(node) = data_dir.node_file()? else {
-            return Err(Failure::new(
+            return Err(Failure::saying(
                 Code::Generic,
                 format!("{} vanished", path.join("node.json").display()),
                 "",
             ));
         };
         if node.format > FORMAT {
-            return Err(Failure::new(
+            return Err(Failure::saying(
                 Code::Usage,
                 format!("{} has format {}, this program knows {FORMAT}", path.display(), node.format),
                 "start the newer version of stratavored",
@@ -240,7 +240,7 @@ impl DataDir {
             lock.map_err(|error| Failure::generic(&format!("cannot open {}", file.display()), &error))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: lock }),
-            Err(TryLockError::WouldBlock) => Err(Failure::new(
+            Err(TryLockError::WouldBlock) => Err(Failure::saying(
                 Code::Conflict,
                 format!("{} is in use by another stratavored", path.display()),
                 "stop that process first, or give this one its own --data-dir",
@@ -259,7 +259,7 @@ impl DataDir {
             Err(error) => return Err(Failure::generic(&format!("cannot read {}", path.display()), &error)),
         };
         serde_json::from_str(&text).map(Some).map_err(|error| {
-            Failure::new(
+            Failure::saying(
                 Code::Corrupt,
                 format!("{} cannot be read: {error}", path.display()),
                 "restore this file from a copy; the node's identity is in it and in pki/node.crt",
@@ -296,7 +296,7 @@ impl DataDir {
     pub(crate) fn credentials(&self, node: &NodeFile) -> Result<Credentials, Failure> {
         let pki = self.path.join("pki");
         let credentials = Credentials::load(&pki, PKI_NAME).map_err(|error| {
-            Failure::new(
+            Failure::saying(
                 Code::Corrupt,
                 format!("cannot use the certificate in {}: {}", pki.display(), chain(&error)),
                 "restore this directory from a copy, readable by this user only; the node's identity is in it",
@@ -307,7 +307,7 @@ impl DataDir {
         if found == expected {
             return Ok(credentials);
         }
-        Err(Failure::new(
+        Err(Failure::saying(
             Code::Conflict,
             format!("{} holds the certificate of {found}, but node.json says {expected}", pki.display()),
             "do not mix data directories: give each node its own",
@@ -330,7 +330,7 @@ mod tests {
         let first = DataDir::create(dir.path()).unwrap();
         let second = DataDir::create(dir.path()).unwrap_err();
         assert_eq!(second.code, Code::Conflict);
-        assert!(second.message.contains("in use"), "{second}");
+        assert!(second.message().contains("in use"), "{second}");
         first.write_node_file(&node_file()).unwrap();
         drop(first);
         let (_open, read) = DataDir::open(dir.path()).unwrap();
@@ -342,12 +342,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(DataDir::open(dir.path()).unwrap_err().code, Code::Usage);
         fs::write(dir.path().join("agent.json"), "{}").unwrap();
-        assert!(DataDir::open(dir.path()).unwrap_err().message.contains("agent"));
+        assert!(DataDir::open(dir.path()).unwrap_err().message().contains("agent"));
         assert_eq!(DataDir::create(dir.path()).unwrap_err().code, Code::Conflict);
         fs::remove_file(dir.path().join("agent.json")).unwrap();
         DataDir::create(dir.path()).unwrap().write_node_file(&node_file()).unwrap();
         let again = DataDir::create(dir.path()).unwrap_err();
-        assert!(again.message.contains("already holds node 1"), "{again}");
+        assert!(again.message().contains("already holds node 1"), "{again}");
     }
 
     #[test]
@@ -356,9 +356,9 @@ mod tests {
         fs::write(dir.path().join("node.json"), "{\"format\":").unwrap();
         let damaged = DataDir::open(dir.path()).unwrap_err();
         assert_eq!(damaged.code, Code::Corrupt);
-        assert!(damaged.message.contains("node.json"));
+        assert!(damaged.message().contains("node.json"));
         let newer = NodeFile { format: FORMAT + 1, ..node_file() };
         fs::write(dir.path().join("node.json"), serde_json::to_vec(&newer).unwrap()).unwrap();
-        assert!(DataDir::open(dir.path()).unwrap_err().message.contains("format 2"));
+        assert!(DataDir::open(dir.path()).unwrap_err().message().contains("format 2"));
     }
 }

@@ -1,7 +1,6 @@
 //! Exit codes of `stratavored`, and the one error type that carries them out of the library.
 
-use std::fmt;
-use stratavore_settings::chain;
+use stratavore_settings::failure;
 
 /// Why the process ends; the number is what a supervisor or script sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,31 +27,12 @@ pub enum Code {
 }
 
 /// What went wrong and what to do next, in the words the operator sees.
-#[derive(Debug)]
-pub struct Failure {
-    /// The exit code.
-    pub code: Code,
-    /// What happened.
-    pub message: String,
-    /// The next step, empty when there is none to name.
-    pub next: String,
-}
+pub type Failure = failure::Failure<Code>;
 
-impl Failure {
-    /// A failure with a next step.
-    pub fn new(code: Code, message: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { code, message: message.into(), next: next.into() }
-    }
+impl failure::Code for Code {
+    const GENERIC: Self = Self::Generic;
 
-    /// A failure of code [`Code::Generic`] that keeps the whole chain of causes in its message.
-    pub fn generic(what: &str, error: &(dyn std::error::Error + 'static)) -> Self {
-        Self::new(Code::Generic, format!("{what}: {}", chain(error)), "")
-    }
-}
-
-impl Code {
-    /// The cause in general, for messages that name none of their own.
-    const fn meaning(self) -> &'static str {
+    fn cause(self) -> &'static str {
         match self {
             Self::Generic => "the operating system or the environment refused",
             Self::Usage => "the arguments or the configuration do not fit",
@@ -64,35 +44,5 @@ impl Code {
             Self::Unreachable => "no server of the list answered",
             Self::Removed => "an operator removed this node with `stratavore cluster remove`",
         }
-    }
-}
-
-/// Three lines, as every program of ours says it.
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, why) =
-            self.message.split_once(": ").unwrap_or_else(|| (&self.message, self.code.meaning()));
-        let next =
-            if self.next.is_empty() { "look at the log above, then start it again" } else { &self.next };
-        write!(f, "error: {what}\ncause: {why}\nnext: {next}")
-    }
-}
-
-impl std::error::Error for Failure {}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failure_always_says_what_why_and_what_next() {
-        let failure = Failure::new(Code::Corrupt, "/d/LOG is damaged: checksum at 7; restore it", "");
-        let text = failure.to_string();
-        let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines[0], "error: /d/LOG is damaged");
-        assert_eq!(lines[1], "cause: checksum at 7; restore it");
-        assert!(lines[2].starts_with("next: "));
-        let bare = Failure::new(Code::Conflict, "port 7 is taken", "use another").to_string();
-        assert!(bare.contains("cause: a port") && bare.ends_with("next: use another"), "{bare}");
     }
 }

@@ -152,7 +152,7 @@ pub(crate) fn certified(
 pub(crate) fn refuse_zero(ports: Ports) -> Result<(), Failure> {
     let Ports { grpc, quic, raft, join, metrics } = ports;
     if [grpc, quic, raft, join, metrics].contains(&0) {
-        return Err(Failure::new(
+        return Err(Failure::saying(
             Code::Usage,
             "port 0 cannot be advertised",
             "name the ports that others shall dial",

@@ -60,7 +60,7 @@ pub struct Joined {
 pub async fn join(data_dir: &Path, request: Request, config: &Config) -> Result<Joined, Failure> {
     let Request { servers, token, advertise } = request;
     if token.role() != Role::Node {
-        return Err(Failure::new(
+        return Err(Failure::saying(
             Code::Usage,
             format!("cannot join as a node: this token is for a {}", token.role().as_str()),
             "create one with `stratavore token create --role node`",
@@ -124,7 +124,7 @@ async fn redeem(
             }
         }
     }
-    Err(Failure::new(
+    Err(Failure::saying(
         Code::Unreachable,
         format!("no node answered the join: {last}"),
         "check --server (the join port, default 50054); the same token and --data-dir can be used again",
@@ -154,7 +154,7 @@ async fn connect(server: &str, token: &JoinToken) -> Result<Channel, Problem> {
     let endpoint =
         Endpoint::from_static("http://join.invalid").timeout(CALL_TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
     endpoint.connect_with_connector(connector).await.map_err(|error| match Refusal::find(&error) {
-        Some(refusal @ (Refusal::Server(_) | Refusal::ForeignServer)) => Problem::Final(Failure::new(
+        Some(refusal @ (Refusal::Server(_) | Refusal::ForeignServer)) => Problem::Final(Failure::saying(
             Code::Permission,
             format!("this is not the cluster that the token was made for: {refusal}"),
             "check --server; if the address is right, create a new token on that cluster",
@@ -184,7 +184,7 @@ fn judge(status: &Status) -> Problem {
         Grpc::AlreadyExists | Grpc::FailedPrecondition | Grpc::ResourceExhausted => Code::Conflict,
         _ => return Problem::Again(status.message().to_owned()),
     };
-    Problem::Final(Failure::new(
+    Problem::Final(Failure::saying(
         code,
         format!("the join was refused: {}", status.message()),
         next.unwrap_or_default(),
@@ -201,7 +201,7 @@ struct Answer {
 impl Answer {
     fn checked(token: &JoinToken, key: KeyPair, response: &v1::JoinResponse) -> Result<Self, Failure> {
         let unusable = |cause: String| {
-            Failure::new(
+            Failure::saying(
                 Code::Generic,
                 format!("the cluster's answer cannot be used: {cause}"),
                 "create a new token and join again with another --data-dir",

@@ -41,7 +41,7 @@ pub fn main() -> ExitCode {
         Err(failure) => {
             // Whoever reads the log of a node by program reads no lines for people.
             if serves {
-                tracing::error!(code = failure.code as u8, "{}", failure.message);
+                tracing::error!(code = failure.code as u8, "{}", failure.message());
             }
             log::finish(&format!("{failure}\n"));
             ExitCode::from(failure.code as u8)
@@ -63,7 +63,7 @@ fn execute(args: Args) -> Result<(), Failure> {
         return print(&format!("the configuration is valid\n{servers}"));
     }
     match command {
-        None => Err(Failure::new(Code::Usage, "no command was given", "see `stratavored --help`")),
+        None => Err(Failure::saying(Code::Usage, "no command was given", "see `stratavored --help`")),
         Some(Command::Version) => print(concat!("stratavored ", env!("CARGO_PKG_VERSION"), "\n")),
         Some(Command::Config { command: ConfigCommand::Show { source } }) => {
             print(&Config::load(shared.sources())?.show(source))
@@ -111,8 +111,9 @@ fn execute(args: Args) -> Result<(), Failure> {
 /// The configuration, with log output set up by it.
 fn configured(shared: &Shared) -> Result<Config, Failure> {
     let config = Config::load(shared.sources())?.value;
-    log::init(&config.log.quieter(&QUIET))
-        .map_err(|error| Failure::new(Code::Usage, error.to_string(), "correct log.level or log.format"))?;
+    log::init(&config.log.quieter(&QUIET)).map_err(|error| {
+        Failure::saying(Code::Usage, error.to_string(), "correct log.level or log.format")
+    })?;
     Ok(config)
 }
 
@@ -122,7 +123,7 @@ const QUIET: [(&str, &str); 3] = [("openraft", "error"), ("lapin", "off"), ("sql
 
 fn token(file: &std::path::Path) -> Result<stratavore_certs::JoinToken, Failure> {
     stratavore_certs::JoinToken::read(file).map_err(|error| {
-        Failure::new(
+        Failure::saying(
             Code::Usage,
             format!("cannot use the token in {}: {}", file.display(), chain(&error)),
             "make one with `stratavore token create --role node` and store it in a file, or pass `-` and type it",

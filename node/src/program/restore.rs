@@ -307,29 +307,29 @@ fn other_directory(failure: Failure, header: &BackupHeader) -> Failure {
     if failure.code != Code::Conflict {
         return failure;
     }
-    let message = format!("{}; the backup is of cluster {}", failure.message, header.cluster_id);
-    Failure::new(failure.code, message, "restore into an empty directory: nothing is ever overwritten")
+    let message = format!("{}; the backup is of cluster {}", failure.message(), header.cluster_id);
+    Failure::saying(failure.code, message, "restore into an empty directory: nothing is ever overwritten")
 }
 
 fn refused(error: &BackupError) -> Failure {
     let message = chain(error);
     match error {
-        BackupError::Damaged { .. } => Failure::new(
+        BackupError::Damaged { .. } => Failure::saying(
             Code::Corrupt,
             message,
             "take another copy of this backup, or an older one; nothing was restored",
         ),
-        BackupError::Newer { .. } => Failure::new(
+        BackupError::Newer { .. } => Failure::saying(
             Code::Usage,
             message,
             "install the version that made it; `cluster finalize` cannot be taken back (P22)",
         ),
         BackupError::Open(error) => storage::failure(error),
         BackupError::OtherCluster { .. } | BackupError::Refused(_) => {
-            Failure::new(Code::Usage, message, "nothing was restored; name another backup")
+            Failure::saying(Code::Usage, message, "nothing was restored; name another backup")
         }
-        BackupError::Read(_) => Failure::new(Code::Generic, message, ""),
-        BackupError::Io { .. } => Failure::new(
+        BackupError::Read(_) => Failure::saying(Code::Generic, message, ""),
+        BackupError::Io { .. } => Failure::saying(
             Code::Usage,
             message,
             "check the name of the backup, and that the disk has room and the directory is writable",

@@ -33,12 +33,12 @@ pub(crate) async fn open(
 pub(crate) fn failure(error: &OpenError) -> Failure {
     let message = chain(error);
     match error {
-        OpenError::Corrupt { .. } => Failure::new(
+        OpenError::Corrupt { .. } => Failure::saying(
             Code::Corrupt,
             message,
             "keep a copy of the directory, then do what the message says",
         ),
-        OpenError::BelowHighWaterMark { dir, .. } => Failure::new(
+        OpenError::BelowHighWaterMark { dir, .. } => Failure::saying(
             Code::BelowHighWaterMark,
             message,
             format!(
@@ -46,7 +46,7 @@ pub(crate) fn failure(error: &OpenError) -> Failure {
                 dir.display()
             ),
         ),
-        OpenError::OtherVoters { dir, .. } => Failure::new(
+        OpenError::OtherVoters { dir, .. } => Failure::saying(
             Code::Conflict,
             message,
             format!(
@@ -56,24 +56,26 @@ pub(crate) fn failure(error: &OpenError) -> Failure {
                 dir.display()
             ),
         ),
-        OpenError::HalfRecovered { dir, flags } => Failure::new(
+        OpenError::HalfRecovered { dir, flags } => Failure::saying(
             Code::Corrupt,
             message,
             format!("repeat it: `stratavored recover {flags} --data-dir {}`", dir.display()),
         ),
         OpenError::NotRecoverable(_) => {
-            Failure::new(Code::Usage, message, "choose another node's directory, or restore a backup")
+            Failure::saying(Code::Usage, message, "choose another node's directory, or restore a backup")
         }
         OpenError::Locked { .. } | OpenError::Foreign { .. } | OpenError::AlreadyInitialized { .. } => {
-            Failure::new(Code::Conflict, message, "give each node its own --data-dir")
+            Failure::saying(Code::Conflict, message, "give each node its own --data-dir")
         }
         OpenError::UnknownFormat { .. }
         | OpenError::NewerCluster { .. }
         | OpenError::NotInitialized { .. }
-        | OpenError::Timings(_) => Failure::new(Code::Usage, message, ""),
-        OpenError::Core(_) => Failure::new(Code::Fatal, message, "start it again; report it if it stays"),
-        OpenError::Io { .. } => {
-            Failure::new(Code::Fatal, message, "check that the disk has room and the directory is writable")
-        }
+        | OpenError::Timings(_) => Failure::saying(Code::Usage, message, ""),
+        OpenError::Core(_) => Failure::saying(Code::Fatal, message, "start it again; report it if it stays"),
+        OpenError::Io { .. } => Failure::saying(
+            Code::Fatal,
+            message,
+            "check that the disk has room and the directory is writable",
+        ),
     }
 }

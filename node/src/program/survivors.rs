@@ -89,7 +89,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     match verdict {
         Verdict::Lost => Ok(()),
         Verdict::Removed(by) => Err(data_dir::removed(me.0, &format!("{} say so", names(&by)))),
-        Verdict::Serving(by) => Err(Failure::new(
+        Verdict::Serving(by) => Err(Failure::saying(
             Code::Conflict,
             format!("the quorum is not lost: {} answers and serves with one", names(&by)),
             if stratavore_raft::is_half_recovered(dir.path()) {
@@ -98,7 +98,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
                 format!("{run}: it catches up by itself. If it cannot start, {again}")
             },
         )),
-        Verdict::Living(by) => Err(Failure::new(
+        Verdict::Living(by) => Err(Failure::saying(
             Code::Conflict,
             format!("the quorum is not lost: {} lives, and with this node that is one", names(&by)),
             format!(

@@ -205,7 +205,7 @@ impl Server {
             Some(reason) = announced.recv() => reason,
             out = removal.happened(raft.clone()) => return data_dir::out(self.node, &out, &self.data_dir),
         };
-        Failure::new(
+        Failure::saying(
             Code::Fatal,
             format!("the node cannot go on: {reason}"),
             "start it again; if the message names a file or a full disk, see to that first",

@@ -25,7 +25,7 @@ async fn a_taken_port_is_named_for_every_port() {
         let _holder = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], port.unwrap()))).unwrap();
         let failure = Server::start(options(dir.path(), &config)).await.unwrap_err();
         assert_eq!(failure.code, Code::Conflict);
-        assert!(failure.message.contains(&port.unwrap().to_string()), "{failure}");
+        assert!(failure.message().contains(&port.unwrap().to_string()), "{failure}");
         assert!(failure.next.contains(flag), "{failure}");
     }
     let _holder = UdpSocket::bind(SocketAddr::from(([127, 0, 0, 1], daemon.quic_port.unwrap()))).unwrap();
@@ -38,7 +38,7 @@ async fn two_nodes_on_one_directory_are_one_too_many() {
     let node = Node::start().await;
     let failure = Server::start(options(node.dir.path(), &config())).await.unwrap_err();
     assert_eq!(failure.code, Code::Conflict);
-    assert!(failure.message.contains("in use"), "{failure}");
+    assert!(failure.message().contains("in use"), "{failure}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,7 +50,7 @@ async fn a_directory_of_another_cluster_is_refused() {
     }
     let failure = Server::start(options(mine.path(), &one)).await.unwrap_err();
     assert_eq!(failure.code, Code::Conflict, "{failure}");
-    assert!(failure.message.contains("node.json"), "{failure}");
+    assert!(failure.message().contains("node.json"), "{failure}");
     // Its databases under our identity are refused by the storage itself.
     let (mine, one) = {
         let config = config();

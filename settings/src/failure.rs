@@ -1,0 +1,98 @@
+//! What a person reads when one of the programs fails: what, why, and the next step, with an exit code.
+
+use std::error::Error;
+use std::fmt;
+
+use crate::chain;
+
+/// The exit codes of one program.
+pub trait Code: Copy + fmt::Debug {
+    /// For anything without a code of its own.
+    const GENERIC: Self;
+
+    /// The cause of a failure that names none.
+    fn cause(self) -> &'static str;
+
+    /// The next step of a failure that names none.
+    fn next(self) -> &'static str {
+        "look at the log above, then start it again"
+    }
+}
+
+/// A command that failed. An empty cause or next step is filled in by the code.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure<C> {
+    pub code: C,
+    pub error: String,
+    pub cause: String,
+    pub next: String,
+}
+
+impl<C: Code> Failure<C> {
+    /// Each text is one line.
+    pub fn new(code: C, error: impl Into<String>, cause: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { code, error: error.into(), cause: cause.into(), next: next.into() }
+    }
+
+    /// From an error, its sources as the cause.
+    pub fn of(code: C, error: &dyn Error, next: impl Into<String>) -> Self {
+        Self::new(code, error.to_string(), error.source().map(chain).unwrap_or_default(), next)
+    }
+
+    /// From a message of the form `what: why`, as errors print themselves.
+    pub fn saying(code: C, message: impl AsRef<str>, next: impl Into<String>) -> Self {
+        let message = message.as_ref();
+        let (error, cause) = message.split_once(": ").unwrap_or((message, ""));
+        Self::new(code, error, cause, next)
+    }
+
+    /// `what` failed because of `error`, and no code says more.
+    pub fn generic(what: &str, error: &dyn Error) -> Self {
+        Self::new(C::GENERIC, what, chain(error), "")
+    }
+
+    /// What and why in one line, for a log.
+    #[must_use]
+    pub fn message(&self) -> String {
+        if self.cause.is_empty() { self.error.clone() } else { format!("{}: {}", self.error, self.cause) }
+    }
+
+    /// Label and text of each line.
+    #[must_use]
+    pub fn lines(&self) -> [(&'static str, &str); 3] {
+        let cause = if self.cause.is_empty() { self.code.cause() } else { &self.cause };
+        let next = if self.next.is_empty() { self.code.next() } else { &self.next };
+        [("error", &self.error), ("cause", cause), ("next", next)]
+    }
+}
+
+impl<C: Code> fmt::Display for Failure<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.lines().map(|(label, text)| format!("{label}: {text}")).join("\n"))
+    }
+}
+
+impl<C: Code> Error for Failure<C> {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Code for () {
+        const GENERIC: Self = ();
+
+        fn cause(self) -> &'static str {
+            "unknown"
+        }
+    }
+
+    #[test]
+    fn there_are_always_three_lines() {
+        let damaged = Failure::saying((), "/d/LOG is damaged: checksum: at 7", "restore it");
+        assert_eq!(damaged.to_string(), "error: /d/LOG is damaged\ncause: checksum: at 7\nnext: restore it");
+        assert_eq!(damaged.message(), "/d/LOG is damaged: checksum: at 7");
+        let bare = Failure::saying((), "port 7 is taken", "");
+        assert_eq!(bare.to_string(), format!("error: port 7 is taken\ncause: unknown\nnext: {}", ().next()));
+        assert_eq!(bare.message(), "port 7 is taken");
+    }
+}
