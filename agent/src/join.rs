@@ -4,34 +4,16 @@
 //! answer. `agent.json` is written last: it alone says that the host belongs to a cluster.
 
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
-use stratavore_certs::tls::{self, Refusal};
-use stratavore_certs::{Credentials, Identity, JoinToken, KeyPair, Role};
+use stratavore_certs::{Credentials, JoinToken, KeyPair, Role};
+use stratavore_join::{JoinError, Kind};
 use stratavore_proto::v1;
-use stratavore_proto::v1::join_service_client::JoinServiceClient;
 use stratavore_settings::chain;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
-use tonic_types::StatusExt;
-use tracing::{debug, warn};
 
 use crate::args;
 use crate::data_dir::DataDir;
 use crate::failure::{Code, Failure};
 use crate::membership::{Gateway, Membership, Trust};
-
-/// TCP and TLS to one server.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The whole call: the cluster commits the key before it answers.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Rounds over all servers; between them the answer may only have been lost.
-const ROUNDS: u32 = 3;
-const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
 /// Name of the key and certificate files below `pki/`.
 const CREDENTIALS: &str = "host";
@@ -58,8 +40,16 @@ pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     let key = KeyPair::load_or_generate(&dir.pki().join(format!("{CREDENTIALS}.key"))).map_err(|error| {
         Failure::of(Code::Generic, &error, "check the data directory and its permissions")
     })?;
-    let response = redeem(&args, &token, &key, host_id).await?;
-    let membership = keep(&dir, &args, &token, key, response)?;
+    let request = v1::JoinRequest {
+        name: args.name.clone().unwrap_or_else(host_name),
+        labels: args.labels.iter().cloned().collect(),
+        slots: args.slots,
+        host_id,
+        ..stratavore_join::request(&token, &key).map_err(failure)?
+    };
+    let response = stratavore_join::redeem(&args.server, &token, &request).await.map_err(failure)?;
+    let credentials = stratavore_join::credentials(&token, key, &response).map_err(failure)?;
+    let membership = keep(&dir, &args, &credentials, response)?;
     Ok(format!(
         "joined cluster {} as host {} ({})\nrun: stratavore-agent run --data-dir {}",
         membership.cluster_id,
@@ -122,99 +112,17 @@ fn refuse_second_cluster(dir: &DataDir) -> Result<String, Failure> {
     Err(Failure::new(Code::Conflict, "this data directory belongs to a cluster already", cause, next))
 }
 
-/// Asks every server in turn until one has answered.
-async fn redeem(
-    args: &args::Join,
-    token: &JoinToken,
-    key: &KeyPair,
-    host_id: String,
-) -> Result<v1::JoinResponse, Failure> {
-    let csr_der = key.csr_der().map_err(|error| Failure::of(Code::Generic, &error, ""))?;
-    let request = v1::JoinRequest {
-        role: v1::Role::Host.into(),
-        cluster_id: token.cluster_prefix().to_owned(),
-        token_id: token.id().to_owned(),
-        secret: token.secret().reveal().to_vec().into(),
-        csr_der: csr_der.into(),
-        name: args.name.clone().unwrap_or_else(host_name),
-        labels: args.labels.iter().cloned().collect(),
-        slots: args.slots,
-        host_id,
-        names_ca: true,
-        ..Default::default()
+fn failure(error: JoinError) -> Failure {
+    let code = match error {
+        JoinError::Refused { kind, reason, message, next } => return refused(kind, &reason, &message, &next),
+        JoinError::Setup(_) | JoinError::Unusable(_) => Code::Generic,
+        JoinError::OtherCluster(_) => Code::Permission,
+        JoinError::Unanswered(_) => Code::Unreachable,
     };
-    let mut last = None;
-    for round in 0..ROUNDS {
-        if round > 0 {
-            tokio::time::sleep(ROUND_PAUSE).await;
-        }
-        for server in &args.server {
-            match ask(server, token, request.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(Problem::Final(failure)) => return Err(failure),
-                Err(Problem::Again(cause)) => {
-                    warn!(server, cause, "no answer");
-                    last = Some(format!("{server}: {cause}"));
-                }
-            }
-        }
-    }
-    let next =
-        "check the address and that a node runs there; the same token and data directory can be used again";
-    Err(Failure::new(Code::Unreachable, "no node answered the join", last.unwrap_or_default(), next))
+    Failure::saying(code, chain(&error), error.next_step())
 }
 
-enum Problem {
-    Final(Failure),
-    /// Another server, or the same one later, may answer.
-    Again(String),
-}
-
-async fn ask(server: &str, token: &JoinToken, request: v1::JoinRequest) -> Result<v1::JoinResponse, Problem> {
-    let channel = connect(server, token).await?;
-    match JoinServiceClient::new(channel).join(request).await {
-        Ok(response) => Ok(response.into_inner()),
-        Err(status) => Err(judge(&status)),
-    }
-}
-
-/// The pin is verified in the handshake, before the secret is sent.
-async fn connect(server: &str, token: &JoinToken) -> Result<Channel, Problem> {
-    let setup = |error: &dyn std::error::Error| Problem::Final(Failure::of(Code::Generic, error, ""));
-    let config = tls::join_client(token.pin(), token.cluster_prefix()).map_err(|error| setup(&error))?;
-    let endpoint =
-        Endpoint::from_static("https://join").timeout(CALL_TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
-    let server = server.to_owned();
-    let connector = tower::service_fn(move |_| dial(server.clone(), Arc::clone(&config)));
-    endpoint.connect_with_connector(connector).await.map_err(|error| match Refusal::find(&error) {
-        Some(refusal @ (Refusal::Server(_) | Refusal::ForeignServer)) => Problem::Final(Failure::new(
-            Code::Permission,
-            "this is not the cluster that the token was made for; the secret was not sent",
-            refusal.to_string(),
-            "check --server; if the address is right, create a new token on that cluster",
-        )),
-        Some(refusal) => Problem::Again(refusal.to_string()),
-        None => Problem::Again(chain(&error)),
-    })
-}
-
-async fn dial(
-    server: String,
-    config: Arc<rustls::ClientConfig>,
-) -> std::io::Result<TokioIo<tokio_rustls::client::TlsStream<TcpStream>>> {
-    let tcp = TcpStream::connect(&server).await?;
-    tcp.set_nodelay(true)?;
-    Ok(TokioIo::new(TlsConnector::from(config).connect(tls::server_name(), tcp).await?))
-}
-
-/// A refusal is final; everything else may have been a lost answer.
-fn judge(status: &Status) -> Problem {
-    let details = status.get_error_details();
-    let info = details.error_info();
-    let reason = info.map_or("", |info| info.reason.as_str());
-    let told = info.and_then(|info| info.metadata.get("next_step")).cloned();
-    let told = told.filter(|_| reason != "id_taken");
-    debug!(code = ?status.code(), reason, "the join is answered with an error");
+fn refused(kind: Kind, reason: &str, message: &str, told: &str) -> Failure {
     let (code, next) = match reason {
         "token_expired" | "token_used" | "token_revoked" | "token_unknown" => {
             (Code::Permission, "create a new token with `stratavore token create --role host`")
@@ -224,11 +132,10 @@ fn judge(status: &Status) -> Problem {
         // Of a new host the API node chooses the id, and chooses again.
         "id_taken" => (Code::Conflict, "the cluster knows this host: run `stratavore-agent run` with it"),
         "name_taken" | "bad_name" => (Code::Conflict, "join with another --name"),
-        _ => match status.code() {
-            Code::InvalidArgument => (Code::Usage, ""),
-            Code::PermissionDenied | Code::Unauthenticated => (Code::Permission, ""),
-            Code::AlreadyExists | Code::FailedPrecondition | Code::ResourceExhausted => (Code::Conflict, ""),
-            _ => return Problem::Again(status.message().to_owned()),
+        _ => match kind {
+            Kind::Argument => (Code::Usage, ""),
+            Kind::Permission => (Code::Permission, ""),
+            Kind::Conflict => (Code::Conflict, ""),
         },
     };
     let error = if reason.is_empty() {
@@ -236,36 +143,16 @@ fn judge(status: &Status) -> Problem {
     } else {
         format!("the join was refused: {reason}")
     };
-    let next = told.unwrap_or_else(|| next.to_owned());
-    Problem::Final(Failure::new(code, error, status.message(), next))
+    Failure::new(code, error, message, if told.is_empty() || reason == "id_taken" { next } else { told })
 }
 
-/// Checks what the cluster gave and stores it, the membership last.
+/// Stores what the cluster gave, the membership last.
 fn keep(
     dir: &DataDir,
     args: &args::Join,
-    token: &JoinToken,
-    key: KeyPair,
+    credentials: &Credentials,
     response: v1::JoinResponse,
 ) -> Result<Membership, Failure> {
-    let unusable = |cause: String| {
-        Failure::new(
-            Code::Generic,
-            "the cluster's answer cannot be used",
-            cause,
-            "create a new token and join again with another --data-dir",
-        )
-    };
-    token.check_cluster(&response.cluster_id).map_err(|error| unusable(error.to_string()))?;
-    let credentials = Credentials::new(&response.ca_der, &response.certificate_der, key)
-        .map_err(|error| unusable(chain(&error)))?;
-    if credentials.pin().ok() != Some(token.pin()) {
-        return Err(unusable("its CA is not the one that the token pins".into()));
-    }
-    let expected = Identity::Host { cluster: response.cluster_id.clone(), id: response.id.clone() };
-    if *credentials.identity() != expected {
-        return Err(unusable(format!("the certificate is for {}", credentials.identity())));
-    }
     let membership = Membership {
         host_id: response.id,
         name: response.name,

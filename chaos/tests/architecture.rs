@@ -12,17 +12,18 @@ use cargo_metadata::{Metadata, MetadataCommand, Node, PackageId};
 const PREFIX: &str = "stratavore-";
 
 /// Who may know whom, exactly, in its tests too. Nothing knows the last two, which check the others.
-const EDGES: [(&str, &[&str]); 11] = [
+const EDGES: [(&str, &[&str]); 12] = [
     ("model", &[]),
     ("proto", &[]),
     ("certs", &[]),
     ("settings", &[]),
+    ("join", &["certs", "proto", "settings"]),
     ("scheduler", &["model"]),
     ("raft", &["model", "proto"]),
-    ("node", &["certs", "model", "proto", "raft", "scheduler", "settings"]),
-    ("agent", &["certs", "proto", "settings"]),
-    ("cli", &["certs", "proto", "settings"]),
-    ("chaos", &["certs", "proto", "settings"]),
+    ("node", &["certs", "join", "model", "proto", "raft", "scheduler", "settings"]),
+    ("agent", &["certs", "join", "proto", "settings"]),
+    ("cli", &["certs", "join", "proto", "settings"]),
+    ("chaos", &["certs", "join", "proto", "settings"]),
     ("sim", &["agent", "certs", "cli", "model", "node", "proto", "raft", "scheduler", "settings"]),
 ];
 

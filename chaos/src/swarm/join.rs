@@ -2,24 +2,19 @@
 //! A node lets 50 strangers a second in after a burst of 200, so 2,000 hosts take about ten seconds over three nodes.
 //! Tokens are listed for a day, 40,000 at most: that bounds how many hosts a fresh cluster can be given at once.
 
-use std::error::Error as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hyper_util::rt::TokioIo;
-use stratavore_certs::{Credentials, JoinToken, KeyPair, Role, tls};
+use stratavore_certs::{Credentials, JoinToken, KeyPair, Role};
+use stratavore_join::JoinError;
 use stratavore_proto::v1;
-use stratavore_proto::v1::join_service_client::JoinServiceClient;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tokio_rustls::TlsConnector;
-use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::api;
 
@@ -108,17 +103,12 @@ impl Crowd {
         TokenServiceClient::new(self.tokens.clone()).create_token(request).await?;
         let key = KeyPair::generate()?;
         let request = v1::JoinRequest {
-            role: v1::Role::Host.into(),
-            cluster_id: token.cluster_prefix().to_owned(),
-            token_id: token.id().to_owned(),
-            secret: token.secret().reveal().to_vec().into(),
-            csr_der: key.csr_der()?.into(),
             name: format!("{}-{at}", self.prefix),
             slots: self.slots,
-            ..Default::default()
+            ..stratavore_join::request(&token, &key)?
         };
         let answer = redeem(server, &token, request).await?;
-        let credentials = Credentials::new(&answer.ca_der, &answer.certificate_der, key)?;
+        let credentials = stratavore_join::credentials(&token, key, &answer)?;
         Ok(Joined { id: answer.id, name: answer.name, cluster: answer.cluster_id, credentials })
     }
 }
@@ -131,32 +121,12 @@ async fn redeem(
 ) -> anyhow::Result<v1::JoinResponse> {
     let give_up = Instant::now() + BOUND;
     loop {
-        let refused = match connect(server, token).await {
-            Ok(channel) => match JoinServiceClient::new(channel).join(request.clone()).await {
-                Ok(answer) => return Ok(answer.into_inner()),
-                // It is over its rate, and has closed the connection.
-                Err(status) if status.code() == Code::Unavailable || status.source().is_some() => {
-                    status.to_string()
-                }
-                Err(status) => return Err(status).context("a host could not join"),
-            },
-            Err(error) => error.to_string(),
+        let refused = match stratavore_join::ask(server, token, &request).await {
+            // It is over its rate, and has closed the connection.
+            Err(JoinError::Unanswered(cause)) => cause,
+            settled => return settled.context("a host could not join"),
         };
         anyhow::ensure!(Instant::now() < give_up, "no host can join: {refused}");
         sleep(PAUSE).await;
     }
-}
-
-async fn connect(server: &str, token: &JoinToken) -> anyhow::Result<Channel> {
-    let connector = TlsConnector::from(tls::join_client(token.pin(), token.cluster_prefix())?);
-    let server = server.to_owned();
-    let dial = tower::service_fn(move |_: http::Uri| {
-        let (server, connector) = (server.clone(), connector.clone());
-        async move {
-            let tcp = TcpStream::connect(server).await?;
-            tcp.set_nodelay(true)?;
-            Ok::<_, std::io::Error>(TokioIo::new(connector.connect(tls::server_name(), tcp).await?))
-        }
-    });
-    Ok(Endpoint::from_static("http://join").connect_with_connector(dial).await?)
 }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Args;
 use stratavore_certs::{Credentials, JoinToken, KeyPair, Role, tls};
 use stratavore_proto::v1::join_service_client::JoinServiceClient;
-use stratavore_proto::v1::{self, JoinRequest, JoinResponse};
+use stratavore_proto::v1::{JoinRequest, JoinResponse};
 use stratavore_settings::chain;
 use stratavore_settings::context::{Context, Contexts};
 
@@ -129,23 +129,14 @@ fn create_private(dir: Option<&Path>) -> Result<()> {
 async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -> Result<JoinResponse> {
     let failed = |why: String| Failure::new(Exit::Generic, "cannot prepare the login").cause(why);
     let tls = tls::join_client(token.pin(), token.cluster_prefix()).map_err(|error| failed(chain(&error)))?;
-    let csr_der = key.csr_der().map_err(|error| failed(chain(&error)))?;
+    let request = stratavore_join::request(token, key).map_err(|error| failed(chain(&error)))?;
     let client = Client::new(Dialer::new(args.server.clone(), tls), app.globals.timeout, app.globals.debug);
     let wanted = args.user.clone().unwrap_or_else(user_name);
     let ask = async |name: &str| {
         // Redeeming twice with one key is redeeming once, so it is retried like a question.
         client
             .read("log in", async |channel| {
-                let request = JoinRequest {
-                    role: v1::Role::User.into(),
-                    cluster_id: token.cluster_prefix().to_owned(),
-                    token_id: token.id().to_owned(),
-                    secret: token.secret().reveal().to_vec().into(),
-                    csr_der: csr_der.clone().into(),
-                    name: name.to_owned(),
-                    names_ca: true,
-                    ..Default::default()
-                };
+                let request = JoinRequest { name: name.to_owned(), ..request.clone() };
                 JoinServiceClient::new(channel).join(request).await
             })
             .await

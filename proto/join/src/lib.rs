@@ -1,0 +1,199 @@
+//! The client of the join port: a token and a key become a certificate.
+//!
+//! Redeeming a token twice with one key is redeeming it once. So callers store the key first, and a call whose answer may
+//! have been lost is repeated.
+
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use stratavore_certs::tls::{self, Refusal};
+use stratavore_certs::{Credentials, Identity, JoinToken, KeyPair, Role};
+use stratavore_proto::v1::join_service_client::JoinServiceClient;
+use stratavore_proto::v1::{self, JoinRequest, JoinResponse};
+use stratavore_settings::chain;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
+
+/// TCP and TLS to one server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The whole call: the cluster commits the key before it answers.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Rounds over all servers: enough to outlast an election.
+const ROUNDS: u32 = 5;
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// Why there is no certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    #[error("cannot prepare the join")]
+    Setup(#[from] stratavore_certs::Error),
+    #[error("this is not the cluster that the token was made for; the secret was not sent")]
+    OtherCluster(#[source] Refusal),
+    /// The cluster's last word; `reason` and `next` are empty where it gave none.
+    #[error("the join was refused: {message}")]
+    Refused { kind: Kind, reason: String, message: String, next: String },
+    /// Another server, or the same one later, may answer.
+    #[error("no node answered the join: {0}")]
+    Unanswered(String),
+    #[error("the cluster's answer cannot be used: {0}")]
+    Unusable(String),
+}
+
+/// What a refusal is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Argument,
+    Permission,
+    Conflict,
+}
+
+impl JoinError {
+    /// For whoever typed `join`; empty when there is none to name.
+    #[must_use]
+    pub fn next_step(&self) -> &str {
+        match self {
+            Self::Setup(_) => "",
+            Self::OtherCluster(_) => {
+                "check --server; if the address is right, create a new token on that cluster"
+            }
+            Self::Refused { next, .. } => next,
+            Self::Unanswered(_) => {
+                "check --server (the join port, default 50054); the same token and --data-dir can be used again"
+            }
+            Self::Unusable(_) => "create a new token and join again with another --data-dir",
+        }
+    }
+}
+
+/// The fields that every role sends.
+///
+/// # Errors
+/// [`JoinError::Setup`].
+pub fn request(token: &JoinToken, key: &KeyPair) -> Result<JoinRequest, JoinError> {
+    let role = match token.role() {
+        Role::Node => v1::Role::Node,
+        Role::Host => v1::Role::Host,
+        Role::User => v1::Role::User,
+    };
+    Ok(JoinRequest {
+        role: role.into(),
+        cluster_id: token.cluster_prefix().to_owned(),
+        token_id: token.id().to_owned(),
+        secret: token.secret().reveal().to_vec().into(),
+        csr_der: key.csr_der()?.into(),
+        names_ca: true,
+        ..Default::default()
+    })
+}
+
+/// Asks every server in turn until one has answered.
+///
+/// # Errors
+/// The first that is final, or the last [`JoinError::Unanswered`].
+pub async fn redeem(
+    servers: &[String],
+    token: &JoinToken,
+    request: &JoinRequest,
+) -> Result<JoinResponse, JoinError> {
+    let mut last = String::new();
+    for round in 0..ROUNDS {
+        if round > 0 {
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+        for server in servers {
+            match ask(server, token, request).await {
+                Err(JoinError::Unanswered(cause)) => {
+                    tracing::warn!(server, cause, "no answer");
+                    last = format!("{server}: {cause}");
+                }
+                settled => return settled,
+            }
+        }
+    }
+    Err(JoinError::Unanswered(last))
+}
+
+/// Asks one server once.
+///
+/// # Errors
+/// All but [`JoinError::Unanswered`] are final.
+pub async fn ask(server: &str, token: &JoinToken, request: &JoinRequest) -> Result<JoinResponse, JoinError> {
+    let answer = JoinServiceClient::new(connect(server, token).await?).join(request.clone()).await;
+    Ok(answer.map_err(|status| error_of(&status))?.into_inner())
+}
+
+/// The pin is verified in the handshake, before the secret is sent.
+async fn connect(server: &str, token: &JoinToken) -> Result<Channel, JoinError> {
+    let connector = TlsConnector::from(tls::join_client(token.pin(), token.cluster_prefix())?);
+    let server = server.to_owned();
+    let dial = tower::service_fn(move |_| {
+        let (server, connector) = (server.clone(), connector.clone());
+        async move {
+            let tcp = TcpStream::connect(server).await?;
+            tcp.set_nodelay(true)?;
+            connector.connect(tls::server_name(), tcp).await.map(TokioIo::new)
+        }
+    });
+    let endpoint =
+        Endpoint::from_static("http://join.invalid").timeout(CALL_TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
+    endpoint.connect_with_connector(dial).await.map_err(|error| match Refusal::find(&error) {
+        Some(refusal @ (Refusal::Server(_) | Refusal::ForeignServer)) => JoinError::OtherCluster(refusal),
+        Some(refusal) => JoinError::Unanswered(refusal.to_string()),
+        None => JoinError::Unanswered(chain(&error)),
+    })
+}
+
+fn error_of(status: &Status) -> JoinError {
+    let message = status.message().to_owned();
+    let kind = match status.code() {
+        Code::InvalidArgument => Kind::Argument,
+        Code::PermissionDenied | Code::Unauthenticated | Code::NotFound => Kind::Permission,
+        Code::AlreadyExists | Code::FailedPrecondition | Code::ResourceExhausted => Kind::Conflict,
+        _ => return JoinError::Unanswered(message),
+    };
+    let info = status.get_details_error_info();
+    let (reason, mut metadata) = info.map_or_else(Default::default, |info| (info.reason, info.metadata));
+    JoinError::Refused { kind, reason, message, next: metadata.remove("next_step").unwrap_or_default() }
+}
+
+/// The certificate of an answer, believed only as far as it fits the token and the key.
+///
+/// # Errors
+/// [`JoinError::Unusable`].
+pub fn credentials(token: &JoinToken, key: KeyPair, answer: &JoinResponse) -> Result<Credentials, JoinError> {
+    token.check_cluster(&answer.cluster_id).map_err(|error| JoinError::Unusable(error.to_string()))?;
+    let credentials = Credentials::new(&answer.ca_der, &answer.certificate_der, key)
+        .map_err(|error| JoinError::Unusable(chain(&error)))?;
+    if credentials.pin().ok() != Some(token.pin()) {
+        return Err(JoinError::Unusable("its CA is not the one that the token pins".to_owned()));
+    }
+    let cluster = answer.cluster_id.clone();
+    let expected = match token.role() {
+        Role::Node => answer.id.parse().ok().map(|id| Identity::Node { cluster, id }),
+        Role::Host => Some(Identity::Host { cluster, id: answer.id.clone() }),
+        Role::User => Some(Identity::User { cluster, name: answer.name.clone() }),
+    };
+    if expected.as_ref() != Some(credentials.identity()) {
+        return Err(JoinError::Unusable(format!("the certificate is for {}", credentials.identity())));
+    }
+    Ok(credentials)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refusal_is_final() {
+        for code in [Code::Unavailable, Code::Unknown, Code::Cancelled, Code::DeadlineExceeded] {
+            assert!(matches!(error_of(&Status::new(code, "")), JoinError::Unanswered(_)), "{code}");
+        }
+        assert!(matches!(
+            error_of(&Status::not_found("")),
+            JoinError::Refused { kind: Kind::Permission, .. }
+        ));
+    }
+}
