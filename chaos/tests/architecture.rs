@@ -12,18 +12,19 @@ use cargo_metadata::{Metadata, MetadataCommand, Node, PackageId};
 const PREFIX: &str = "stratavore-";
 
 /// Who may know whom, exactly, in its tests too. Nothing knows the last two, which check the others.
-const EDGES: [(&str, &[&str]); 12] = [
+const EDGES: [(&str, &[&str]); 13] = [
     ("model", &[]),
     ("proto", &[]),
     ("certs", &[]),
     ("settings", &[]),
     ("join", &["certs", "proto", "settings"]),
+    ("servers", &["settings"]),
     ("scheduler", &["model"]),
     ("raft", &["model", "proto"]),
     ("node", &["certs", "join", "model", "proto", "raft", "scheduler", "settings"]),
     ("agent", &["certs", "join", "proto", "settings"]),
-    ("cli", &["certs", "join", "proto", "settings"]),
-    ("chaos", &["certs", "join", "proto", "settings"]),
+    ("cli", &["certs", "join", "proto", "servers", "settings"]),
+    ("chaos", &["certs", "join", "proto", "servers", "settings"]),
     ("sim", &["agent", "certs", "cli", "model", "node", "proto", "raft", "scheduler", "settings"]),
 ];
 

@@ -1,8 +1,7 @@
 //! A Postgres of its own: `initdb` in a temporary directory, a free port, fsync as in production.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, chown};
-use std::os::unix::process::CommandExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -28,10 +27,8 @@ const RESTARTS: u32 = 20;
 #[derive(Debug)]
 pub struct Postgres {
     directory: tempfile::TempDir,
-    programs: PathBuf,
+    installed: stratavore_servers::Postgres,
     port: u16,
-    /// Of the unprivileged user, when the test runs as root, whom Postgres refuses.
-    owner: Option<(u32, u32)>,
     process: Option<Spawned>,
 }
 
@@ -57,12 +54,10 @@ impl Postgres {
     /// A place for a server.
     fn prepare() -> Self {
         let directory = tempfile::Builder::new().prefix("svx-pg-").tempdir_in("/tmp").expect("a directory");
-        let owner = owner();
+        let installed = stratavore_servers::Postgres::find().expect("`deploy/packages.sh test` installs it");
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).expect("open the directory");
-        if let Some((uid, gid)) = owner {
-            chown(directory.path(), Some(uid), Some(gid)).expect("give the directory to postgres");
-        }
-        Self { directory, programs: programs(), port: Ports::free().grpc, owner, process: None }
+        installed.give(directory.path()).expect("give the directory to postgres");
+        Self { directory, installed, port: Ports::free().grpc, process: None }
     }
 
     /// A running replica of this server: it has everything and takes no writes.
@@ -102,12 +97,7 @@ impl Postgres {
     }
 
     fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.programs.join(program));
-        command.current_dir(self.directory.path()).env("HOME", self.directory.path()).env("LC_ALL", "C");
-        if let Some((uid, gid)) = self.owner {
-            command.uid(uid).gid(gid);
-        }
-        command
+        self.installed.command(program, self.directory.path())
     }
 
     /// The port on 127.0.0.1.
@@ -150,10 +140,8 @@ impl Postgres {
     }
 
     fn spawn(&mut self) {
-        let mut command = self.command("postgres");
-        command.arg("-D").arg(self.path("data")).arg("-p").arg(self.port.to_string());
-        command.arg("-k").arg(self.directory.path());
-        command.args(["-c", "listen_addresses=127.0.0.1", "-c", "max_connections=50"]);
+        let mut command = self.installed.server(self.directory.path(), self.port);
+        command.arg("-k").arg(self.directory.path()).args(["-c", "max_connections=50"]);
         // How late a row is committed can then be asked of the server.
         command.args(["-c", "track_commit_timestamp=on"]);
         self.process = Some(Spawned::start("postgres", &mut command, &self.path("log")));
@@ -286,29 +274,4 @@ impl Drop for Postgres {
             process.kill9();
         }
     }
-}
-
-/// The newest installed Postgres.
-fn programs() -> PathBuf {
-    let mut found: Vec<PathBuf> = fs::read_dir("/usr/lib/postgresql")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path().join("bin"))
-        .filter(|path| path.join("initdb").exists())
-        .collect();
-    found.sort();
-    found.pop().expect("Postgres is not installed; `deploy/packages.sh test` or `apt-get install postgresql`")
-}
-
-/// The user `postgres`, for root.
-fn owner() -> Option<(u32, u32)> {
-    if !rustix::process::getuid().is_root() {
-        return None;
-    }
-    let users = fs::read_to_string("/etc/passwd").expect("read /etc/passwd");
-    let line = users.lines().find(|line| line.starts_with("postgres:"));
-    let line = line.expect("there is no user postgres; `apt-get install postgresql` makes one");
-    let numbers: Vec<u32> = line.split(':').skip(2).take(2).filter_map(|n| n.parse().ok()).collect();
-    Some((numbers[0], numbers[1]))
 }

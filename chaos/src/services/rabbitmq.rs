@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::ops::Deref;
-use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::json;
+use stratavore_servers::ErlangNode;
 
 use crate::eventually::eventually;
 use crate::ports::Ports;
@@ -28,10 +29,8 @@ pub const CLOSED: &str = "closed";
 #[derive(Debug)]
 pub struct Rabbitmq {
     directory: tempfile::TempDir,
-    programs: PathBuf,
-    ports: Ports,
+    command: Command,
     vhost: Vhost,
-    name: String,
     epmd: Spawned,
     process: Option<Spawned>,
 }
@@ -72,48 +71,25 @@ impl Rabbitmq {
     fn configured(vhost: &str, more: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("svx-mq-").tempdir_in("/tmp").expect("a directory");
         let ports = Ports::free();
-        let cookie = directory.path().join(".erlang.cookie");
-        fs::write(&cookie, uuid::Uuid::new_v4().simple().to_string()).expect("write the cookie");
-        fs::set_permissions(&cookie, fs::Permissions::from_mode(0o400)).expect("close the cookie");
-        let text = format!("listeners.tcp.1 = 127.0.0.1:{}\nlog.file.level = info\n{more}", ports.grpc);
-        fs::write(directory.path().join("rabbitmq.conf"), text).expect("write the broker's configuration");
-        fs::write(directory.path().join("plugins"), "[].\n").expect("write the list of plugins");
-        let programs = programs();
-        only_the_broker(&programs, &directory.path().join("installed"));
-        // Started here, so that it is a child whose number is known, not a daemon that outlives the test.
-        let mut epmd = Command::new("epmd");
-        epmd.args(["-address", "127.0.0.1", "-port", &ports.join.to_string()]);
-        let epmd = Spawned::start("epmd", &mut epmd, &directory.path().join("epmd.log"));
-        let name = format!("svx{}@localhost", ports.grpc);
+        let installed = stratavore_servers::Rabbitmq::find().expect("`deploy/packages.sh test` installs it");
+        let settings = format!("log.file.level = info\n{more}");
+        stratavore_servers::Rabbitmq::prepare(directory.path(), ports.grpc, &settings)
+            .expect("write the broker's files");
+        let plugins = directory.path().join("installed");
+        only_the_broker(&installed.plugins(), &plugins);
+        let node = ErlangNode {
+            name: format!("svx{}", ports.grpc),
+            distribution_port: ports.raft,
+            epmd_port: ports.join,
+        };
+        let epmd =
+            Spawned::start("epmd", &mut node.epmd(directory.path()), &directory.path().join("epmd.log"));
+        let mut command = installed.server(directory.path(), &node);
+        command.env("RABBITMQ_PLUGINS_DIR", plugins);
         let vhost = Vhost { port: ports.grpc, name: vhost.to_owned() };
-        let mut broker = Self { directory, programs, ports, vhost, name, epmd, process: None };
+        let mut broker = Self { directory, command, vhost, epmd, process: None };
         broker.run();
         broker
-    }
-
-    fn command(&self) -> Command {
-        let path = |name: &str| self.directory.path().join(name);
-        let mut command = Command::new(self.programs.join("rabbitmq-server"));
-        command
-            .current_dir(self.directory.path())
-            .env("HOME", self.directory.path())
-            .env("LC_ALL", "C.UTF-8")
-            .env("ERL_EPMD_PORT", self.ports.join.to_string())
-            .env("ERL_EPMD_ADDRESS", "127.0.0.1")
-            .env("RABBITMQ_NODENAME", &self.name)
-            .env("RABBITMQ_DIST_PORT", self.ports.raft.to_string())
-            .env("RABBITMQ_MNESIA_BASE", path("mnesia"))
-            .env("RABBITMQ_LOG_BASE", path("log"))
-            .env("RABBITMQ_CONF_ENV_FILE", path("none"))
-            .env("RABBITMQ_CONFIG_FILE", path("rabbitmq.conf"))
-            .env("RABBITMQ_ENABLED_PLUGINS_FILE", path("plugins"))
-            .env("RABBITMQ_PLUGINS_DIR", path("installed"))
-            // Idle schedulers sleep instead of spinning: tests share the processors.
-            .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "+sbwt none +sbwtdcpu none +sbwtdio none")
-            // The script then becomes the broker instead of watching it, so that its number is the broker's.
-            .env("RABBITMQ_ALLOW_INPUT", "1")
-            .arg("-noinput");
-        command
     }
 
     /// Starts the broker, again if it was stopped or killed, and waits until it takes connections.
@@ -122,11 +98,10 @@ impl Rabbitmq {
     /// When it does not come up.
     #[track_caller]
     pub fn run(&mut self) {
-        let mut command = self.command();
         let log = self.directory.path().join("out.log");
         let completed = |log: &str| log.matches("completed with").count();
         let before = completed(&fs::read_to_string(&log).unwrap_or_default());
-        self.process = Some(Spawned::start("rabbitmq", &mut command, &log));
+        self.process = Some(Spawned::start("rabbitmq", &mut self.command, &log));
         eventually("RabbitMQ to be up", READY_WITHIN, || {
             let process = self.process.as_mut().ok_or("it was not started")?;
             if let Some(status) = process.ended() {
@@ -191,29 +166,12 @@ impl Drop for Rabbitmq {
 
 /// A directory of plugins that has the broker and none of the forty others, all of which a start would look through: a
 /// quarter of the processor time that it takes.
-fn only_the_broker(programs: &Path, into: &Path) {
+fn only_the_broker(all: &Path, into: &Path) {
     fs::create_dir(into).expect("make a directory of plugins");
-    for installed in
-        fs::read_dir(programs.with_file_name("plugins")).expect("read the broker's files").flatten()
-    {
+    for installed in fs::read_dir(all).expect("read the broker's files").flatten() {
         let name = installed.file_name();
         if name.to_string_lossy().starts_with("rabbit-") {
             symlink(installed.path(), into.join(name)).expect("link the broker");
         }
     }
-}
-
-/// The scripts of the installed broker; those on PATH would change the user.
-fn programs() -> PathBuf {
-    let mut found: Vec<PathBuf> = fs::read_dir("/usr/lib/rabbitmq/lib")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path().join("sbin"))
-        .filter(|path| path.join("rabbitmq-server").exists())
-        .collect();
-    found.sort();
-    found
-        .pop()
-        .expect("RabbitMQ is not installed; `deploy/packages.sh test` or `apt-get install rabbitmq-server`")
 }

@@ -3,16 +3,15 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::unix::fs::{DirBuilderExt, chown};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::getuid;
 use serde::{Deserialize, Serialize};
+use stratavore_servers::{ErlangNode, Missing, Postgres, Rabbitmq};
 use stratavore_settings::write::replace_private;
 use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
 use uuid::Uuid;
 
 use super::child::{last_words, open_log};
@@ -220,83 +219,50 @@ fn free_port(after: u16) -> Result<u16> {
     })
 }
 
-/// The newest of the installed versions below `base`, by a program in it.
-fn installed(base: &str, inner: &str, program: &str, package: &str) -> Result<PathBuf> {
-    let versions = std::fs::read_dir(base).into_iter().flatten().flatten();
-    let mut found: Vec<PathBuf> =
-        versions.map(|entry| entry.path().join(inner)).filter(|path| path.join(program).exists()).collect();
-    found.sort();
-    found.pop().ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("the program {program} is missing"))
-            .cause(format!("it was looked for below {base}"))
-            .next(format!("sudo apt-get install -y {package}"))
-    })
-}
-
-/// User and group of `postgres`, for root, whom Postgres refuses.
-fn unprivileged() -> Result<Option<(u32, u32)>> {
-    if !getuid().is_root() {
-        return Ok(None);
+impl From<Missing> for Failure {
+    fn from(missing: Missing) -> Self {
+        Self::new(Exit::NotFound, missing.to_string())
+            .cause(missing.cause)
+            .next(format!("sudo apt-get install -y {}", missing.package))
     }
-    let users =
-        std::fs::read_to_string("/etc/passwd").map_err(|error| failed("cannot read /etc/passwd", &error))?;
-    let line = users.lines().find(|line| line.starts_with("postgres:"));
-    let numbers: Vec<u32> =
-        line.unwrap_or_default().split(':').skip(2).take(2).filter_map(|n| n.parse().ok()).collect();
-    match numbers[..] {
-        [uid, gid] => Ok(Some((uid, gid))),
-        _ => Err(Failure::new(
-            Exit::NotFound,
-            "there is no user postgres, and Postgres refuses to run as root",
-        )
-        .next("sudo apt-get install -y postgresql")),
-    }
-}
-
-fn postgres_command(program: &str, directory: &Path) -> Result<Command> {
-    let programs = installed("/usr/lib/postgresql", "bin", "initdb", "postgresql")?;
-    let mut command = Command::new(programs.join(program));
-    command.current_dir(directory).env("HOME", directory).env("LC_ALL", "C");
-    if let Some((uid, gid)) = unprivileged()? {
-        command.uid(uid).gid(gid);
-    }
-    Ok(command)
 }
 
 async fn make_postgres(layout: &Layout) -> Result<Server> {
-    let owner = unprivileged()?;
-    let directory = match owner {
-        None => layout.data("postgres"),
-        Some(_) => Path::new(SHARED).join(format!("postgres-{}", Uuid::new_v4().simple())),
+    let postgres = Postgres::find()?;
+    let directory = if postgres.changes_user() {
+        Path::new(SHARED).join(format!("postgres-{}", Uuid::new_v4().simple()))
+    } else {
+        layout.data("postgres")
     };
     let make = || -> io::Result<()> {
-        if owner.is_some() {
+        if postgres.changes_user() {
             std::fs::DirBuilder::new().recursive(true).mode(0o755).create(SHARED)?;
         }
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        owner.map_or(Ok(()), |(uid, gid)| chown(&directory, Some(uid), Some(gid)))
+        postgres.give(&directory)
     };
     make().map_err(|error| failed("cannot make the directory of Postgres", &error))?;
     let password = Uuid::new_v4().simple().to_string();
     let (data, secret) = (directory.join("data"), directory.join("secret"));
     let hand_over = || -> io::Result<()> {
         std::fs::write(&secret, &password)?;
-        owner.map_or(Ok(()), |(uid, gid)| chown(&secret, Some(uid), Some(gid)))
+        postgres.give(&secret)
     };
     hand_over().map_err(|error| failed("cannot write the password for initdb", &error))?;
-    let mut initdb = postgres_command("initdb", &directory)?;
+    let mut initdb = postgres.command("initdb", &directory);
     initdb.args(["--auth=scram-sha-256", "--username", USER, "--encoding=UTF8", "--pwfile"]).arg(&secret);
     initdb.arg("--pgdata").arg(&data);
     fed(initdb, "", "initdb").await?;
     std::fs::remove_file(&secret).map_err(|error| failed("cannot remove the password for initdb", &error))?;
-    let mut single = postgres_command("postgres", &directory)?;
+    let mut single = postgres.command("postgres", &directory);
     single.arg("--single").arg("-D").arg(&data).arg("postgres");
     fed(single, &format!("CREATE DATABASE {DATABASE};\n"), "postgres").await?;
     Ok(Server { directory, port: free_port(FIRST_PORT)?, password, process: None, names: None })
 }
 
 /// Runs a program to its end with something on its stdin.
-async fn fed(mut command: Command, input: &str, name: &str) -> Result<()> {
+async fn fed(command: Command, input: &str, name: &str) -> Result<()> {
+    let mut command = tokio::process::Command::from(command);
     let what = format!("{name} cannot be run");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| failed(&what, &error))?;
@@ -313,9 +279,8 @@ async fn fed(mut command: Command, input: &str, name: &str) -> Result<()> {
 }
 
 fn run_postgres(layout: &Layout, server: &mut Server) -> Result<()> {
-    let mut command = postgres_command("postgres", &server.directory)?;
-    command.arg("-D").arg(server.directory.join("data")).args(["-p", &server.port.to_string()]);
-    command.args(["-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories="]);
+    let mut command = Postgres::find()?.server(&server.directory, server.port);
+    command.args(["-c", "unix_socket_directories="]);
     server.process = Some(detached(layout, "postgres", command)?);
     Ok(())
 }
@@ -324,52 +289,26 @@ fn make_rabbitmq(layout: &Layout) -> Result<Server> {
     let directory = layout.data("rabbitmq");
     let password = Uuid::new_v4().simple().to_string();
     let port = free_port(FIRST_PORT + 200)?;
-    let make = || -> io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        // Each as durable as the record that says that they are there.
-        replace_private(&directory.join(".erlang.cookie"), Uuid::new_v4().simple().to_string().as_bytes())?;
-        let text =
-            format!("listeners.tcp.1 = 127.0.0.1:{port}\ndefault_user = {USER}\ndefault_pass = {password}\n");
-        replace_private(&directory.join("rabbitmq.conf"), text.as_bytes())?;
-        replace_private(&directory.join("plugins"), b"[].\n")
-    };
-    make().map_err(|error| failed("cannot make the directory of RabbitMQ", &error))?;
+    Rabbitmq::prepare(&directory, port, &format!("default_user = {USER}\ndefault_pass = {password}\n"))
+        .map_err(|error| failed("cannot make the directory of RabbitMQ", &error))?;
     Ok(Server { directory, port, password, process: None, names: None })
 }
 
 fn run_rabbitmq(layout: &Layout, server: &mut Server) -> Result<()> {
-    let programs = installed("/usr/lib/rabbitmq/lib", "sbin", "rabbitmq-server", "rabbitmq-server")?;
-    let (distribution, names) = (free_port(FIRST_PORT + 400)?, free_port(FIRST_PORT + 600)?);
-    let directory = &server.directory;
-    // A child of ours, so that its number is known: by itself it would stay behind.
-    let mut epmd = Command::new("epmd");
-    epmd.args(["-address", "127.0.0.1", "-port", &names.to_string()]).current_dir(directory);
-    server.names = Some(detached(layout, "epmd", epmd)?);
-    let mut command = Command::new(programs.join("rabbitmq-server"));
-    command
-        .arg("-noinput")
-        .current_dir(directory)
-        .env("HOME", directory)
-        .env("LC_ALL", "C.UTF-8")
-        .env("ERL_EPMD_PORT", names.to_string())
-        .env("ERL_EPMD_ADDRESS", "127.0.0.1")
-        .env("RABBITMQ_NODENAME", "stratavore-local@localhost")
-        .env("RABBITMQ_DIST_PORT", distribution.to_string())
-        // Erlang listens everywhere by itself.
-        .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "-kernel inet_dist_use_interface {127,0,0,1}")
-        .env("RABBITMQ_MNESIA_BASE", directory.join("mnesia"))
-        .env("RABBITMQ_LOG_BASE", directory.join("log"))
-        .env("RABBITMQ_CONF_ENV_FILE", directory.join("none"))
-        .env("RABBITMQ_CONFIG_FILE", directory.join("rabbitmq.conf"))
-        .env("RABBITMQ_ENABLED_PLUGINS_FILE", directory.join("plugins"))
-        // The script then becomes the broker instead of watching it.
-        .env("RABBITMQ_ALLOW_INPUT", "1");
+    let node = ErlangNode {
+        name: "stratavore-local".to_owned(),
+        distribution_port: free_port(FIRST_PORT + 400)?,
+        epmd_port: free_port(FIRST_PORT + 600)?,
+    };
+    let command = Rabbitmq::find()?.server(&server.directory, &node);
+    server.names = Some(detached(layout, "epmd", node.epmd(&server.directory))?);
     server.process = Some(detached(layout, "rabbitmq", command)?);
     Ok(())
 }
 
 /// Starts a program that stays, its log in a file.
-fn detached(layout: &Layout, name: &str, mut command: Command) -> Result<Process> {
+fn detached(layout: &Layout, name: &str, command: Command) -> Result<Process> {
+    let mut command = tokio::process::Command::from(command);
     let what = format!("cannot start {name}");
     let log = open_log(&layout.log(name)).map_err(|error| failed(&what, &error))?;
     let log_too = log.try_clone().map_err(|error| failed(&what, &error))?;
