@@ -6,6 +6,7 @@
 //! `shim.lock` (held for life), `shim.json`, `exit`, `log/`.
 
 pub mod blank;
+mod clients;
 pub(crate) mod countdown;
 pub mod deadline;
 pub(crate) mod doors;

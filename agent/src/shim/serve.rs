@@ -15,21 +15,19 @@ use super::fence::{Fence, Kind, descend};
 use super::footprint::forget_code;
 use super::fork;
 use super::ladder::{Ladder, Step};
-use super::log::{kind as log_kind, wall_ms, writer::LogWriter};
+use super::log::writer::LogWriter;
+use super::log::{kind as log_kind, wall_ms};
 use super::program::{INPUT_MAX, Program};
 use super::screen::Screen;
 use super::signals::next_signal;
 use super::state::{Outcome, State};
-use super::viewer::{Client, Need};
+use super::viewer::Client;
 use super::wait::now_ms;
-use super::wire::{self, CHUNK_BYTES_MAX, Stream, kind};
-
-/// Connections at once. Each viewer may queue 256 KiB, so this bounds the shim at 64 MiB in the worst case.
-const CLIENTS_MAX: usize = 256;
+use super::wire::{CHUNK_BYTES_MAX, Stream};
 
 /// A shim that has started, or lost a viewer, gives back the code it needed for that when this much time has passed:
 /// short commands have ended by then, and a viewer may come back at once.
-const SETTLE_MS: u64 = 500;
+pub(super) const SETTLE_MS: u64 = 500;
 
 /// After the reaping, viewers that are behind get this long to take the rest; the log has it for those who do not.
 const LINGER_MS: u64 = 10_000;
@@ -49,7 +47,7 @@ pub(super) struct Shim {
     pub(super) driver: Option<u64>,
     /// How much of the counted inputs the program has been given.
     pub(super) taken: Taken,
-    next_client: u64,
+    pub(super) next_client: u64,
     command_ended: Option<Ended>,
     tree_gone: bool,
     pub(super) finished: bool,
@@ -326,95 +324,5 @@ impl Shim {
         self.fence.remove();
         // Whoever was told makes it durable, too; before anybody may let this process go, the block is on disk.
         drop(self.reserved.sync());
-    }
-
-    fn client(&mut self, at: usize, readable: bool, writable: bool) {
-        let Some(client) = self.clients.get_mut(at) else { return };
-        if writable {
-            client.flush();
-        }
-        if readable {
-            client.receive();
-            while let Some((kind, body)) = self.clients[at].next_frame() {
-                self.request(at, kind, &body);
-            }
-        }
-    }
-
-    fn accept(&mut self, listener: &Doors) {
-        while let Ok((stream, _)) = listener.accept() {
-            if !super::is_allowed(&stream)
-                || self.clients.len() >= CLIENTS_MAX
-                || stream.set_nonblocking(true).is_err()
-            {
-                continue;
-            }
-            self.clients.push(Client::new(self.next_client, stream));
-            self.next_client += 1;
-        }
-    }
-
-    /// Gives every viewer what it has room for, and sends what is queued.
-    pub(super) fn serve_viewers(&mut self) {
-        let (end, snapshots) = (self.log.end(), self.screen.is_some());
-        for at in 0..self.clients.len() {
-            self.tell_taken(at);
-            self.clients[at].flush();
-            loop {
-                match self.clients[at].refill(end, snapshots) {
-                    Need::Snapshot => {
-                        let frame = self.snapshot_frame();
-                        self.clients[at].snapshot(frame);
-                        let frame = self.driver_frame(at);
-                        self.clients[at].push(frame);
-                    }
-                    Need::Exit if self.finished => {
-                        let frame = wire::frame(kind::EXIT, self.state.record());
-                        self.clients[at].exit(frame);
-                    }
-                    Need::Exit | Need::Nothing => break,
-                }
-            }
-            self.clients[at].flush();
-        }
-    }
-
-    fn snapshot_frame(&mut self) -> Vec<u8> {
-        let offset = self.log.end();
-        let Some(screen) = &mut self.screen else { return wire::raw_frame(kind::DONE, &[]) };
-        let data = screen.snapshot().into();
-        let size = Some(screen.size().wire());
-        wire::frame(kind::SNAPSHOT, &stratavore_proto::v1::AttachSnapshot { data, offset, size })
-    }
-
-    /// Tells every watcher the present status.
-    pub(super) fn tell_watchers(&mut self) {
-        let viewers = self.clients.iter().filter(|client| client.viewer.is_some()).count();
-        self.state.refresh(self.log.end(), viewers);
-        let frame = wire::frame(kind::STATUS, self.state.record());
-        for client in self.clients.iter_mut().filter(|client| client.watching) {
-            client.push(frame.clone());
-        }
-    }
-
-    fn bury_clients(&mut self) {
-        let before = self.clients.iter().filter(|client| client.viewer.is_some()).count();
-        let driver = self.driver;
-        self.clients.retain(|client| !client.dead);
-        if self.clients.iter().filter(|client| client.viewer.is_some()).count() == before {
-            return;
-        }
-        if driver.is_some_and(|id| self.clients.iter().all(|client| client.id != id)) {
-            self.set_driver(None);
-        }
-        self.settle_at = Some(now_ms() + SETTLE_MS);
-        self.tell_watchers();
-        self.serve_viewers();
-    }
-
-    fn flush_all(&mut self) {
-        for client in &mut self.clients {
-            client.flush();
-        }
     }
 }

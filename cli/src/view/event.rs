@@ -3,11 +3,10 @@
 use serde::Serialize;
 use stratavore_proto::v1;
 
-use super::json::known;
-use super::runner::epoch_text;
+use super::json::{self, known};
 use super::style::{BAD, CARE, GOOD, PLAIN, QUIET, paint};
 use super::table::{Cell, Table};
-use super::{json, time};
+use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 use crate::filter;
@@ -105,6 +104,11 @@ fn style_of(kind: &str) -> anstyle::Style {
         "runner.stopped" => QUIET,
         _ => PLAIN,
     }
+}
+
+/// `1.42`.
+pub(crate) fn epoch_text(epoch: &v1::Epoch) -> String {
+    format!("{}.{}", epoch.incarnation, epoch.index)
 }
 
 #[cfg(test)]

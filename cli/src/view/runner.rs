@@ -1,14 +1,17 @@
-//! Runners, as table, in detail, and as JSON.
+//! Runners, as table and as JSON.
 
-use std::time::Duration;
+mod detail;
+
+pub(crate) use detail::print_detail;
 
 use serde::Serialize;
 use stratavore_proto::v1::{self, RunnerState};
 
-use super::json::{self, List, known};
+use super::event::epoch_text;
+use super::json::known;
 use super::style::{self, QUIET};
-use super::table::{Cell, Table, fields};
-use super::{event, time};
+use super::table::{Cell, Table};
+use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 
@@ -105,22 +108,6 @@ pub(crate) fn print(output: Output, runners: &[v1::Runner], verbose: bool) -> Re
     })
 }
 
-/// Prints one runner with everything about it, and its newest events.
-///
-/// # Errors
-/// When stdout is closed.
-pub(crate) fn print_detail(output: Output, runner: &v1::Runner, events: &[v1::Event]) -> Result<()> {
-    if output == Output::Json {
-        return json::print(&List::new("RunnerList", vec![RunnerJson::from(runner)]));
-    }
-    let mut text = detail(runner);
-    if !events.is_empty() {
-        text.push('\n');
-        text.push_str(&event::table(events).render(super::table::stdout_columns()));
-    }
-    super::print(&text)
-}
-
 /// The table of runners.
 pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
     let mut heads = vec!["NAME", "ID", "PROJECT", "STATE", "HOST", "AGE"];
@@ -203,96 +190,6 @@ fn last_exit(runner: &v1::Runner) -> Option<&v1::Exit> {
     runner.last_start.as_ref().and_then(|last| last.exit.as_ref())
 }
 
-fn detail(runner: &v1::Runner) -> String {
-    let spec = runner.spec.clone().unwrap_or_default();
-    let exit = runner.exit.clone().unwrap_or_default();
-    let state = runner.state();
-    let beneath = match runner.state_under_lost() {
-        RunnerState::Unspecified => String::new(),
-        word => format!(" (last reported {})", state_word(word)),
-    };
-    let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ");
-    let limits = [
-        (spec.cpu_milli != 0).then(|| format!("cpu {}", f64::from(spec.cpu_milli) / 1000.0)),
-        (spec.memory_bytes != 0).then(|| format!("memory {} MiB", spec.memory_bytes >> 20)),
-    ];
-    let at = |ms: i64| time::rfc3339(ms).unwrap_or_default();
-    let json = RunnerJson::from(runner);
-    let on_disconnect = on_disconnect_text(runner, &json);
-    fields(&[
-        ("name", runner.name.as_str().into()),
-        ("id", runner.id.as_str().into()),
-        ("project", runner.project.as_str().into()),
-        ("state", Cell::styled(style::of_state(state), format!("{}{beneath}", state_word(state)))),
-        ("reason", runner.reason.as_str().into()),
-        ("exit", runner.exit.as_ref().map(exit_text).unwrap_or_default().into()),
-        ("leftovers", exit.leftovers.join(", ").into()),
-        ("usage", usage_text(&exit).into()),
-        ("host", runner.host.as_str().into()),
-        ("epoch", json.epoch.unwrap_or_default().into()),
-        ("pid", if runner.pid == 0 { "".into() } else { runner.pid.to_string().into() }),
-        ("command", command_text(runner).into()),
-        ("directory", spec.workdir.as_str().into()),
-        ("terminal", if spec.tty { "yes".into() } else { "no (pipes)".into() }),
-        ("slots", spec.slots.to_string().into()),
-        ("limits", limits.into_iter().flatten().collect::<Vec<_>>().join(", ").into()),
-        ("only on", spec.host.as_str().into()),
-        ("labels", labels.into()),
-        ("on disconnect", on_disconnect.into()),
-        ("restart", restart_text(runner, json.restart).into()),
-        ("last start", last_start_text(runner).into()),
-        ("fence", runner.fence.as_str().into()),
-        ("created", format!("{} by {}", at(runner.created_at_unix_ms), runner.created_by).into()),
-        ("started", at(runner.started_at_unix_ms).into()),
-        ("ended", at(runner.ended_at_unix_ms).into()),
-    ])
-}
-
-/// The policy, how far it is, and when the next start comes.
-fn restart_text(runner: &v1::Runner, policy: &str) -> String {
-    let mut text = format!("{policy}, {} so far", runner.restarts);
-    if runner.restart_limit > 0 {
-        text.push_str(&format!(", {} of {} in a row", runner.restart_attempts, runner.restart_limit));
-    } else if runner.restart_attempts > 0 {
-        text.push_str(&format!(", {} in a row", runner.restart_attempts));
-    }
-    if runner.state() == RunnerState::Pending && runner.not_before_unix_ms != 0 {
-        text.push_str(&format!(", the next in {}", time::until(runner.not_before_unix_ms)));
-    }
-    text
-}
-
-/// The start that the policy last followed; its output is still to be had.
-fn last_start_text(runner: &v1::Runner) -> String {
-    let Some(last) = &runner.last_start else { return String::new() };
-    let how = last.exit.as_ref().map(exit_text).unwrap_or_default();
-    let epoch = last.epoch.as_ref().map(epoch_text).unwrap_or_default();
-    let host = if last.host.is_empty() { String::new() } else { format!(" on {}", last.host) };
-    format!("{how}; it was {epoch}{host} (logs --previous)")
-}
-
-fn on_disconnect_text(runner: &v1::Runner, json: &RunnerJson) -> String {
-    let asked = runner.spec.as_ref().map(v1::RunnerSpec::on_disconnect);
-    if json.on_disconnect == "keep" && asked == Some(v1::OnDisconnect::Stop) {
-        return "keep (stop was asked for, but its host cannot fence)".to_owned();
-    }
-    match json.hold_ms.map(Duration::from_millis) {
-        Some(hold) => {
-            format!("{} after {} without contact", json.on_disconnect, humantime::format_duration(hold))
-        }
-        None => json.on_disconnect.to_owned(),
-    }
-}
-
-fn usage_text(exit: &v1::Exit) -> String {
-    if exit.user_cpu_ms + exit.system_cpu_ms + exit.max_rss_bytes == 0 {
-        return String::new();
-    }
-    let seconds = |ms: u64| ms as f64 / 1000.0;
-    let (user, system) = (seconds(exit.user_cpu_ms), seconds(exit.system_cpu_ms));
-    format!("cpu {user:.2}s user, {system:.2}s system; memory {} MiB at most", exit.max_rss_bytes >> 20)
-}
-
 /// The command as one would type it.
 pub(crate) fn command_text(runner: &v1::Runner) -> String {
     let command = runner.spec.as_ref().map(|spec| spec.command.as_slice()).unwrap_or_default();
@@ -323,11 +220,6 @@ pub(crate) fn exit_text(exit: &v1::Exit) -> String {
     }
 }
 
-/// `1.42`.
-pub(crate) fn epoch_text(epoch: &v1::Epoch) -> String {
-    format!("{}.{}", epoch.incarnation, epoch.index)
-}
-
 /// The word for a state, as in tables, JSON and flags.
 pub(crate) fn state_word(state: RunnerState) -> &'static str {
     match state {
@@ -349,139 +241,4 @@ pub(crate) fn is_ended(runner: &v1::Runner) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::json::tests::compact;
-    use super::*;
-
-    fn running() -> v1::Runner {
-        v1::Runner {
-            id: "abcdefghjk".to_owned(),
-            name: "demo-1".to_owned(),
-            project: "demo".to_owned(),
-            state: RunnerState::Running.into(),
-            epoch: Some(v1::Epoch { incarnation: 1, index: 42 }),
-            host: "alpha".to_owned(),
-            pid: 4711,
-            spec: Some(v1::RunnerSpec {
-                command: vec!["bash".to_owned()],
-                tty: true,
-                slots: 1,
-                ..Default::default()
-            }),
-            created_at_unix_ms: 1_700_000_000_000,
-            started_at_unix_ms: 1_700_000_001_500,
-            ..Default::default()
-        }
-    }
-
-    #[test]
-    fn a_running_runner_as_json() {
-        assert_eq!(
-            compact(&List::new("RunnerList", vec![RunnerJson::from(&running())])),
-            concat!(
-                r#"{"apiVersion":"stratavore.v1","kind":"RunnerList","items":[{"id":"abcdefghjk","name":"demo-1","#,
-                r#""project":"demo","state":"running","epoch":"1.42","host":"alpha","pid":4711,"command":["bash"],"#,
-                r#""on_disconnect":"keep","hold_ms":null,"restart":"never","restarts":0,"restart_attempts":0,"#,
-                r#""restart_limit":null,"not_before":null,"created_at":"2023-11-14T22:13:20.000Z","#,
-                r#""started_at":"2023-11-14T22:13:21.500Z","ended_at":null,"reason":null,"last_exit":null,"exit":null}]}"#
-            )
-        );
-    }
-
-    #[test]
-    fn a_pending_runner_knows_little() {
-        let pending = v1::Runner {
-            id: "abcdefghjk".to_owned(),
-            name: "demo-1".to_owned(),
-            project: "demo".to_owned(),
-            state: RunnerState::Pending.into(),
-            reason: "quota_reached".to_owned(),
-            created_at_unix_ms: 1_700_000_000_000,
-            ..Default::default()
-        };
-        assert_eq!(
-            compact(&RunnerJson::from(&pending)),
-            concat!(
-                r#"{"id":"abcdefghjk","name":"demo-1","project":"demo","state":"pending","epoch":null,"host":null,"#,
-                r#""pid":null,"command":[],"on_disconnect":"keep","hold_ms":null,"restart":"never","restarts":0,"#,
-                r#""restart_attempts":0,"restart_limit":null,"not_before":null,"#,
-                r#""created_at":"2023-11-14T22:13:20.000Z","started_at":null,"ended_at":null,"#,
-                r#""reason":"quota_reached","last_exit":null,"exit":null}"#
-            )
-        );
-    }
-
-    #[test]
-    fn an_exit_has_a_code_or_a_signal() {
-        let mut ended = running();
-        ended.exit = Some(v1::Exit { code: Some(3), reason: "exited".to_owned(), ..Default::default() });
-        assert!(
-            compact(&RunnerJson::from(&ended))
-                .ends_with(r#""exit":{"code":3,"signal":null,"reason":"exited"}}"#)
-        );
-        ended.exit = Some(v1::Exit { signal: Some(9), reason: "killed".to_owned(), ..Default::default() });
-        assert!(
-            compact(&RunnerJson::from(&ended))
-                .ends_with(r#""exit":{"code":null,"signal":9,"reason":"killed"}}"#)
-        );
-        assert_eq!(exit_text(&ended.exit.unwrap()), "ended by signal 9 (killed)");
-    }
-
-    #[test]
-    fn a_restart_policy_is_shown_with_what_comes_next() {
-        let mut runner = running();
-        let exit = v1::Exit { code: Some(7), reason: "exited".to_owned(), ..Default::default() };
-        let last = v1::LastStart {
-            epoch: Some(v1::Epoch { incarnation: 1, index: 9 }),
-            host: "alpha".to_owned(),
-            exit: Some(exit.clone()),
-        };
-        runner.state = RunnerState::Pending.into();
-        runner.spec.as_mut().unwrap().restart = v1::RestartPolicy::OnFailure.into();
-        (runner.restarts, runner.restart_attempts, runner.restart_limit) = (2, 2, 3);
-        (runner.not_before_unix_ms, runner.last_start) = (1_700_000_004_000, Some(last));
-        assert_eq!(why(&runner), "exited with 7; restart 2 of 3 in 0s");
-        let json = compact(&RunnerJson::from(&runner));
-        assert!(
-            json.contains(
-                r#""restart":"on-failure","restarts":2,"restart_attempts":2,"restart_limit":3,"not_before":"2023-11-14T22:13:24.000Z","#
-            ),
-            "{json}"
-        );
-        assert!(json.contains(r#""last_exit":{"code":7,"signal":null,"reason":"exited"},"#), "{json}");
-        let text = anstream::adapter::strip_str(&detail(&runner)).to_string();
-        assert!(text.contains("on-failure, 2 so far, 2 of 3 in a row, the next in 0s"), "{text}");
-        assert!(text.contains("exited with 7; it was 1.9 on alpha (logs --previous)"), "{text}");
-        runner.state = RunnerState::Failed.into();
-        (runner.exit, runner.reason) = (Some(exit), RESTART_LIMIT.to_owned());
-        assert_eq!(why(&runner), "exited with 7 after 3 restarts");
-    }
-
-    #[test]
-    fn commands_are_shown_as_typed() {
-        let mut runner = running();
-        runner.spec.as_mut().unwrap().command = ["sh", "-c", "echo 'a b'", ""].map(str::to_owned).to_vec();
-        assert_eq!(command_text(&runner), r"sh -c 'echo '\''a b'\''' ''");
-    }
-
-    #[test]
-    fn the_hold_of_a_replaceable_runner_is_shown() {
-        let mut runner = running();
-        let asked = v1::OnDisconnect::Stop.into();
-        (runner.on_disconnect, runner.hold_ms) = (asked, 90_000);
-        assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"stop","hold_ms":90000,"#));
-        let text = |runner: &v1::Runner| anstream::adapter::strip_str(&detail(runner)).to_string();
-        assert!(text(&runner).contains("stop after 1m 30s without contact"), "{}", text(&runner));
-        runner.on_disconnect = v1::OnDisconnect::Keep.into();
-        runner.spec.as_mut().unwrap().on_disconnect = asked;
-        assert!(text(&runner).contains("its host cannot fence"), "{}", text(&runner));
-        assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"keep","hold_ms":null,"#));
-    }
-
-    #[test]
-    fn details_leave_out_what_is_unknown() {
-        let text = anstream::adapter::strip_str(&detail(&running())).to_string();
-        assert!(text.contains("epoch          1.42\n"), "{text}");
-        assert!(!text.contains("ended") && !text.contains("leftovers"), "{text}");
-    }
-}
+mod tests;

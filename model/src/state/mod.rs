@@ -3,6 +3,7 @@
 mod digest;
 mod event_log;
 mod index;
+mod write;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,6 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use self::digest::{Digest, Following};
-pub use self::event_log::EventTotals;
 use self::index::Index;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::dedup::DedupRecord;
@@ -21,10 +21,12 @@ use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, Runner
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::project::ProjectRecord;
 use crate::restart::BACKOFF_MAX_MS;
-use crate::row::{Row, RowKey};
+use crate::row::Row;
 use crate::runner::{RunnerRecord, ShownState};
 use crate::time::Millis;
 use crate::token::TokenRecord;
+
+pub use self::event_log::EventTotals;
 
 /// The replicated state at one log index.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -373,110 +375,5 @@ impl State {
     pub fn oldest_dedup(&self) -> Option<&DedupRecord> {
         let (_, actor, request) = self.index.dedup_order.first()?;
         self.dedup.get(&(*request, actor.clone())).map(Arc::as_ref)
-    }
-}
-
-/// The write side. Rows and indexes move together; the digest is moved at commit, once per row.
-impl State {
-    pub(crate) fn put(&mut self, row: Row) -> Option<Row> {
-        let new = row.clone();
-        let old = match row {
-            Row::Cluster(row) => self.cluster.replace(row).map(Row::Cluster),
-            Row::Clock(row) => self.clock.replace(row).map(Row::Clock),
-            Row::Node(row) => self.nodes.insert(row.id, row).map(Row::Node),
-            Row::User(row) => self.users.insert(row.name.clone(), row).map(Row::User),
-            Row::Host(row) => {
-                self.index.move_host(self.hosts.get(&row.id).map(Arc::as_ref), &row);
-                self.hosts.insert(row.id, row).map(Row::Host)
-            }
-            Row::Key(row) => self.keys.insert(row.spki, row).map(Row::Key),
-            Row::Token(row) => self.tokens.insert(row.id, row).map(Row::Token),
-            Row::Project(row) => self.projects.insert(row.name.clone(), row).map(Row::Project),
-            Row::Runner(row) => self.runners.insert(row.id, row).map(Row::Runner),
-            Row::Dedup(row) => self.dedup.insert((row.request_id, row.actor.clone()), row).map(Row::Dedup),
-            Row::Segment(row) => self.segments.insert(row.first, row).map(Row::Segment),
-            Row::History(row) => self.history.replace(row).map(Row::History),
-        };
-        old.iter().for_each(|old| self.index_row(old, false));
-        self.index_row(&new, true);
-        old
-    }
-
-    pub(crate) fn remove(&mut self, key: &RowKey) -> Option<Row> {
-        let old = match key {
-            RowKey::Cluster => self.cluster.take().map(Row::Cluster),
-            RowKey::Clock => self.clock.take().map(Row::Clock),
-            RowKey::Node(id) => self.nodes.remove(id).map(Row::Node),
-            RowKey::User(name) => self.users.remove(name).map(Row::User),
-            RowKey::Host(id) => {
-                self.index.leave_host(self.hosts.get(id).map(Arc::as_ref));
-                self.hosts.remove(id).map(Row::Host)
-            }
-            RowKey::Key(spki) => self.keys.remove(spki).map(Row::Key),
-            RowKey::Token(id) => self.tokens.remove(id).map(Row::Token),
-            RowKey::Project(name) => self.projects.remove(name).map(Row::Project),
-            RowKey::Runner(id) => self.runners.remove(id).map(Row::Runner),
-            RowKey::Dedup(id, actor) => self.dedup.remove(&(*id, actor.clone())).map(Row::Dedup),
-            RowKey::Segment(first) => self.segments.remove(first).map(Row::Segment),
-            RowKey::History => self.history.take().map(Row::History),
-        };
-        if let Some(row) = &old {
-            self.index_row(row, false);
-        }
-        old
-    }
-
-    pub(crate) fn get(&self, key: &RowKey) -> Option<Row> {
-        match key {
-            RowKey::Cluster => self.cluster.clone().map(Row::Cluster),
-            RowKey::Clock => self.clock.map(Row::Clock),
-            RowKey::Node(id) => self.nodes.get(id).cloned().map(Row::Node),
-            RowKey::User(name) => self.users.get(name).cloned().map(Row::User),
-            RowKey::Host(id) => self.hosts.get(id).cloned().map(Row::Host),
-            RowKey::Key(spki) => self.keys.get(spki).cloned().map(Row::Key),
-            RowKey::Token(id) => self.tokens.get(id).cloned().map(Row::Token),
-            RowKey::Project(name) => self.projects.get(name).cloned().map(Row::Project),
-            RowKey::Runner(id) => self.runners.get(id).cloned().map(Row::Runner),
-            RowKey::Dedup(id, actor) => self.dedup.get(&(*id, actor.clone())).cloned().map(Row::Dedup),
-            RowKey::Segment(first) => self.segments.get(first).copied().map(Row::Segment),
-            RowKey::History => self.history.clone().map(Row::History),
-        }
-    }
-
-    /// The digest has to follow one changed row.
-    pub(crate) fn digest_moved(&mut self, key: &RowKey, before: Option<Row>, now: Option<&Row>) {
-        self.following.changed(key, before, now);
-    }
-
-    /// Whether the derived indexes equal those rebuilt from the rows.
-    pub(crate) fn index_is_exact(&self) -> bool {
-        Self::from_rows(self.rows()).index == self.index
-    }
-
-    fn index_row(&mut self, row: &Row, enter: bool) {
-        match row {
-            Row::Runner(runner) => {
-                // A runner's change moves its host's free room.
-                let host = runner.occupies().and_then(|id| self.hosts.get(&id).map(Arc::as_ref));
-                self.index.leave_host(host);
-                if enter {
-                    self.index.enter_runner(runner)
-                } else {
-                    self.index.leave_runner(runner)
-                }
-                self.index.enter_host(host);
-            }
-            Row::Key(key) => self.index.key(key, enter),
-            Row::Dedup(dedup) => self.index.dedup(dedup, enter),
-            Row::Segment(segment) => self.index.segment(segment, enter),
-            Row::Cluster(_)
-            | Row::Clock(_)
-            | Row::Node(_)
-            | Row::User(_)
-            | Row::Host(_)
-            | Row::Token(_)
-            | Row::Project(_)
-            | Row::History(_) => {}
-        }
     }
 }

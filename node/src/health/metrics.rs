@@ -1,37 +1,27 @@
-//! What Prometheus sees: every name in one place, every value read at the scrape. Labels are bounded: states, projects
+//! What Prometheus sees: the metrics of a node, read at the scrape. Labels are bounded: states, projects
 //! and hosts, never runners.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use prometheus::core::Collector;
-use prometheus::proto::{Bucket, Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
-use prometheus::{Encoder, Histogram, HistogramOpts, TextEncoder};
+use prometheus::proto::{LabelPair, MetricFamily};
+use prometheus::{Encoder, TextEncoder};
 use stratavore_certs::Credentials;
-use stratavore_model::{EventKind, HostState, RecordedEvent, RunnerId, ShownState, State};
-use stratavore_raft::{Handle, LATENCY_BUCKETS_US, LatencySnapshot, Role};
-use tokio::sync::broadcast::error::RecvError;
+use stratavore_model::{EventKind, HostState, ShownState, State};
+use stratavore_raft::{Handle, Role};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::health::clock::{self, Clock};
+use crate::health::counted::Counted;
+use crate::health::family::{count, flag, float, gauge, labels, latency, one, total};
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
 use crate::identity::admission::Connections;
 use crate::leader::placement::PlacementCounters;
 use crate::link::hub::Hub;
-
-/// Placements whose start has not been reported yet; beyond it the start time of the oldest is not measured.
-const STARTS_TRACKED_MAX: usize = 10_000;
-
-/// Seconds; a start is a few milliseconds on an idle host and seconds on one that swaps.
-const START_BUCKETS: &[f64] = &[0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
-
-/// Seconds; round trip of a renewal, which includes a quorum round.
-const HEARTBEAT_BUCKETS: &[f64] = &[0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.0];
 
 /// Where the values come from.
 #[derive(Clone)]
@@ -47,92 +37,6 @@ pub(crate) struct Metrics {
     pub(crate) started: Instant,
     /// This node's certificate, as it is now.
     pub(crate) own: watch::Receiver<Arc<Credentials>>,
-}
-
-/// What can only be counted while it happens.
-#[derive(Clone)]
-pub(crate) struct Counted {
-    events: Arc<Mutex<BTreeMap<EventKind, u64>>>,
-    /// Runners whose start and end came in one report.
-    brief: Arc<AtomicU64>,
-    starts: Histogram,
-    heartbeats: Histogram,
-}
-
-impl Counted {
-    /// # Errors
-    /// A name or bucket is not valid, which a test would show.
-    pub(crate) fn new() -> Result<Self, prometheus::Error> {
-        let histogram = |name: &str, help: &str, buckets: &[f64]| {
-            Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec()))
-        };
-        Ok(Self {
-            events: Arc::default(),
-            brief: Arc::default(),
-            starts: histogram(
-                "stratavore_runner_start_seconds",
-                "From the placement of a runner to the first committed report that it ran.",
-                START_BUCKETS,
-            )?,
-            heartbeats: histogram(
-                "stratavore_heartbeat_latency_seconds",
-                "Round trip of lease renewals as agents measure it.",
-                HEARTBEAT_BUCKETS,
-            )?,
-        })
-    }
-
-    /// A load report named this round trip.
-    pub(crate) fn heartbeat(&self, round_trip: Duration) {
-        self.heartbeats.observe(round_trip.as_secs_f64());
-    }
-
-    /// Counts events as they are applied, until cancelled.
-    pub(crate) async fn run(self, raft: Handle, stop: CancellationToken) -> Result<(), Infallible> {
-        let mut changes = raft.changes();
-        let mut placed: BTreeMap<RunnerId, Instant> = BTreeMap::new();
-        loop {
-            let batch = tokio::select! {
-                () = stop.cancelled() => return Ok(()),
-                batch = changes.recv() => batch,
-            };
-            match batch {
-                Ok(batch) => batch.events.iter().for_each(|event| self.count(event, &mut placed)),
-                // Counters may miss what was lost in the rush; the state's own figures do not.
-                Err(RecvError::Lagged(_)) => placed.clear(),
-                Err(RecvError::Closed) => return Ok(()),
-            }
-        }
-    }
-
-    fn count(&self, event: &RecordedEvent, placed: &mut BTreeMap<RunnerId, Instant>) {
-        *self.events.lock().unwrap_or_else(PoisonError::into_inner).entry(event.kind).or_default() += 1;
-        let Some(runner) = event.runner else { return };
-        match event.kind {
-            EventKind::RunnerPlaced if placed.len() < STARTS_TRACKED_MAX => {
-                placed.insert(runner, Instant::now());
-            }
-            EventKind::RunnerStarted => {
-                if let Some(since) = placed.remove(&runner) {
-                    self.starts.observe(since.elapsed().as_secs_f64());
-                }
-            }
-            // So short that its end was the first that was heard of it.
-            EventKind::RunnerStopped => {
-                if let Some(since) = placed.remove(&runner) {
-                    self.brief.fetch_add(1, Ordering::Relaxed);
-                    self.starts.observe(since.elapsed().as_secs_f64());
-                }
-            }
-            EventKind::RunnerFailed => drop(placed.remove(&runner)),
-            _ => {}
-        }
-    }
-
-    fn of(&self, kind: EventKind) -> f64 {
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        float(events.get(&kind).copied().unwrap_or(0))
-    }
 }
 
 impl Metrics {
@@ -342,87 +246,10 @@ fn capacity(state: &State) -> Vec<(Vec<LabelPair>, f64)> {
     sums.into_iter().map(sample).collect()
 }
 
-/// Counters stay far below 2^53, where this is exact.
-#[expect(clippy::cast_precision_loss, reason = "Prometheus knows nothing but floats")]
-fn float(value: u64) -> f64 {
-    value as f64
-}
-
-fn flag(value: bool) -> f64 {
-    f64::from(u8::from(value))
-}
-
-fn count(value: usize) -> f64 {
-    float(u64::try_from(value).unwrap_or(u64::MAX))
-}
-
-pub(crate) fn labels(pairs: &[(&str, &str)]) -> Vec<LabelPair> {
-    let pair = |(name, value): &(&str, &str)| {
-        let mut pair = LabelPair::default();
-        pair.set_name((*name).to_owned());
-        pair.set_value((*value).to_owned());
-        pair
-    };
-    pairs.iter().map(pair).collect()
-}
-
-fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
-    let mut family = MetricFamily::default();
-    family.set_name(name.to_owned());
-    family.set_help(help.to_owned());
-    family.set_field_type(kind);
-    family.set_metric(metrics);
-    family
-}
-
-pub(crate) fn one(name: &str, help: &str, value: f64) -> MetricFamily {
-    gauge(name, help, [(Vec::new(), value)])
-}
-
-fn gauge(name: &str, help: &str, samples: impl IntoIterator<Item = (Vec<LabelPair>, f64)>) -> MetricFamily {
-    let metric = |(labels, value)| {
-        let mut gauge = Gauge::default();
-        gauge.set_value(value);
-        let mut metric = Metric::from_label(labels);
-        metric.set_gauge(gauge);
-        metric
-    };
-    family(name, help, MetricType::GAUGE, samples.into_iter().map(metric).collect())
-}
-
-pub(crate) fn total(
-    name: &str,
-    help: &str,
-    samples: impl IntoIterator<Item = (Vec<LabelPair>, f64)>,
-) -> MetricFamily {
-    let metric = |(labels, value)| {
-        let mut counter = Counter::default();
-        counter.set_value(value);
-        let mut metric = Metric::from_label(labels);
-        metric.set_counter(counter);
-        metric
-    };
-    family(name, help, MetricType::COUNTER, samples.into_iter().map(metric).collect())
-}
-
-fn latency(name: &str, help: &str, snapshot: &LatencySnapshot) -> MetricFamily {
-    let bucket = |(bound, below): (&u64, &u64)| {
-        let mut bucket = Bucket::default();
-        bucket.set_upper_bound(Duration::from_micros(*bound).as_secs_f64());
-        bucket.set_cumulative_count(*below);
-        bucket
-    };
-    let mut histogram = prometheus::proto::Histogram::default();
-    histogram.set_sample_count(snapshot.count);
-    histogram.set_sample_sum(Duration::from_micros(snapshot.sum_us).as_secs_f64());
-    histogram.set_bucket(LATENCY_BUCKETS_US.iter().zip(&snapshot.buckets).map(bucket).collect());
-    let mut metric = Metric::default();
-    metric.set_histogram(histogram);
-    family(name, help, MetricType::HISTOGRAM, vec![metric])
-}
-
 #[cfg(test)]
 mod tests {
+    use stratavore_raft::{LATENCY_BUCKETS_US, LatencySnapshot};
+
     use super::*;
 
     fn text(families: &[MetricFamily]) -> String {

@@ -9,7 +9,7 @@ use stratavore_model::{EventId, Millis};
 use stratavore_raft::Handle;
 
 use crate::convert::id;
-use crate::health::metrics::{labels, one, total};
+use crate::health::family::{labels, one, total};
 use crate::history::History;
 use crate::history::lanes::Message;
 use crate::history::notes::Wanted;

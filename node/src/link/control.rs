@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use stratavore_model::{Epoch, HostId};
 use stratavore_proto::frame::{self, FrameError, FrameReader};
 use stratavore_proto::v1::{self, AgentMessage, NodeMessage, agent_message, node_message};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::health::metrics::Counted;
+use crate::health::counted::Counted;
 use crate::hosts::dispatch::{Connected, DispatchHandle};
 use crate::identity::admission::ConnectionPlace;
 use crate::link::certificate::Issuer;

@@ -9,7 +9,7 @@ use stratavore_proto::{AGENT_PROTOCOL_MAX, AGENT_PROTOCOL_MIN};
 use stratavore_raft::{Handle, ProposeError};
 
 use crate::convert::id;
-use crate::health::metrics::Counted;
+use crate::health::counted::Counted;
 use crate::health::quarantine::Quarantine;
 use crate::hosts::dispatch::DispatchHandle;
 use crate::identity::admission::{Connections, Peer};

@@ -1,13 +1,22 @@
 //! All sockets of a node.
 
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 
 use tokio::net::TcpListener;
 
 use crate::address::Binds;
 use crate::listen;
 use crate::program::exit::Failure;
-use crate::server::Addresses;
+
+/// Where a node listens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Addresses {
+    pub grpc: SocketAddr,
+    pub quic: SocketAddr,
+    pub raft: SocketAddr,
+    pub join: SocketAddr,
+    pub metrics: Option<SocketAddr>,
+}
 
 /// Sockets are bound before anything else is opened, so that a taken port is told at once.
 pub(crate) struct Sockets {

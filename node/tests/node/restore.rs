@@ -56,7 +56,7 @@ async fn p1_p30_a_restored_node_is_another_one_and_what_was_removed_later_stays_
     assert_eq!(made.addresses.grpc, node.at.grpc.to_string(), "in the place of the node that made it");
     let again = restored(&node, &file, fresh.path(), None).await.unwrap_err();
     assert_eq!(again.code, Code::Conflict);
-    assert!(again.message.contains("already holds node 2"), "{again}");
+    assert!(again.message().contains("already holds node 2"), "{again}");
 
     node.dir = fresh;
     node.start_again().await;
@@ -107,14 +107,14 @@ async fn p22_after_finalize_an_older_program_opens_nothing_and_restores_nothing(
     .await;
     assert_eq!(refused.code, Code::Usage);
     assert!(
-        refused.message.contains("cluster finalize")
-            && refused.message.contains(&format!("version {BEYOND}")),
+        refused.message().contains("cluster finalize")
+            && refused.message().contains(&format!("version {BEYOND}")),
         "{refused}"
     );
     let fresh = tempfile::tempdir().unwrap();
     let refused = restored(&node, &file, fresh.path(), None).await.unwrap_err();
     assert_eq!(refused.code, Code::Usage);
-    assert!(refused.message.contains("newer version"), "{refused}");
+    assert!(refused.message().contains("newer version"), "{refused}");
     assert_eq!(std::fs::read_dir(fresh.path()).unwrap().count(), 0, "a refused restore leaves nothing");
 }
 
@@ -127,5 +127,5 @@ async fn a_list_of_removed_keys_that_is_none_is_refused_before_anything_is_made(
     std::fs::write(&list, "no key at all\n").unwrap();
     let dir = scratch.path().join("fresh");
     let refused = restored(&node, &file, &dir, Some(&list)).await.unwrap_err();
-    assert!(refused.message.contains("line 1") && !dir.exists(), "{refused}");
+    assert!(refused.message().contains("line 1") && !dir.exists(), "{refused}");
 }

@@ -3,6 +3,7 @@
 
 use proptest::prelude::*;
 
+use super::modes::AUTOWRAP;
 use super::size::{COLS_MAX, ROWS_MAX, SIDE_MIN};
 use super::*;
 

@@ -1,0 +1,102 @@
+//! The shim's connections: accepted, given what they have room for, and dropped when dead.
+
+use super::doors::Doors;
+use super::serve::SETTLE_MS;
+use super::viewer::{Client, Need};
+use super::wait::now_ms;
+use super::wire::{self, kind};
+
+/// Connections at once. Each viewer may queue 256 KiB, so this bounds the shim at 64 MiB in the worst case.
+const CLIENTS_MAX: usize = 256;
+
+impl Shim {
+    pub(super) fn client(&mut self, at: usize, readable: bool, writable: bool) {
+        let Some(client) = self.clients.get_mut(at) else { return };
+        if writable {
+            client.flush();
+        }
+        if readable {
+            client.receive();
+            while let Some((kind, body)) = self.clients[at].next_frame() {
+                self.request(at, kind, &body);
+            }
+        }
+    }
+
+    pub(super) fn accept(&mut self, listener: &Doors) {
+        while let Ok((stream, _)) = listener.accept() {
+            if !super::is_allowed(&stream)
+                || self.clients.len() >= CLIENTS_MAX
+                || stream.set_nonblocking(true).is_err()
+            {
+                continue;
+            }
+            self.clients.push(Client::new(self.next_client, stream));
+            self.next_client += 1;
+        }
+    }
+
+    /// Gives every viewer what it has room for, and sends what is queued.
+    pub(super) fn serve_viewers(&mut self) {
+        let (end, snapshots) = (self.log.end(), self.screen.is_some());
+        for at in 0..self.clients.len() {
+            self.tell_taken(at);
+            self.clients[at].flush();
+            loop {
+                match self.clients[at].refill(end, snapshots) {
+                    Need::Snapshot => {
+                        let frame = self.snapshot_frame();
+                        self.clients[at].snapshot(frame);
+                        let frame = self.driver_frame(at);
+                        self.clients[at].push(frame);
+                    }
+                    Need::Exit if self.finished => {
+                        let frame = wire::frame(kind::EXIT, self.state.record());
+                        self.clients[at].exit(frame);
+                    }
+                    Need::Exit | Need::Nothing => break,
+                }
+            }
+            self.clients[at].flush();
+        }
+    }
+
+    fn snapshot_frame(&mut self) -> Vec<u8> {
+        let offset = self.log.end();
+        let Some(screen) = &mut self.screen else { return wire::raw_frame(kind::DONE, &[]) };
+        let data = screen.snapshot().into();
+        let size = Some(screen.size().wire());
+        wire::frame(kind::SNAPSHOT, &stratavore_proto::v1::AttachSnapshot { data, offset, size })
+    }
+
+    /// Tells every watcher the present status.
+    pub(super) fn tell_watchers(&mut self) {
+        let viewers = self.clients.iter().filter(|client| client.viewer.is_some()).count();
+        self.state.refresh(self.log.end(), viewers);
+        let frame = wire::frame(kind::STATUS, self.state.record());
+        for client in self.clients.iter_mut().filter(|client| client.watching) {
+            client.push(frame.clone());
+        }
+    }
+
+    pub(super) fn bury_clients(&mut self) {
+        let before = self.clients.iter().filter(|client| client.viewer.is_some()).count();
+        let driver = self.driver;
+        self.clients.retain(|client| !client.dead);
+        if self.clients.iter().filter(|client| client.viewer.is_some()).count() == before {
+            return;
+        }
+        if driver.is_some_and(|id| self.clients.iter().all(|client| client.id != id)) {
+            self.set_driver(None);
+        }
+        self.settle_at = Some(now_ms() + SETTLE_MS);
+        self.tell_watchers();
+        self.serve_viewers();
+    }
+
+    pub(super) fn flush_all(&mut self) {
+        for client in &mut self.clients {
+            client.flush();
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! One runner in detail, for `describe`.
+
+use std::time::Duration;
+
+use stratavore_proto::v1::{self, RunnerState};
+
+use super::{RunnerJson, command_text, exit_text, state_word};
+use crate::args::Output;
+use crate::errors::Result;
+use crate::view::event::{self, epoch_text};
+use crate::view::json::{self, List};
+use crate::view::table::{self, Cell, fields};
+use crate::view::{self, style, time};
+
+/// Prints one runner with everything about it, and its newest events.
+///
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn print_detail(output: Output, runner: &v1::Runner, events: &[v1::Event]) -> Result<()> {
+    if output == Output::Json {
+        return json::print(&List::new("RunnerList", vec![RunnerJson::from(runner)]));
+    }
+    let mut text = detail(runner);
+    if !events.is_empty() {
+        text.push('\n');
+        text.push_str(&event::table(events).render(table::stdout_columns()));
+    }
+    view::print(&text)
+}
+
+pub(super) fn detail(runner: &v1::Runner) -> String {
+    let spec = runner.spec.clone().unwrap_or_default();
+    let exit = runner.exit.clone().unwrap_or_default();
+    let state = runner.state();
+    let beneath = match runner.state_under_lost() {
+        RunnerState::Unspecified => String::new(),
+        word => format!(" (last reported {})", state_word(word)),
+    };
+    let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ");
+    let limits = [
+        (spec.cpu_milli != 0).then(|| format!("cpu {}", f64::from(spec.cpu_milli) / 1000.0)),
+        (spec.memory_bytes != 0).then(|| format!("memory {} MiB", spec.memory_bytes >> 20)),
+    ];
+    let at = |ms: i64| time::rfc3339(ms).unwrap_or_default();
+    let json = RunnerJson::from(runner);
+    let on_disconnect = on_disconnect_text(runner, &json);
+    fields(&[
+        ("name", runner.name.as_str().into()),
+        ("id", runner.id.as_str().into()),
+        ("project", runner.project.as_str().into()),
+        ("state", Cell::styled(style::of_state(state), format!("{}{beneath}", state_word(state)))),
+        ("reason", runner.reason.as_str().into()),
+        ("exit", runner.exit.as_ref().map(exit_text).unwrap_or_default().into()),
+        ("leftovers", exit.leftovers.join(", ").into()),
+        ("usage", usage_text(&exit).into()),
+        ("host", runner.host.as_str().into()),
+        ("epoch", json.epoch.unwrap_or_default().into()),
+        ("pid", if runner.pid == 0 { "".into() } else { runner.pid.to_string().into() }),
+        ("command", command_text(runner).into()),
+        ("directory", spec.workdir.as_str().into()),
+        ("terminal", if spec.tty { "yes".into() } else { "no (pipes)".into() }),
+        ("slots", spec.slots.to_string().into()),
+        ("limits", limits.into_iter().flatten().collect::<Vec<_>>().join(", ").into()),
+        ("only on", spec.host.as_str().into()),
+        ("labels", labels.into()),
+        ("on disconnect", on_disconnect.into()),
+        ("restart", restart_text(runner, json.restart).into()),
+        ("last start", last_start_text(runner).into()),
+        ("fence", runner.fence.as_str().into()),
+        ("created", format!("{} by {}", at(runner.created_at_unix_ms), runner.created_by).into()),
+        ("started", at(runner.started_at_unix_ms).into()),
+        ("ended", at(runner.ended_at_unix_ms).into()),
+    ])
+}
+
+/// The policy, how far it is, and when the next start comes.
+pub(super) fn restart_text(runner: &v1::Runner, policy: &str) -> String {
+    let mut text = format!("{policy}, {} so far", runner.restarts);
+    if runner.restart_limit > 0 {
+        text.push_str(&format!(", {} of {} in a row", runner.restart_attempts, runner.restart_limit));
+    } else if runner.restart_attempts > 0 {
+        text.push_str(&format!(", {} in a row", runner.restart_attempts));
+    }
+    if runner.state() == RunnerState::Pending && runner.not_before_unix_ms != 0 {
+        text.push_str(&format!(", the next in {}", time::until(runner.not_before_unix_ms)));
+    }
+    text
+}
+
+/// The start that the policy last followed; its output is still to be had.
+pub(super) fn last_start_text(runner: &v1::Runner) -> String {
+    let Some(last) = &runner.last_start else { return String::new() };
+    let how = last.exit.as_ref().map(exit_text).unwrap_or_default();
+    let epoch = last.epoch.as_ref().map(epoch_text).unwrap_or_default();
+    let host = if last.host.is_empty() { String::new() } else { format!(" on {}", last.host) };
+    format!("{how}; it was {epoch}{host} (logs --previous)")
+}
+
+pub(super) fn on_disconnect_text(runner: &v1::Runner, json: &RunnerJson) -> String {
+    let asked = runner.spec.as_ref().map(v1::RunnerSpec::on_disconnect);
+    if json.on_disconnect == "keep" && asked == Some(v1::OnDisconnect::Stop) {
+        return "keep (stop was asked for, but its host cannot fence)".to_owned();
+    }
+    match json.hold_ms.map(Duration::from_millis) {
+        Some(hold) => {
+            format!("{} after {} without contact", json.on_disconnect, humantime::format_duration(hold))
+        }
+        None => json.on_disconnect.to_owned(),
+    }
+}
+
+fn usage_text(exit: &v1::Exit) -> String {
+    if exit.user_cpu_ms + exit.system_cpu_ms + exit.max_rss_bytes == 0 {
+        return String::new();
+    }
+    let seconds = |ms: u64| ms as f64 / 1000.0;
+    let (user, system) = (seconds(exit.user_cpu_ms), seconds(exit.system_cpu_ms));
+    format!("cpu {user:.2}s user, {system:.2}s system; memory {} MiB at most", exit.max_rss_bytes >> 20)
+}

@@ -1,0 +1,136 @@
+//! Runners as people and scripts see them.
+
+use super::super::json::tests::compact;
+use super::detail::*;
+use super::*;
+use crate::view::json::List;
+
+fn running() -> v1::Runner {
+    v1::Runner {
+        id: "abcdefghjk".to_owned(),
+        name: "demo-1".to_owned(),
+        project: "demo".to_owned(),
+        state: RunnerState::Running.into(),
+        epoch: Some(v1::Epoch { incarnation: 1, index: 42 }),
+        host: "alpha".to_owned(),
+        pid: 4711,
+        spec: Some(v1::RunnerSpec {
+            command: vec!["bash".to_owned()],
+            tty: true,
+            slots: 1,
+            ..Default::default()
+        }),
+        created_at_unix_ms: 1_700_000_000_000,
+        started_at_unix_ms: 1_700_000_001_500,
+        ..Default::default()
+    }
+}
+
+#[test]
+fn a_running_runner_as_json() {
+    assert_eq!(
+        compact(&List::new("RunnerList", vec![RunnerJson::from(&running())])),
+        concat!(
+            r#"{"apiVersion":"stratavore.v1","kind":"RunnerList","items":[{"id":"abcdefghjk","name":"demo-1","#,
+            r#""project":"demo","state":"running","epoch":"1.42","host":"alpha","pid":4711,"command":["bash"],"#,
+            r#""on_disconnect":"keep","hold_ms":null,"restart":"never","restarts":0,"restart_attempts":0,"#,
+            r#""restart_limit":null,"not_before":null,"created_at":"2023-11-14T22:13:20.000Z","#,
+            r#""started_at":"2023-11-14T22:13:21.500Z","ended_at":null,"reason":null,"last_exit":null,"exit":null}]}"#
+        )
+    );
+}
+
+#[test]
+fn a_pending_runner_knows_little() {
+    let pending = v1::Runner {
+        id: "abcdefghjk".to_owned(),
+        name: "demo-1".to_owned(),
+        project: "demo".to_owned(),
+        state: RunnerState::Pending.into(),
+        reason: "quota_reached".to_owned(),
+        created_at_unix_ms: 1_700_000_000_000,
+        ..Default::default()
+    };
+    assert_eq!(
+        compact(&RunnerJson::from(&pending)),
+        concat!(
+            r#"{"id":"abcdefghjk","name":"demo-1","project":"demo","state":"pending","epoch":null,"host":null,"#,
+            r#""pid":null,"command":[],"on_disconnect":"keep","hold_ms":null,"restart":"never","restarts":0,"#,
+            r#""restart_attempts":0,"restart_limit":null,"not_before":null,"#,
+            r#""created_at":"2023-11-14T22:13:20.000Z","started_at":null,"ended_at":null,"#,
+            r#""reason":"quota_reached","last_exit":null,"exit":null}"#
+        )
+    );
+}
+
+#[test]
+fn an_exit_has_a_code_or_a_signal() {
+    let mut ended = running();
+    ended.exit = Some(v1::Exit { code: Some(3), reason: "exited".to_owned(), ..Default::default() });
+    assert!(
+        compact(&RunnerJson::from(&ended)).ends_with(r#""exit":{"code":3,"signal":null,"reason":"exited"}}"#)
+    );
+    ended.exit = Some(v1::Exit { signal: Some(9), reason: "killed".to_owned(), ..Default::default() });
+    assert!(
+        compact(&RunnerJson::from(&ended)).ends_with(r#""exit":{"code":null,"signal":9,"reason":"killed"}}"#)
+    );
+    assert_eq!(exit_text(&ended.exit.unwrap()), "ended by signal 9 (killed)");
+}
+
+#[test]
+fn a_restart_policy_is_shown_with_what_comes_next() {
+    let mut runner = running();
+    let exit = v1::Exit { code: Some(7), reason: "exited".to_owned(), ..Default::default() };
+    let last = v1::LastStart {
+        epoch: Some(v1::Epoch { incarnation: 1, index: 9 }),
+        host: "alpha".to_owned(),
+        exit: Some(exit.clone()),
+    };
+    runner.state = RunnerState::Pending.into();
+    runner.spec.as_mut().unwrap().restart = v1::RestartPolicy::OnFailure.into();
+    (runner.restarts, runner.restart_attempts, runner.restart_limit) = (2, 2, 3);
+    (runner.not_before_unix_ms, runner.last_start) = (1_700_000_004_000, Some(last));
+    assert_eq!(why(&runner), "exited with 7; restart 2 of 3 in 0s");
+    let json = compact(&RunnerJson::from(&runner));
+    assert!(
+            json.contains(
+                r#""restart":"on-failure","restarts":2,"restart_attempts":2,"restart_limit":3,"not_before":"2023-11-14T22:13:24.000Z","#
+            ),
+            "{json}"
+        );
+    assert!(json.contains(r#""last_exit":{"code":7,"signal":null,"reason":"exited"},"#), "{json}");
+    let text = anstream::adapter::strip_str(&detail(&runner)).to_string();
+    assert!(text.contains("on-failure, 2 so far, 2 of 3 in a row, the next in 0s"), "{text}");
+    assert!(text.contains("exited with 7; it was 1.9 on alpha (logs --previous)"), "{text}");
+    runner.state = RunnerState::Failed.into();
+    (runner.exit, runner.reason) = (Some(exit), RESTART_LIMIT.to_owned());
+    assert_eq!(why(&runner), "exited with 7 after 3 restarts");
+}
+
+#[test]
+fn commands_are_shown_as_typed() {
+    let mut runner = running();
+    runner.spec.as_mut().unwrap().command = ["sh", "-c", "echo 'a b'", ""].map(str::to_owned).to_vec();
+    assert_eq!(command_text(&runner), r"sh -c 'echo '\''a b'\''' ''");
+}
+
+#[test]
+fn the_hold_of_a_replaceable_runner_is_shown() {
+    let mut runner = running();
+    let asked = v1::OnDisconnect::Stop.into();
+    (runner.on_disconnect, runner.hold_ms) = (asked, 90_000);
+    assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"stop","hold_ms":90000,"#));
+    let text = |runner: &v1::Runner| anstream::adapter::strip_str(&detail(runner)).to_string();
+    assert!(text(&runner).contains("stop after 1m 30s without contact"), "{}", text(&runner));
+    runner.on_disconnect = v1::OnDisconnect::Keep.into();
+    runner.spec.as_mut().unwrap().on_disconnect = asked;
+    assert!(text(&runner).contains("its host cannot fence"), "{}", text(&runner));
+    assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"keep","hold_ms":null,"#));
+}
+
+#[test]
+fn details_leave_out_what_is_unknown() {
+    let text = anstream::adapter::strip_str(&detail(&running())).to_string();
+    assert!(text.contains("epoch          1.42\n"), "{text}");
+    assert!(!text.contains("ended") && !text.contains("leftovers"), "{text}");
+}

@@ -1,0 +1,110 @@
+//! Metrics that can only be counted while things happen.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use prometheus::{Histogram, HistogramOpts};
+use stratavore_model::{EventKind, RecordedEvent, RunnerId};
+use stratavore_raft::Handle;
+use tokio::sync::broadcast::error::RecvError;
+use tokio_util::sync::CancellationToken;
+
+use crate::health::family::float;
+
+/// Placements whose start has not been reported yet; beyond it the start time of the oldest is not measured.
+const STARTS_TRACKED_MAX: usize = 10_000;
+
+/// Seconds; a start is a few milliseconds on an idle host and seconds on one that swaps.
+const START_BUCKETS: &[f64] = &[0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+
+/// Seconds; round trip of a renewal, which includes a quorum round.
+const HEARTBEAT_BUCKETS: &[f64] = &[0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.0];
+
+/// What can only be counted while it happens.
+#[derive(Clone)]
+pub(crate) struct Counted {
+    events: Arc<Mutex<BTreeMap<EventKind, u64>>>,
+    /// Runners whose start and end came in one report.
+    pub(super) brief: Arc<AtomicU64>,
+    pub(super) starts: Histogram,
+    pub(super) heartbeats: Histogram,
+}
+
+impl Counted {
+    /// # Errors
+    /// A name or bucket is not valid, which a test would show.
+    pub(crate) fn new() -> Result<Self, prometheus::Error> {
+        let histogram = |name: &str, help: &str, buckets: &[f64]| {
+            Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec()))
+        };
+        Ok(Self {
+            events: Arc::default(),
+            brief: Arc::default(),
+            starts: histogram(
+                "stratavore_runner_start_seconds",
+                "From the placement of a runner to the first committed report that it ran.",
+                START_BUCKETS,
+            )?,
+            heartbeats: histogram(
+                "stratavore_heartbeat_latency_seconds",
+                "Round trip of lease renewals as agents measure it.",
+                HEARTBEAT_BUCKETS,
+            )?,
+        })
+    }
+
+    /// A load report named this round trip.
+    pub(crate) fn heartbeat(&self, round_trip: Duration) {
+        self.heartbeats.observe(round_trip.as_secs_f64());
+    }
+
+    /// Counts events as they are applied, until cancelled.
+    pub(crate) async fn run(self, raft: Handle, stop: CancellationToken) -> Result<(), Infallible> {
+        let mut changes = raft.changes();
+        let mut placed: BTreeMap<RunnerId, Instant> = BTreeMap::new();
+        loop {
+            let batch = tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                batch = changes.recv() => batch,
+            };
+            match batch {
+                Ok(batch) => batch.events.iter().for_each(|event| self.count(event, &mut placed)),
+                // Counters may miss what was lost in the rush; the state's own figures do not.
+                Err(RecvError::Lagged(_)) => placed.clear(),
+                Err(RecvError::Closed) => return Ok(()),
+            }
+        }
+    }
+
+    fn count(&self, event: &RecordedEvent, placed: &mut BTreeMap<RunnerId, Instant>) {
+        *self.events.lock().unwrap_or_else(PoisonError::into_inner).entry(event.kind).or_default() += 1;
+        let Some(runner) = event.runner else { return };
+        match event.kind {
+            EventKind::RunnerPlaced if placed.len() < STARTS_TRACKED_MAX => {
+                placed.insert(runner, Instant::now());
+            }
+            EventKind::RunnerStarted => {
+                if let Some(since) = placed.remove(&runner) {
+                    self.starts.observe(since.elapsed().as_secs_f64());
+                }
+            }
+            // So short that its end was the first that was heard of it.
+            EventKind::RunnerStopped => {
+                if let Some(since) = placed.remove(&runner) {
+                    self.brief.fetch_add(1, Ordering::Relaxed);
+                    self.starts.observe(since.elapsed().as_secs_f64());
+                }
+            }
+            EventKind::RunnerFailed => drop(placed.remove(&runner)),
+            _ => {}
+        }
+    }
+
+    pub(super) fn of(&self, kind: EventKind) -> f64 {
+        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        float(events.get(&kind).copied().unwrap_or(0))
+    }
+}

@@ -1,0 +1,89 @@
+//! Values as the metric families of Prometheus.
+
+use std::time::Duration;
+
+use prometheus::proto::{Bucket, Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use stratavore_raft::{LATENCY_BUCKETS_US, LatencySnapshot};
+
+/// Counters stay far below 2^53, where this is exact.
+#[expect(clippy::cast_precision_loss, reason = "Prometheus knows nothing but floats")]
+pub(super) fn float(value: u64) -> f64 {
+    value as f64
+}
+
+pub(super) fn flag(value: bool) -> f64 {
+    f64::from(u8::from(value))
+}
+
+pub(super) fn count(value: usize) -> f64 {
+    float(u64::try_from(value).unwrap_or(u64::MAX))
+}
+
+pub(crate) fn labels(pairs: &[(&str, &str)]) -> Vec<LabelPair> {
+    let pair = |(name, value): &(&str, &str)| {
+        let mut pair = LabelPair::default();
+        pair.set_name((*name).to_owned());
+        pair.set_value((*value).to_owned());
+        pair
+    };
+    pairs.iter().map(pair).collect()
+}
+
+pub(super) fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
+    let mut family = MetricFamily::default();
+    family.set_name(name.to_owned());
+    family.set_help(help.to_owned());
+    family.set_field_type(kind);
+    family.set_metric(metrics);
+    family
+}
+
+pub(crate) fn one(name: &str, help: &str, value: f64) -> MetricFamily {
+    gauge(name, help, [(Vec::new(), value)])
+}
+
+pub(super) fn gauge(
+    name: &str,
+    help: &str,
+    samples: impl IntoIterator<Item = (Vec<LabelPair>, f64)>,
+) -> MetricFamily {
+    let metric = |(labels, value)| {
+        let mut gauge = Gauge::default();
+        gauge.set_value(value);
+        let mut metric = Metric::from_label(labels);
+        metric.set_gauge(gauge);
+        metric
+    };
+    family(name, help, MetricType::GAUGE, samples.into_iter().map(metric).collect())
+}
+
+pub(crate) fn total(
+    name: &str,
+    help: &str,
+    samples: impl IntoIterator<Item = (Vec<LabelPair>, f64)>,
+) -> MetricFamily {
+    let metric = |(labels, value)| {
+        let mut counter = Counter::default();
+        counter.set_value(value);
+        let mut metric = Metric::from_label(labels);
+        metric.set_counter(counter);
+        metric
+    };
+    family(name, help, MetricType::COUNTER, samples.into_iter().map(metric).collect())
+}
+
+pub(super) fn latency(name: &str, help: &str, snapshot: &LatencySnapshot) -> MetricFamily {
+    let bucket = |(bound, below): (&u64, &u64)| {
+        let mut bucket = Bucket::default();
+        bucket.set_upper_bound(Duration::from_micros(*bound).as_secs_f64());
+        bucket.set_cumulative_count(*below);
+        bucket
+    };
+    let mut histogram = prometheus::proto::Histogram::default();
+    histogram.set_sample_count(snapshot.count);
+    histogram.set_sample_sum(Duration::from_micros(snapshot.sum_us).as_secs_f64());
+    histogram.set_bucket(LATENCY_BUCKETS_US.iter().zip(&snapshot.buckets).map(bucket).collect());
+    let mut metric = Metric::default();
+    metric.set_histogram(histogram);
+    family(name, help, MetricType::HISTOGRAM, vec![metric])
+}
