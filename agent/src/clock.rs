@@ -12,6 +12,12 @@ pub(crate) fn boottime_ns() -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(u64::try_from(now.tv_nsec).unwrap_or(0))
 }
 
+/// The same in ms, so that grace periods go on in suspend.
+#[must_use]
+pub(crate) fn boottime_ms() -> u64 {
+    boottime_ns() / 1_000_000
+}
+
 /// How long to sleep until `at_ns` of [`boottime_ns`].
 #[must_use]
 pub(crate) fn until(at_ns: u64) -> Duration {

@@ -30,6 +30,7 @@ pub mod runner;
 mod seen;
 mod shell;
 pub mod shim;
+mod sockets;
 mod stock;
 mod stop;
 mod streams;

@@ -1,6 +1,7 @@
 //! Which cluster this host belongs to, and how to reach it.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::Path;
 
@@ -9,7 +10,6 @@ use stratavore_certs::{SpkiHash, files};
 use stratavore_proto::v1;
 
 use crate::data_dir::DataDir;
-use crate::link::spread;
 
 /// `agent.json`: written once, as the last act of a join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,6 +174,20 @@ fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), MembershipErro
     Ok(files::write_private(path, &text)?)
 }
 
+/// Rendezvous hashing, which spreads hosts evenly and brings each back to the same node:
+/// nodes in an order of this host's own, for as long as no node has said which.
+fn spread(host_id: &str, nodes: &[Gateway]) -> Vec<Gateway> {
+    let mut order: Vec<Gateway> = nodes.to_vec();
+    order.sort_by_key(|node| (std::cmp::Reverse(weight(host_id, node.id)), node.id));
+    order
+}
+
+fn weight(host_id: &str, node: u64) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (host_id, node).hash(&mut hasher);
+    hasher.finish()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -212,5 +226,22 @@ mod tests {
         let refused = followed.check_incarnation(&welcome(2, 8)).unwrap_err();
         assert!(refused.contains("restored twice"), "{refused}");
         assert_eq!(Trust::default().check_incarnation(&welcome(2, 8)), Ok(()), "the first one is believed");
+    }
+
+    fn nodes(n: u64) -> Vec<Gateway> {
+        (1..=n).map(|id| Gateway { id, quic: format!("127.0.0.1:{id}") }).collect()
+    }
+
+    #[test]
+    fn hosts_spread_and_stay() {
+        let mut hosts_of = [0_u32; 3];
+        for host in 0..3000 {
+            let first = spread(&format!("host-{host}"), &nodes(3))[0].id;
+            hosts_of[usize::try_from(first).unwrap() - 1] += 1;
+            // A node more moves only hosts that go to the new one.
+            let grown = spread(&format!("host-{host}"), &nodes(4))[0].id;
+            assert!(grown == first || grown == 4);
+        }
+        assert!(hosts_of.iter().all(|hosts| (800..1200).contains(hosts)), "{hosts_of:?}");
     }
 }

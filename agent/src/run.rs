@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use stratavore_certs::{Credentials, Identity as CertificateIdentity};
-use stratavore_settings::chain;
-use stratavore_settings::dirs;
+use stratavore_settings::{chain, dirs};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -21,9 +20,8 @@ use crate::ledger::Ledger;
 use crate::link::{self, Link};
 use crate::membership::{JOIN_FIRST, Membership, Trust};
 use crate::registry::Registry;
-use crate::runner::{Host, Launcher};
 use crate::shell::{self, Ending, Shell};
-use crate::stop::sockets;
+use crate::sockets::{launcher, sockets};
 use crate::supervisor::{Core, Finish, Identity, Move};
 use crate::{host, retention, systemd};
 
@@ -157,11 +155,6 @@ async fn supervise(
         registry,
         move_on,
     })
-}
-
-/// Starts and adopts shims of this host.
-pub(crate) fn launcher(membership: &Membership, sockets: PathBuf) -> Launcher {
-    Launcher::new(Host::prepare(&dirs::host_scope(&membership.host_id)), sockets)
 }
 
 fn raise_open_files() {

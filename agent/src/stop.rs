@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use stratavore_proto::v1;
 use stratavore_settings::chain;
-use stratavore_settings::dirs;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
@@ -21,9 +20,9 @@ use crate::failure::{Code, Failure};
 use crate::join::data_dir;
 use crate::membership::{JOIN_FIRST, Membership};
 use crate::registry::Registry;
-use crate::run::launcher;
 use crate::runner::{Client, ClientError, Launcher};
 use crate::seen::Seen;
+use crate::sockets::{choose, launcher, noted};
 use crate::supervisor::Finish;
 
 /// Between two looks at the lock of an agent that is ending.
@@ -94,30 +93,6 @@ fn late(args: &args::Stop) -> Failure {
     let cause = format!("not done within {}", humantime::format_duration(args.timeout));
     let next = "run it again with a longer --timeout; what was asked to stop goes on stopping";
     Failure::new(Code::Timeout, "the agent or a runner has not ended yet", cause, next)
-}
-
-/// The directory for the sockets of an agent that starts: the one of before, as long as it is there.
-pub(crate) fn sockets(dir: &DataDir, membership: &Membership) -> Result<PathBuf, Failure> {
-    let before = noted(dir);
-    if let Some(before) = before.as_ref().filter(|before| dirs::is_private(before)) {
-        return Ok(before.clone());
-    }
-    let chosen = choose(membership)?;
-    let text = chosen.to_string_lossy();
-    if let Err(error) = stratavore_settings::write::replace_private(&dir.sockets(), text.as_bytes()) {
-        warn!(%error, "where the sockets are cannot be noted; `stop` may look elsewhere");
-    }
-    Ok(chosen)
-}
-
-fn noted(dir: &DataDir) -> Option<PathBuf> {
-    std::fs::read_to_string(dir.sockets()).ok().map(|text| PathBuf::from(text.trim_end()))
-}
-
-fn choose(membership: &Membership) -> Result<PathBuf, Failure> {
-    dirs::socket_dir(&dirs::host_scope(&membership.host_id)).map_err(|error| {
-        Failure::of(Code::Generic, &error, "check XDG_RUNTIME_DIR, or the permissions of /run and /tmp")
-    })
 }
 
 /// `Err(None)` when the deadline passed.

@@ -279,7 +279,7 @@ fn one_folder_names_the_servers_of_history() {
 /// Other transports will use the same functions.
 #[test]
 fn the_api_knows_no_transport() {
-    let found: Vec<_> = ["tonic", "axum", "hyper"]
+    let found: Vec<_> = ["tonic", "axum", "hyper", "crate::grpc", "channels.channel"]
         .into_iter()
         .flat_map(files_with)
         .filter(|file| file.starts_with("node/src/api/"))

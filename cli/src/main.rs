@@ -4,6 +4,7 @@
 //! an exit code. Everything is lazy: a command that needs no cluster reads no context and dials nobody.
 
 mod args;
+mod check;
 mod client;
 mod cmd;
 mod context;
@@ -18,6 +19,7 @@ mod view;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use stratavore_cli::filter;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::errors::{Exit, Failure, Result};

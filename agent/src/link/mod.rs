@@ -26,7 +26,6 @@ use crate::registry::Registry;
 use crate::shell::Input;
 use crate::supervisor::{Move, MoveKind};
 use backoff::{Backoff, GOOD_AFTER};
-pub(crate) use choose::spread;
 use dial::{Dialer, Revoked, Welcomed};
 use followed::Followed;
 use live::{End, LiveLink};

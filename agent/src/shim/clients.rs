@@ -1,10 +1,10 @@
 //! The shim's connections: accepted, given what they have room for, and dropped when dead.
 
 use super::doors::Doors;
-use super::serve::SETTLE_MS;
+use super::serve::{SETTLE_MS, Shim};
 use super::viewer::{Client, Need};
-use super::wait::now_ms;
 use super::wire::{self, kind};
+use crate::clock::boottime_ms;
 
 /// Connections at once. Each viewer may queue 256 KiB, so this bounds the shim at 64 MiB in the worst case.
 const CLIENTS_MAX: usize = 256;
@@ -89,7 +89,7 @@ impl Shim {
         if driver.is_some_and(|id| self.clients.iter().all(|client| client.id != id)) {
             self.set_driver(None);
         }
-        self.settle_at = Some(now_ms() + SETTLE_MS);
+        self.settle_at = Some(boottime_ms() + SETTLE_MS);
         self.tell_watchers();
         self.serve_viewers();
     }

@@ -8,13 +8,11 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::time::{ClockId, clock_gettime};
-
 use super::countdown::Countdown;
 use super::fork::KillTimer;
 use super::program::StartFailure;
-use super::serve::Shim;
-use super::wire::{self, kind};
+use super::wire;
+use crate::clock::boottime_ns;
 
 /// Recorded as the reason of an end by the lease.
 pub const REASON: &str = "lease_expired";
@@ -71,7 +69,12 @@ impl Deadline {
         self.countdown.lease()
     }
 
-    fn set(&mut self, to: wire::SetLease) -> io::Result<()> {
+    /// Whether the runner has to be stopped now, and whether by force.
+    pub(super) fn due(&mut self) -> Option<bool> {
+        self.countdown.due(boottime_ns())
+    }
+
+    pub(super) fn set(&mut self, to: wire::SetLease) -> io::Result<()> {
         if self.countdown.set(to) {
             self.set_timer()?;
             self.note();
@@ -81,7 +84,7 @@ impl Deadline {
 
     /// Whether less is left than any end needs.
     pub(super) fn is_over(&self) -> bool {
-        self.countdown.is_over(now_ns())
+        self.countdown.is_over(boottime_ns())
     }
 
     /// P10: between fork and exec.
@@ -102,23 +105,6 @@ impl Deadline {
     }
 }
 
-impl Shim {
-    /// Part of every turn of the loop.
-    pub(super) fn keep_deadline(&mut self) {
-        if let Some(force) = self.deadline.countdown.due(now_ns()) {
-            self.stop(force, REASON);
-        }
-    }
-
-    pub(super) fn set_lease(&mut self, at: usize, to: wire::SetLease) {
-        let frame = match self.deadline.set(to) {
-            Ok(()) => wire::frame(kind::LEASED, &self.deadline.lease()),
-            Err(error) => return self.clients[at].refuse("no_timer", &error.to_string()),
-        };
-        self.clients[at].push(frame);
-    }
-}
-
 /// A start that came too late; nothing was executed.
 pub(super) fn too_late() -> StartFailure {
     StartFailure::new(REASON, TOO_LATE.into())
@@ -128,16 +114,11 @@ pub(super) fn too_late() -> StartFailure {
 pub(crate) fn has_passed(dir: &Path) -> bool {
     let Ok(text) = std::fs::read_to_string(path(dir)) else { return false };
     let text = text.get(..FILE_BYTES.min(text.len())).unwrap_or_default().trim();
-    text.parse::<u64>().is_ok_and(|deadline_ns| deadline_ns != 0 && deadline_ns <= now_ns())
+    text.parse::<u64>().is_ok_and(|deadline_ns| deadline_ns != 0 && deadline_ns <= boottime_ns())
 }
 
 fn path(dir: &Path) -> PathBuf {
     dir.join("deadline")
-}
-
-fn now_ns() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
-    u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -149,7 +130,7 @@ mod tests {
     #[test]
     fn p11_what_is_taken_is_written_down_for_whoever_finds_the_shim_dead() {
         let dir = tempfile::tempdir().unwrap();
-        let far = now_ns() + HOUR_NS;
+        let far = boottime_ns() + HOUR_NS;
         let lease = wire::Lease { deadline_ns: far, ..Default::default() };
         let mut held = Deadline::arm(lease, 3000, dir.path()).unwrap();
         held.note();

@@ -222,4 +222,12 @@ impl Shim {
             self.clients[at].refuse("running", "the command has not ended");
         }
     }
+
+    fn set_lease(&mut self, at: usize, to: wire::SetLease) {
+        let frame = match self.deadline.set(to) {
+            Ok(()) => wire::frame(kind::LEASED, &self.deadline.lease()),
+            Err(error) => return self.clients[at].refuse("no_timer", &error.to_string()),
+        };
+        self.clients[at].push(frame);
+    }
 }

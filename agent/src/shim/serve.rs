@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 use stratavore_proto::typed::Taken;
 
-use super::deadline::Deadline;
+use super::deadline::{self, Deadline};
 use super::doors::Doors;
 use super::ended::{Ended, Waited};
 use super::exit::Reserved;
@@ -22,8 +22,8 @@ use super::screen::Screen;
 use super::signals::next_signal;
 use super::state::{Outcome, State};
 use super::viewer::Client;
-use super::wait::now_ms;
 use super::wire::{CHUNK_BYTES_MAX, Stream};
+use crate::clock::boottime_ms;
 
 /// A shim that has started, or lost a viewer, gives back the code it needed for that when this much time has passed:
 /// short commands have ended by then, and a viewer may come back at once.
@@ -97,7 +97,7 @@ impl Shim {
             reaped: false,
             shutdown: false,
             linger_until: 0,
-            settle_at: Some(now_ms() + SETTLE_MS),
+            settle_at: Some(boottime_ms() + SETTLE_MS),
             buffer: vec![0; CHUNK_BYTES_MAX],
         }
     }
@@ -131,13 +131,15 @@ impl Shim {
             if ready.accept {
                 self.accept(&doors);
             }
-            if let Some(step) = self.ladder.tick(now_ms()) {
+            if let Some(step) = self.ladder.tick(boottime_ms()) {
                 self.step(step);
             }
-            self.keep_deadline();
+            if let Some(force) = self.deadline.due() {
+                self.stop(force, deadline::REASON);
+            }
             self.serve_viewers();
             self.bury_clients();
-            if self.settle_at.is_some_and(|at| now_ms() >= at) {
+            if self.settle_at.is_some_and(|at| boottime_ms() >= at) {
                 self.settle_at = None;
                 doors.open_second();
                 forget_code();
@@ -151,12 +153,12 @@ impl Shim {
     /// next boot finds the record.
     fn is_over(&self) -> bool {
         let is_let_go = self.reaped || (self.shutdown && self.finished);
-        is_let_go && (now_ms() >= self.linger_until || !self.clients.iter().any(Client::is_owed_output))
+        is_let_go && (boottime_ms() >= self.linger_until || !self.clients.iter().any(Client::is_owed_output))
     }
 
     /// Begins the wait for viewers that are behind.
     pub(super) fn linger(&mut self) {
-        self.linger_until = now_ms() + LINGER_MS;
+        self.linger_until = boottime_ms() + LINGER_MS;
     }
 
     /// One read of the program's output, to the log, the screen and the viewers. Returns the bytes moved.
@@ -231,7 +233,7 @@ impl Shim {
         }
         if self.tree_gone {
             self.finish(Vec::new());
-        } else if let Some(step) = self.ladder.sweep(now_ms()) {
+        } else if let Some(step) = self.ladder.sweep(boottime_ms()) {
             self.step(step);
         }
     }
@@ -250,7 +252,7 @@ impl Shim {
         if self.finished {
             return;
         }
-        let step = self.ladder.stop(now_ms(), force);
+        let step = self.ladder.stop(boottime_ms(), force);
         self.state.stopping(reason);
         self.tell_watchers();
         if let Some(step) = step {

@@ -4,13 +4,13 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::time::{ClockId, clock_gettime};
 
 use super::doors::Doors;
 use super::program::INPUT_MAX;
 use super::screen::Screen;
 use super::serve::Shim;
 use super::wire::Stream;
+use crate::clock::boottime_ms;
 
 /// Which of the polled descriptors have something, copied out so that the borrow ends.
 #[derive(Default)]
@@ -83,14 +83,8 @@ impl Shim {
         let linger = self.reaped.then_some(self.linger_until);
         let wakes = [self.ladder.deadline().or(linger), self.deadline.wake_ms(), self.settle_at];
         let wake = wakes.into_iter().flatten().min();
-        wake.map(|at| timespec(at.saturating_sub(now_ms())))
+        wake.map(|at| timespec(at.saturating_sub(boottime_ms())))
     }
-}
-
-/// Milliseconds on a clock that goes on in suspend, so that grace periods are real ones.
-pub(super) fn now_ms() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
-    u64::try_from(time.tv_sec).unwrap_or(0) * 1000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000_000
 }
 
 fn timespec(ms: u64) -> Timespec {

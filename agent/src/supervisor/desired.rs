@@ -8,7 +8,8 @@ use tracing::{info, warn};
 use super::deadline::{Terms, to_arm};
 use super::effect::Effect;
 use super::entry::{Entry, Phase, REASON_NOT_WANTED, Want};
-use super::{Core, Out, STARTS_MAX, halt};
+use super::halt::{self, carry_out_stop};
+use super::{Core, Out, STARTS_MAX};
 use crate::epoch::{Epoch, RunnerKey};
 
 /// Reason shown while a start waits for disk space.
@@ -153,26 +154,6 @@ fn on_known(
         return;
     }
     carry_out_stop(core, key, out);
-}
-
-/// Passes the wish to end on, as far as the entry is. Idempotent.
-pub(super) fn carry_out_stop(core: &mut Core, key: &RunnerKey, out: &mut Out) {
-    let Some(entry) = core.runners.get_mut(key) else { return };
-    let Some((force, reason)) = entry.want.stop() else { return };
-    let reason = reason.to_owned();
-    match entry.phase {
-        Phase::Held | Phase::Intending | Phase::Intended => {
-            entry.phase = Phase::Concluding;
-            out.push(Effect::Conclude { key: key.clone(), state: v1::RunnerState::Terminated, reason });
-        }
-        Phase::Live if entry.stop_sent.is_none_or(|sent| force && !sent) => {
-            entry.stop_sent = Some(force);
-            out.push(Effect::Stop { key: key.clone(), force, reason });
-        }
-        // A start in flight is stopped as soon as its shim answers. An end is reported until it is acknowledged, wanted or
-        // not: a cluster that has closed the record waits for exactly this proof (P8).
-        Phase::Starting | Phase::Live | Phase::Concluding | Phase::Ended => {}
-    }
 }
 
 /// The end needs no more reporting: the shim may go, the output stays.

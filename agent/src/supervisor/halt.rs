@@ -1,6 +1,7 @@
-//! The end of all runners on this host: by its own order, or because the cluster removed it (P18).
+//! Stops: of one runner, and of all on this host, by its own order, or because the cluster removed it (P18).
 
-use super::desired::carry_out_stop;
+use stratavore_proto::v1;
+
 use super::effect::{Effect, Finish};
 use super::entry::{Phase, Want};
 use super::{Core, Out};
@@ -39,5 +40,25 @@ pub(super) fn finish_when_done(core: &mut Core, out: &mut Out) {
     if told && core.runners.values().all(|entry| entry.phase == Phase::Ended) {
         halt.finished = true;
         out.push(Effect::Finish(halt.finish));
+    }
+}
+
+/// Passes the wish to end on, as far as the entry is. Idempotent.
+pub(super) fn carry_out_stop(core: &mut Core, key: &RunnerKey, out: &mut Out) {
+    let Some(entry) = core.runners.get_mut(key) else { return };
+    let Some((force, reason)) = entry.want.stop() else { return };
+    let reason = reason.to_owned();
+    match entry.phase {
+        Phase::Held | Phase::Intending | Phase::Intended => {
+            entry.phase = Phase::Concluding;
+            out.push(Effect::Conclude { key: key.clone(), state: v1::RunnerState::Terminated, reason });
+        }
+        Phase::Live if entry.stop_sent.is_none_or(|sent| force && !sent) => {
+            entry.stop_sent = Some(force);
+            out.push(Effect::Stop { key: key.clone(), force, reason });
+        }
+        // A start in flight is stopped as soon as its shim answers. An end is reported until it is acknowledged, wanted or
+        // not: a cluster that has closed the record waits for exactly this proof (P8).
+        Phase::Starting | Phase::Live | Phase::Concluding | Phase::Ended => {}
     }
 }

@@ -5,10 +5,10 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::node_message::Message;
 use tracing::{debug, info, warn};
 
-use super::desired::{carry_out_stop, drop_partial, on_desired};
+use super::desired::{drop_partial, on_desired};
 use super::effect::{Effect, Finish, Move, MoveKind};
 use super::entry::{Want, is_final};
-use super::halt::{finish_when_done, on_halt};
+use super::halt::{carry_out_stop, finish_when_done, on_halt};
 use super::{Core, LIST_BYTES_MAX, Out, lease, runner};
 use crate::epoch::RunnerKey;
 

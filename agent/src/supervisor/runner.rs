@@ -3,10 +3,11 @@
 use stratavore_proto::v1;
 use tracing::{info, warn};
 
-use super::desired::{REASON_DISK_FULL, carry_out_stop, settle, start_waiting};
+use super::desired::{REASON_DISK_FULL, settle, start_waiting};
 use super::effect::{Effect, RunnerEvent};
 use super::entry::{Entry, Phase, is_final};
-use super::{Core, Out, deadline, halt, trim};
+use super::halt::{self, carry_out_stop};
+use super::{Core, Out, deadline, trim};
 use crate::epoch::RunnerKey;
 
 /// Starts that may fail for want of processes or files before the launch counts as failed: 5 over 10 s.

@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde::Serialize;
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::chain;
 
 use super::{App, OK, status};
 use crate::args::Output;
+use crate::check::{Check, Verdict};
 use crate::client::{Client, Dialer};
 use crate::context::Target;
 use crate::errors::{Exit, Result};
@@ -23,41 +23,6 @@ const ENDPOINT_WITHIN: Duration = Duration::from_secs(3);
 
 /// A certificate that ends sooner is worth a word.
 const CERTIFICATE_DAYS_MIN: u64 = 14;
-
-/// How a check came out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Verdict {
-    Ok,
-    Warn,
-    Fail,
-}
-
-/// One check.
-#[derive(Debug, Serialize)]
-pub(crate) struct Check {
-    name: String,
-    verdict: Verdict,
-    detail: String,
-    next: Option<String>,
-}
-
-impl Check {
-    /// All is well.
-    pub(crate) fn ok(name: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: Verdict::Ok, detail: detail.into(), next: None }
-    }
-
-    /// It works, but less than it could.
-    pub(crate) fn warn(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: Verdict::Warn, detail: detail.into(), next: Some(next.into()) }
-    }
-
-    /// It does not work.
-    pub(crate) fn fail(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: Verdict::Fail, detail: detail.into(), next: Some(next.into()) }
-    }
-}
 
 /// Runs every check; exit 1 when one fails.
 ///

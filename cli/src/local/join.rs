@@ -4,7 +4,7 @@ use tokio::process::Command;
 
 use super::programs::Programs;
 use super::record::{Member, Record};
-use super::start::nudge_supervisor;
+use super::supervisor::nudge_supervisor;
 use super::{Layout, ports, tool};
 use crate::cmd::App;
 use crate::cmd::token::{self, TokenRole, Wanted};

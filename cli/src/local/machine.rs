@@ -5,7 +5,7 @@ use std::path::Path;
 use rustix::process::{Resource, getrlimit};
 
 use super::programs;
-use crate::cmd::doctor::Check;
+use crate::check::Check;
 
 /// A node keeps a few hundred files of its database open, an agent a few per runner.
 const OPEN_FILES_MIN: u64 = 4096;

@@ -14,7 +14,7 @@ use stratavore_settings::write::replace_private;
 use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
-use super::child::{last_words, open_log};
+use super::log::{last_words, open_log};
 use super::process::Process;
 use super::record::Record;
 use super::{Layout, ports};

@@ -3,22 +3,20 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
 use stratavore_proto::v1::{Host, HostState, Node};
 use stratavore_settings::chain;
 use stratavore_settings::context::{Context, Contexts};
 use tokio::process::Command;
 
-use super::child::{self, last_words};
+use super::log::{last_words, open_log};
 use super::ports::{self, Ports};
-use super::process::Process;
 use super::programs::Programs;
 use super::record::{Member, Record};
+use super::supervisor::nudge;
 use super::{CONTEXT, Layout, join, stop, tool};
 use crate::args::{Globals, UpArgs};
-use crate::cmd::App;
 use crate::cmd::context::read_single;
-use crate::cmd::{hosts, status};
+use crate::cmd::{App, hosts, status};
 use crate::context::contexts_file;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
@@ -149,7 +147,7 @@ pub(crate) async fn ensure_supervisor(layout: &Layout, record: &Record) -> Resul
     }
     let failed = |why: String| Failure::new(Exit::Generic, "cannot start the supervisor").cause(why);
     let own = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
-    let log = child::open_log(&layout.log("supervisor")).map_err(|error| failed(error.to_string()))?;
+    let log = open_log(&layout.log("supervisor")).map_err(|error| failed(error.to_string()))?;
     let log_too = log.try_clone().map_err(|error| failed(error.to_string()))?;
     let mut child = Command::new(own)
         .arg("supervise")
@@ -173,22 +171,6 @@ pub(crate) async fn ensure_supervisor(layout: &Layout, record: &Record) -> Resul
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
-}
-
-/// Tells the supervisor, if one lives, to look who may be started now.
-///
-/// # Errors
-/// When it is somebody else's.
-pub(super) fn nudge_supervisor(layout: &Layout) -> Result<()> {
-    let supervisor = Record::load(layout)?.and_then(|record| record.live_supervisor());
-    supervisor.map_or(Ok(()), nudge)
-}
-
-fn nudge(supervisor: Process) -> Result<()> {
-    supervisor.signal(Signal::USR1).map_err(|error| {
-        Failure::new(Exit::Permission, "cannot reach the supervisor of the local cluster")
-            .cause(error.to_string())
-    })
 }
 
 /// Waits for the first node, lets the others and the agents join, and waits until all of them are there.

@@ -12,7 +12,7 @@ use tokio::process::Command;
 use super::process::Stopped;
 use super::programs::Programs;
 use super::record::{Member, Record};
-use super::start::nudge_supervisor;
+use super::supervisor::nudge_supervisor;
 use super::{CONTEXT, Layout, servers};
 use crate::args::Globals;
 use crate::client;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use rustix::process::setsid;
+use rustix::process::{Signal, setsid};
 use tokio::process::Child;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant as TokioInstant, sleep_until};
@@ -213,6 +213,22 @@ async fn ended(name: String, mut child: Child) -> String {
         Err(error) => view::tell(&format!("{name} cannot be waited for: {error}")),
     }
     name
+}
+
+/// Tells the supervisor, if one lives, to look who may be started now.
+///
+/// # Errors
+/// When it is somebody else's.
+pub(super) fn nudge_supervisor(layout: &Layout) -> Result<()> {
+    let supervisor = Record::load(layout)?.and_then(|record| record.live_supervisor());
+    supervisor.map_or(Ok(()), nudge)
+}
+
+pub(super) fn nudge(supervisor: Process) -> Result<()> {
+    supervisor.signal(Signal::USR1).map_err(|error| {
+        Failure::new(Exit::Permission, "cannot reach the supervisor of the local cluster")
+            .cause(error.to_string())
+    })
 }
 
 #[cfg(test)]

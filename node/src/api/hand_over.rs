@@ -1,13 +1,10 @@
 //! Leadership and votes as an administrator moves them: through any node, done by the leader.
 
 use stratavore_model::{Code, NodeId, Rejected};
-use stratavore_proto::v1::HandOverRequest;
-use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 use stratavore_raft::ReadError;
 
 use crate::api::Api;
 use crate::api::error::ApiError;
-use crate::grpc::status;
 
 impl Api {
     /// Lets `node` (0 = any voter) lead, whoever leads now; who does then.
@@ -18,13 +15,7 @@ impl Api {
         let leader = self.raft.metrics().leader;
         match leader {
             Some(leader) if leader == self.node => self.hand_over_here(node).await,
-            Some(leader) => {
-                let channel = self.channels.channel(leader);
-                let channel = channel.map_err(|error| ApiError::Internal(error.to_string()))?;
-                let request = HandOverRequest { node };
-                let answer = ClusterServiceClient::new(channel).hand_over(request).await;
-                Ok(answer.map_err(status::relayed)?.into_inner().leader)
-            }
+            Some(leader) => self.channels.hand_over(leader, node).await,
             None => Err(ReadError::NotLeader { leader: None }.into()),
         }
     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use stratavore_model::command::DropHistory;
 use stratavore_model::{Command, Rejected, Reply, State};
-use stratavore_proto::v1::history_service_client::HistoryServiceClient;
 use stratavore_proto::v1::{
     CheckHealthRequest, CheckHealthResponse, ComponentHealth, DropHistoryRequest, DropHistoryResponse,
     Health, HealthDetail, ListHistoryRequest, ListHistoryResponse, RebuildHistoryRequest,
@@ -136,11 +135,9 @@ impl Api {
     /// The leader does the work, so its look counts; when it cannot be asked, this node's own does.
     async fn asked_of_leader(&self, request: &CheckHealthRequest) -> Option<CheckHealthResponse> {
         let leader = self.raft.metrics().leader.filter(|leader| *leader != self.node)?;
-        let channel = self.channels.channel(leader).ok()?;
-        let mut client = HistoryServiceClient::new(channel);
-        let asking = client.check_health(request.clone());
-        let answer = tokio::time::timeout(LEADER_WITHIN, Box::pin(asking)).await.ok()?;
-        Some(answer.ok()?.into_inner())
+        tokio::time::timeout(LEADER_WITHIN, Box::pin(self.channels.health(leader, request.clone())))
+            .await
+            .ok()?
     }
 
     /// This node answers; whether it can also confirm a read says whether there is a quorum.

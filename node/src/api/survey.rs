@@ -6,19 +6,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use stratavore_model::host::LeaseBound;
-use stratavore_model::query;
-use stratavore_model::{HostId, NodeId, NodeRecord, OnDisconnect, State};
-use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
-use stratavore_proto::v1::{self, GetStatusRequest, GetStatusResponse};
+use stratavore_model::{HostId, NodeId, NodeRecord, OnDisconnect, State, query};
+use stratavore_proto::v1::{self, GetStatusResponse};
 use stratavore_raft::{MembershipView, RaftMetrics, Role};
 
-use crate::api::{Api, REQUEST_BYTES_MAX};
+use crate::api::Api;
 
 /// A node on the same site answers in a few milliseconds; a frozen one must not make `status` slow.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
-
-/// Hosts of a status: 20,000 of them are under 10 MiB.
-const STATUS_BYTES_MAX: usize = 16 * REQUEST_BYTES_MAX;
 
 /// An agent stops its runners at 99 % of a hold (P5).
 const HOLD_PERCENT: i64 = 99;
@@ -59,11 +54,8 @@ impl Api {
     }
 
     async fn ask(&self, node: NodeId) -> Option<(NodeId, GetStatusResponse)> {
-        let channel = self.channels.channel(node).ok()?;
-        let mut client = ClusterServiceClient::new(channel).max_decoding_message_size(STATUS_BYTES_MAX);
-        let request = GetStatusRequest { read: Some(v1::ReadOptions { stale: true }), local: true };
-        let answer = tokio::time::timeout(ANSWER_WITHIN, client.get_status(request)).await.ok()?.ok()?;
-        Some((node, answer.into_inner()))
+        let answer = tokio::time::timeout(ANSWER_WITHIN, self.channels.status(node)).await.ok()??;
+        Some((node, answer))
     }
 }
 

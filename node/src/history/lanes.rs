@@ -8,7 +8,6 @@ use stratavore_model::history::HELD_MAX as KEYS_NAMED_MAX;
 use stratavore_model::{EventId, Held, RecordedEvent, RelayCursor};
 
 use crate::history::envelope::Envelope;
-use crate::history::outbox::Depth;
 
 /// Messages of different keys that may be unconfirmed: where a broker's throughput stops rising.
 pub(crate) const IN_FLIGHT_MAX: usize = 1_000;
@@ -31,6 +30,14 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Failures after which a row counts as parked: about two minutes of trying.
 pub(crate) const PARK_AFTER: u32 = 8;
+
+/// What waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Depth {
+    pub(crate) depth: u64,
+    pub(crate) parked: u64,
+    pub(crate) oldest_ms: u64,
+}
 
 /// A row of the outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use stratavore_model::{EventId, RecordedEvent, RelayCursor, RunnerId};
 use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
 
 use crate::config::database::Postgresql;
-use crate::history::lanes::{Failed, Lanes, Message, REFILL_ROWS};
+use crate::history::lanes::{Depth, Failed, Lanes, Message, REFILL_ROWS};
 use crate::history::trouble::Trouble;
 use crate::history::{database, outbox_table};
 
@@ -24,14 +24,6 @@ pub(crate) struct Page {
     /// Everything up to here was looked at.
     pub(crate) upto: Option<EventId>,
     pub(crate) more: bool,
-}
-
-/// What waits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Depth {
-    pub(crate) depth: u64,
-    pub(crate) parked: u64,
-    pub(crate) oldest_ms: u64,
 }
 
 /// One of the two places.

@@ -4,8 +4,7 @@ use sqlx::Row;
 use sqlx::postgres::{PgConnection, PgRow};
 use stratavore_model::EventId;
 
-use crate::history::lanes::{Failed, Message, REFILL_ROWS};
-use crate::history::outbox::Depth;
+use crate::history::lanes::{Depth, Failed, Message, REFILL_ROWS};
 use crate::history::sql;
 use crate::history::store::{Write, event_id, ids, inserting, number, text, unsigned};
 

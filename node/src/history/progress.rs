@@ -6,9 +6,8 @@ use std::time::Duration;
 use stratavore_model::{EventId, Millis};
 use tokio::sync::watch;
 
-use crate::history::lanes::Reached;
+use crate::history::lanes::{Depth, Reached};
 use crate::history::metrics::Counted;
-use crate::history::outbox::Depth;
 use crate::history::retention::Projected;
 use crate::history::trouble::Trouble;
 

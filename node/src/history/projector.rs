@@ -10,16 +10,15 @@ use stratavore_model::{EventId, Link, Millis};
 use stratavore_raft::{EventError, Handle};
 
 use crate::config::database::Postgresql;
-use crate::history::History;
 use crate::history::cursor::{self, Begin, CursorRow, LogFacts};
-use crate::history::database;
 use crate::history::months::Month;
 use crate::history::progress::{Pause, Shared};
 use crate::history::reader::{Reader, unreadable};
 use crate::history::rows::Batch;
-use crate::history::seal::Seal;
-use crate::history::store::{self, CursorMove, Gap, Write};
+use crate::history::seal::{Gap, Seal};
+use crate::history::store::{self, CursorMove, Write};
 use crate::history::trouble::Trouble;
+use crate::history::{History, database};
 
 /// The cursor row is looked at this often although nothing happens, for a wish to rebuild.
 const LOOK: Duration = Duration::from_secs(5);

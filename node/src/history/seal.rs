@@ -2,15 +2,23 @@
 
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
-use stratavore_model::{Link, RecordedEvent, State, canonical};
-
-use crate::history::store::Gap;
+use stratavore_model::{EventId, Link, Millis, RecordedEvent, State, canonical};
 
 /// What the key is for, and its version.
 const PURPOSE: &[u8] = b"stratavore history rows, 1";
 
 /// Of SHA-256: a shorter key counts as filled up with zeros.
 const BLOCK_BYTES: usize = 64;
+
+/// A stretch of history that is lost.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Gap {
+    pub(crate) before: EventId,
+    pub(crate) at: Millis,
+    pub(crate) reason: String,
+    /// What the first event behind it follows.
+    pub(crate) link: Option<Link>,
+}
 
 /// The key. Cheap to clone.
 #[derive(Clone)]

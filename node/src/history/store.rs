@@ -2,14 +2,14 @@
 
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Connection, Row, SqlSafeStr, SqlStr};
-use stratavore_model::{AuditRecord, EventId, Link, Millis, RecordedEvent};
+use stratavore_model::{AuditRecord, EventId, Link, RecordedEvent};
 
 use crate::history::cursor::CursorRow;
 use crate::history::months::Month;
-use crate::history::outbox_table;
 use crate::history::rows::Batch;
-use crate::history::sql;
+use crate::history::seal::Gap;
 use crate::history::step::{self, Step};
+use crate::history::{outbox_table, sql};
 
 /// How the cursor changes in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,16 +40,6 @@ pub(crate) struct Write {
     /// Some of the events may be there, as after a rebuild.
     pub(crate) overlaps: bool,
     pub(crate) batch: Batch,
-}
-
-/// A stretch of history that is lost.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Gap {
-    pub(crate) before: EventId,
-    pub(crate) at: Millis,
-    pub(crate) reason: String,
-    /// What the first event behind it follows.
-    pub(crate) link: Option<Link>,
 }
 
 /// Writes everything or nothing. False: somebody else has moved the cursor, and nothing was written.

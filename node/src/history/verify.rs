@@ -14,10 +14,9 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::history::chain::{Break, Chain};
 use crate::history::cursor::{self, CursorRow};
-use crate::history::seal::Seal;
-use crate::history::store::{self, Gap};
+use crate::history::seal::{Gap, Seal};
 use crate::history::trouble::Trouble;
-use crate::history::{History, database, sql};
+use crate::history::{History, database, sql, store};
 
 /// Events looked at between two words about how far it is.
 const PAGE: usize = 1_000;

@@ -14,7 +14,7 @@ use crate::leader::Term;
 use crate::leader::judge::{Verdict, Word, judge};
 use crate::leader::lease::{Leases, Moment};
 use crate::pace::Pace;
-use crate::peer::renewals::ReplyTo;
+use crate::peer::reply_to::ReplyTo;
 
 /// Renewals that wait for one quorum round: those of every agent of a node, twice over.
 const QUEUE: usize = 2 * crate::link::LINKS_MAX;

@@ -1,9 +1,10 @@
 //! One agent's control stream: one reader and one writer for as long as the connection lives.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use stratavore_model::{Epoch, HostId};
+use bytes::{Buf, BytesMut};
+use stratavore_model::{Epoch, HostId, ObservedKey, RunnerId};
 use stratavore_proto::frame::{self, FrameError, FrameReader};
 use stratavore_proto::v1::{self, AgentMessage, NodeMessage, agent_message, node_message};
 use tokio::sync::mpsc;
@@ -11,9 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::health::counted::Counted;
 use crate::hosts::dispatch::{Connected, DispatchHandle};
-use crate::identity::admission::ConnectionPlace;
+use crate::identity::admission::{ConnectionPlace, Peer};
 use crate::link::certificate::Issuer;
-use crate::link::handshake::Greeted;
 use crate::link::hub::{Cut, Frame, Hub, LinkHandle};
 use crate::link::ingest::IngestHandle;
 use crate::link::{FAREWELL_TIMEOUT, close};
@@ -24,6 +24,17 @@ const CONTROL_PRIORITY: i32 = 10;
 
 /// Frames written with one system call when several are waiting.
 const WRITE_BATCH: usize = 64;
+
+/// What a greeted agent is, once its hello is committed.
+pub(crate) struct Greeted {
+    pub(crate) host: HostId,
+    pub(crate) peer: Peer,
+    pub(crate) connection: u64,
+    pub(crate) host_epoch: Epoch,
+    /// What the hello listed as started: these need no start order again.
+    pub(crate) known: BTreeSet<(RunnerId, Epoch)>,
+    pub(crate) acknowledged: Vec<ObservedKey>,
+}
 
 /// Where an agent's messages go.
 pub(crate) struct Up {

@@ -1,8 +1,6 @@
 //! Hello to Welcome: who the agent is, whether this cluster can take it, and its place in the replicated state.
 
-use std::collections::BTreeSet;
-
-use stratavore_model::{Actor, Epoch, HostId, NodeId, ObservedKey, RunnerId};
+use stratavore_model::{Actor, Epoch, HostId, NodeId, ObservedKey};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::{self, NodeMessage, agent_message};
 use stratavore_proto::{AGENT_PROTOCOL_MAX, AGENT_PROTOCOL_MIN};
@@ -14,7 +12,7 @@ use crate::health::quarantine::Quarantine;
 use crate::hosts::dispatch::DispatchHandle;
 use crate::identity::admission::{Connections, Peer};
 use crate::link::certificate::Issuer;
-use crate::link::control::{AgentLink, Up};
+use crate::link::control::{AgentLink, Greeted, Up};
 use crate::link::greeting::{Refusal, check_cluster, hello_entry, known, outcome};
 use crate::link::hub::Hub;
 use crate::link::ingest::IngestHandle;
@@ -38,17 +36,6 @@ pub(crate) struct Greeter {
     pub(crate) counted: Counted,
     pub(crate) tasks: Tasks,
     pub(crate) quarantine: Quarantine,
-}
-
-/// What a greeted agent is, once its hello is committed.
-pub(crate) struct Greeted {
-    pub(crate) host: HostId,
-    pub(crate) peer: Peer,
-    pub(crate) connection: u64,
-    pub(crate) host_epoch: Epoch,
-    /// What the hello listed as started: these need no start order again.
-    pub(crate) known: BTreeSet<(RunnerId, Epoch)>,
-    pub(crate) acknowledged: Vec<ObservedKey>,
 }
 
 impl Greeter {

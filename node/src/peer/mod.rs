@@ -6,10 +6,12 @@
 //!  link, terminal --> channels -- PeerService, API port -------> leader (renewals), gateway (terminals)
 //! ```
 
+mod calls;
 pub(crate) mod channels;
 pub(crate) mod contact;
 pub(crate) mod dial;
 pub(crate) mod renewals;
+pub(crate) mod reply_to;
 pub(crate) mod search;
 pub(crate) mod service;
 pub(crate) mod terminal;

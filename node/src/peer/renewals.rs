@@ -18,6 +18,7 @@ use crate::leader::liveness::{Renewals, Request};
 use crate::link::hub::LinkHandle;
 use crate::pace::Pace;
 use crate::peer::channels::Channels;
+use crate::peer::reply_to::ReplyTo;
 
 /// Renewals that wait while no stream to a leader is open. Older ones are of no use: the agent has sent another.
 const QUEUE: usize = crate::link::LINKS_MAX;
@@ -39,37 +40,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a stream may take to open; a dead leader must not hold renewals back for longer than an election takes.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Who waits for the answer to a renewal.
-pub(crate) enum ReplyTo {
-    /// An agent of this node.
-    AgentLink(LinkHandle),
-    /// Another node's agent, by the ticket its gateway gave.
-    Peer { ticket: u64, answers: mpsc::Sender<v1::RelayedAnswer> },
-}
-
-impl ReplyTo {
-    pub(crate) fn grant(self, grant: v1::Grant) {
-        match self {
-            Self::AgentLink(link) => link.send(node_message::Message::Grant(grant)),
-            Self::Peer { ticket, answers } => answer(ticket, &answers, relayed_answer::Answer::Grant(grant)),
-        }
-    }
-
-    pub(crate) fn refuse(self, refused: v1::Refused) {
-        match self {
-            Self::AgentLink(link) => link.send(node_message::Message::Refused(refused)),
-            Self::Peer { ticket, answers } => {
-                answer(ticket, &answers, relayed_answer::Answer::Refused(refused));
-            }
-        }
-    }
-}
-
-/// A full queue means a gateway that does not read: its agents renew again in two seconds.
-fn answer(ticket: u64, answers: &mpsc::Sender<v1::RelayedAnswer>, answer: relayed_answer::Answer) {
-    answers.try_send(v1::RelayedAnswer { ticket, answer: Some(answer) }).ok();
-}
 
 struct Waiting {
     link: LinkHandle,

@@ -26,7 +26,7 @@ use crate::leader::liveness::{self, Renewals};
 use crate::link::hub::Hub;
 use crate::link::relay::{self, RelayError, Replies, Requests};
 use crate::peer::dial::Dialer;
-use crate::peer::renewals::ReplyTo;
+use crate::peer::reply_to::ReplyTo;
 use crate::server::tasks::{TaskKind, Tasks};
 
 /// Answers that wait to be sent to one gateway: those to all its agents at once.
