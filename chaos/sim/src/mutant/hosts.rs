@@ -1,6 +1,6 @@
 //! What a mistaken state machine would make of hosts that come back: the entry is altered before it is applied.
 
-use stratavore_model::command::{Joiner, Observation, Restart};
+use stratavore_model::command::{Observation, Restart};
 use stratavore_model::{Command, Entry, RunnerRecord, State, Want};
 
 use super::super::founding::admin;
@@ -33,11 +33,6 @@ pub(super) fn alter(mutant: Mutant, state: &State, entry: &mut Entry) -> Option<
             let runner = listed.find_map(|observation| named(observation.runner).filter(killed))?.id;
             let command = Command::Restart(Restart { runner: runner.to_string() });
             return Some(Entry { actor: admin(), command, ..entry.clone() });
-        }
-        (Mutant::ReinstalledIsAnother, Command::RedeemToken(redeem)) => {
-            if let Joiner::Host { name, .. } = &mut redeem.joiner {
-                *name = None;
-            }
         }
         _ => {}
     }

@@ -1,6 +1,6 @@
 //! Mistakes about what stands in the tables: the product's apply, and a table that is not as it left it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use stratavore_model::{
@@ -31,6 +31,12 @@ pub(super) fn apply(
                 let admitted = runner.admitted || unused.contains(&runner.id);
                 Some(RunnerRecord { admitted, ..runner.clone() })
             });
+            Some(outcome)
+        }
+        (Mutant::ReinstalledIsAnother, Command::RedeemToken(_)) => {
+            let pins: BTreeMap<_, _> = state.runners().map(|runner| (runner.id, runner.pinned)).collect();
+            let outcome = stratavore_model::apply(state, changes, at, entry);
+            rewrite(state, |runner| Some(RunnerRecord { pinned: *pins.get(&runner.id)?, ..runner.clone() }));
             Some(outcome)
         }
         (Mutant::SilenceIsAge, Command::Trim(_)) => {
