@@ -13,7 +13,7 @@ UP_FLAGS ?=
 
 SIM_FROM ?= 1
 SIM_TO ?= 20001
-# Of `make test-long`, which takes hours as a whole.
+# Of `make test-long`.
 PARTS := 6
 # Of `make fuzz`: all targets, and for each of them this long.
 TARGET ?=
@@ -71,8 +71,7 @@ test-long: LOOKS := --config profile.dev.package.validit.debug-assertions=true
 test-long: cargo runner ## what only repetition shows; PART=1 to 6 for a sixth of it
 	@deploy/packages.sh test
 	cargo build $(LOOKS) --workspace --bins --tests
-	@for part in $(or $(PART),$(shell seq $(PARTS))); do \
-	  cargo nextest run $(LOOKS) --workspace --tests --profile long --partition slice:$$part/$(PARTS) || exit; done
+	cargo nextest run $(LOOKS) --workspace --tests --profile long $(if $(PART),--partition slice:$(PART)/$(PARTS))
 
 # Built without what updates it, and hardly optimised: it only starts programs.
 runner: packages cargo

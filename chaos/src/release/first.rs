@@ -1,5 +1,6 @@
 //! The programs of the first release: what was written against them and stored by them has to work with today's.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -25,6 +26,10 @@ pub fn programs() -> Binaries {
     let home = std::env::var_os("HOME").expect("HOME is set");
     let place = PathBuf::from(home).join(".cache/stratavore/releases").join(COMMIT);
     let built = place.join("target/debug");
+    std::fs::create_dir_all(&place).expect("make a place for the first release");
+    // Tests run at the same time: one builds, and the others wait for it.
+    let turn = File::create(place.join("lock")).expect("make a lock file");
+    turn.lock().expect("wait for whoever builds the first release");
     if !PROGRAMS.iter().all(|program| built.join(program).exists()) {
         build(&place);
     }
@@ -35,7 +40,7 @@ pub fn programs() -> Binaries {
 fn build(place: &Path) {
     eprintln!("building the first release ({COMMIT}) in {}; this is done once", place.display());
     let source = place.join("source");
-    std::fs::create_dir_all(&source).expect("make a place for the first release");
+    std::fs::create_dir_all(&source).expect("make a place for its sources");
     let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
     let archive = source.with_extension("tar");
     let mut git = Command::new("git");
