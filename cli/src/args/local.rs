@@ -10,7 +10,6 @@ const NODES_MAX: i64 = 5;
 /// Each is a process with a connection of its own; a hundred pretended hosts are a benchmark, not a cluster.
 const AGENTS_MAX: i64 = 99;
 
-/// `up`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UpArgs {
     /// Control-plane nodes: 1, 3 or 5 (default: as many as the local cluster has, 1 for a new one).
@@ -38,7 +37,7 @@ pub(crate) struct UpArgs {
     pub(crate) listen: std::net::IpAddr,
 }
 
-/// Ports of the first node; without a flag its default, moving on when that is taken.
+// Ports of the first node; without a flag its default, moving on when that is taken.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
 pub(crate) struct PortArgs {
     /// gRPC (default 50051).
@@ -58,7 +57,6 @@ pub(crate) struct PortArgs {
     pub(crate) metrics_port: Option<u16>,
 }
 
-/// The supervisor that `up` leaves behind.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SuperviseArgs {
     /// The local cluster's state directory.

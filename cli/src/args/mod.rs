@@ -108,6 +108,17 @@ mod tests {
         SmartCli::command().debug_assert();
     }
 
+    /// A deferred grammar is added last, so a doc comment on a struct of arguments would replace the command's own line.
+    #[test]
+    fn help_says_of_each_command_what_the_list_says() {
+        let lines = |grammar: &clap::Command| -> Vec<Option<String>> {
+            grammar.get_subcommands().map(|command| command.get_about().map(ToString::to_string)).collect()
+        };
+        let mut built = grammar();
+        built.build();
+        assert_eq!(lines(&built), lines(&grammar()));
+    }
+
     #[test]
     fn a_bare_project_is_a_smart_launch() {
         let (_, bare) = smart(&["demo"]);

@@ -39,7 +39,7 @@ impl State {
     }
 }
 
-/// Commands that name one runner and nothing else.
+// Commands that name one runner and nothing else.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RunnerArg {
     /// Name, id or unique id prefix.

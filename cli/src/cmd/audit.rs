@@ -27,7 +27,6 @@ pub(crate) enum AuditCommand {
     Verify(AuditRange),
 }
 
-/// Which requests.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AuditFilter {
     /// Only this person's.

@@ -25,7 +25,6 @@ pub(crate) struct ClusterArgs {
     pub(crate) command: ClusterCommand,
 }
 
-/// An idempotency key.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct RequestId {
     /// Idempotency key.

@@ -19,7 +19,6 @@ pub(crate) struct HistoryArgs {
     pub(crate) filter: HistoryFilter,
 }
 
-/// Which events.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HistoryFilter {
     /// Only this project's.

@@ -37,7 +37,6 @@ pub(crate) struct HostsListArgs {
     pub(crate) verbose: bool,
 }
 
-/// A host and an idempotency key.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HostArg {
     /// Name or id.

@@ -54,7 +54,6 @@ pub(crate) enum RunnersCommand {
     },
 }
 
-/// What `runners` shows.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RunnersListArgs {
     /// Only this project's (same as --project).
