@@ -26,7 +26,8 @@ const READ_PATIENCE: Duration = Duration::from_secs(1);
 /// restarted looks like that.
 const UNREACHED_PATIENCE: Duration = Duration::from_secs(5);
 
-/// A host out of contact is usually back after its agent's restart.
+/// A host out of contact is usually back after its agent's restart. Time that went by for other reasons does not count:
+/// agents move after an election.
 const HOST_PATIENCE: Duration = Duration::from_secs(5);
 
 /// First pause between attempts; doubled each time.
@@ -83,6 +84,8 @@ pub(crate) struct Retry {
     /// A node got the request, or said something.
     reached: bool,
     last: String,
+    /// The end of the last attempt that failed for another reason than a host out of contact.
+    host_awaited_since: Duration,
     /// What to do when no node replies.
     unreached_next: &'static str,
 }
@@ -102,6 +105,7 @@ impl Retry {
             pause: PAUSE_MIN,
             reached: false,
             last: String::new(),
+            host_awaited_since: Duration::ZERO,
             unreached_next: "",
         }
     }
@@ -119,6 +123,11 @@ impl Retry {
 
     /// Decides after an attempt that ended `elapsed` after the call began.
     pub(crate) fn after(&mut self, attempt: Attempt, elapsed: Duration) -> Decision {
+        let host_is_away =
+            matches!(&attempt, Attempt::Refused(status) if errors::reason_of(status) == "host_disconnected");
+        if !host_is_away {
+            self.host_awaited_since = elapsed;
+        }
         let patience = match attempt {
             Attempt::Refused(status) => {
                 if !is_transient(&status) {
@@ -130,9 +139,8 @@ impl Retry {
                     };
                 }
                 self.reached = true;
-                let failure = Failure::from_status(&status, &self.doing);
-                if failure.reason() == "host_disconnected" && elapsed >= HOST_PATIENCE {
-                    return Decision::Fail(failure);
+                if elapsed >= self.host_awaited_since + HOST_PATIENCE {
+                    return Decision::Fail(Failure::from_status(&status, &self.doing));
                 }
                 status.message().clone_into(&mut self.last);
                 self.timeout
@@ -304,5 +312,20 @@ mod tests {
             last = pause;
         }
         assert_eq!(last, PAUSE_MAX);
+    }
+
+    #[test]
+    fn an_election_does_not_use_up_the_wait_for_a_host() {
+        use tonic_types::{ErrorDetails, StatusExt};
+        let details = ErrorDetails::with_error_info("host_disconnected", "stratavore", []);
+        let away = Status::with_error_details(Code::Unavailable, "not connected", details);
+        let mut retry = Retry::new(Call::Read, "read", Some(Duration::from_secs(60)));
+        let mut after = |status: &Status, seconds| {
+            retry.after(Attempt::Refused(status.clone()), Duration::from_secs(seconds))
+        };
+        assert!(matches!(after(&Status::unavailable("no leader"), 6), Decision::Again(_)));
+        assert!(matches!(after(&away, 7), Decision::Again(_)));
+        assert!(matches!(after(&away, 10), Decision::Again(_)));
+        assert!(matches!(after(&away, 11), Decision::Fail(failure) if failure.exit() == Exit::Unreachable));
     }
 }
