@@ -43,6 +43,10 @@ impl Reference {
             record.rebooted = old.map(|old| (old, index)).or(record.rebooted);
         }
         if fresh {
+            // A hello that comes late does not make the present boot an earlier one.
+            if self.revised && connection < record.connection {
+                record.boots.pop();
+            }
             record.boots.push(boot);
             record.epoch = None;
         }
