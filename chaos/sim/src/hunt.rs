@@ -93,6 +93,10 @@ fn hunt(mutant: Mutant, from: u64) -> Option<Caught> {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let case = Case { mutant: Some(mutant), ..Case::new(seed, MINUTES_DEFAULT) };
                     let Some(broken) = play_safely(&case, false).broken else { continue };
+                    // A seed that fails by itself has noticed nothing.
+                    if play_safely(&Case::new(seed, MINUTES_DEFAULT), false).broken.is_some() {
+                        continue;
+                    }
                     over.store(true, Ordering::Relaxed);
                     // Every seed below has been begun and is played to its end: the lowest is always the same.
                     let Ok(mut caught) = caught.lock() else { return };

@@ -2,6 +2,7 @@
 //! the seed, so that a part of it can be left out and the rest stays.
 
 use stratavore_model::LeaseNumbers;
+use stratavore_model::command::{COMMAND_VERSION, FIRST_RELEASE};
 
 use super::acts::{Act, ActKind};
 use super::clock::{Ns, SECOND};
@@ -54,7 +55,7 @@ impl Plan {
         let nodes = (0..nodes).map(|_| clock_error(&mut random)).collect();
         let hosts = (0..random.between(1, 5)).map(|_| host(&mut random)).collect();
         let lease = lease(&mut random);
-        let version = if random.chance(200) { 2 } else { stratavore_model::COMMAND_VERSION };
+        let version = if random.chance(200) { FIRST_RELEASE } else { COMMAND_VERSION };
         let faults = faults(seed, heals_at, only);
         let acts = acts(seed, heals_at);
         Self { seed, heals_at, nodes, hosts, lease, version, faults, acts, mutant: None }

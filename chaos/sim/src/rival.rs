@@ -65,7 +65,11 @@ impl World {
     /// It goes when the node is started again.
     pub(super) fn rival_pulse(&mut self) {
         let Some(mut rival) = self.rival.take().filter(|rival| !self.nodes[rival.place].up) else { return };
-        for machine in (0..self.machines.len()).filter(|machine| !self.is_served(*machine)) {
+        // The nodes of a restore that it has not followed yet are not its own.
+        let has_own = |machine: usize| self.machines[machine].disk.followed == self.log.mirror.incarnation();
+        for machine in
+            (0..self.machines.len()).filter(|machine| !(has_own(*machine) && self.is_served(*machine)))
+        {
             rival.unserved.insert(machine, self.now);
         }
         self.rival = Some(rival);

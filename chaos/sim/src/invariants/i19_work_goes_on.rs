@@ -46,7 +46,11 @@ fn has_stopped_for_good(world: &World, before: &RunnerRecord, after: &RunnerReco
     let over = before.is_live() && after.state.is_ended() && !after.restart_wanted;
     let reason = after.exit.as_deref().map_or(after.reason.as_str(), |exit| exit.reason.as_str());
     let taken = world.taken.since(before.id, before.epoch).is_some();
-    let not_its_own = taken || NOT_ITS_OWN.contains(&reason.split(':').next().unwrap_or_default());
+    // An order from history that a restore has lost may have been a person's: FINDINGS.md, known.
+    let earlier = after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
+    let ordered = earlier && reason == "not_wanted";
+    let not_its_own =
+        (taken && !ordered) || NOT_ITS_OWN.contains(&reason.split(':').next().unwrap_or_default());
     (restartable && over && not_its_own).then(|| reason.to_owned())
 }
 

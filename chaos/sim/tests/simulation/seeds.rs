@@ -82,6 +82,12 @@ fn hosts_come_back_and_their_work_goes_on() {
     }
 }
 
+/// Its cluster is founded at the version of the first release, and stays there.
+#[test]
+fn p22_a_cluster_that_is_not_finalized_holds() {
+    holds(&Case::new(30, 3));
+}
+
 /// FINDINGS.md, 43.
 #[test]
 fn p30_hosts_that_joined_after_the_backup_are_waited_for() {
