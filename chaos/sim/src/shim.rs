@@ -304,8 +304,26 @@ impl World {
         let ended = leftovers.is_empty().then_some(ended);
         shim.state.ended(Outcome { ended, oom_killed: false, leftovers, dropped_bytes: 0 }, 0, wall);
         let report = shim.report();
+        if report.reason == "not_wanted" && self.is_wanted(key) {
+            self.broken(
+                "P8",
+                format!("{key} lived, nobody asked for its end, and its host was told to end it"),
+            );
+        }
         self.record(machine, key, &report);
         self.tell(machine, key, RunnerEvent::Observed(report));
+    }
+
+    fn is_wanted(&self, key: &RunnerKey) -> bool {
+        let state = &self.log.mirror;
+        let epoch =
+            stratavore_model::Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
+        let runner = key.runner().parse().ok().and_then(|id| state.runner(id));
+        // An order from before a restore is not this state's.
+        epoch.incarnation == state.incarnation()
+            && runner.is_some_and(|runner| {
+                runner.is_live() && runner.epoch == Some(epoch) && runner.want == stratavore_model::Want::Run
+            })
     }
 
     /// The end is on disk.

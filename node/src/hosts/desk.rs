@@ -70,10 +70,14 @@ impl Desk {
         let Arrival { host, serial, host_epoch, known, acknowledged } = arrival;
         let needs_start = |line: &DesiredRunner| !known.contains(&(line.runner, line.epoch));
         let (mut frames, sent) = FullSet::of(state, host, host_epoch, needs_start).at(index);
+        if is_superseded(state, host, host_epoch) {
+            frames.clear();
+        }
+        let mut frames = frames.into_iter();
         let mut welcome = welcome::message(state, host, host_epoch, periods);
-        welcome.desired = Some(frames.remove(0));
+        welcome.desired = frames.next();
         let mut messages = vec![node_message::Message::Welcome(welcome)];
-        messages.extend(frames.into_iter().map(node_message::Message::Desired));
+        messages.extend(frames.map(node_message::Message::Desired));
         if !acknowledged.is_empty() {
             messages.push(node_message::Message::ObservedAck(agent::observed_ack(acknowledged)));
         }
@@ -137,7 +141,7 @@ impl Desk {
             }
         }
         let (host, line) = desired?;
-        let told = self.hosts.get_mut(&host)?;
+        let told = self.hosts.get_mut(&host).filter(|told| !is_superseded(state, host, told.host_epoch))?;
         let sent = told.sent.get(&runner);
         if sent == Some(&line) || line.epoch.index > index.max(told.covered) {
             return None;
@@ -151,7 +155,8 @@ impl Desk {
 
     /// The full set of one host; `state` is at `index`.
     pub fn full(&mut self, state: &State, index: u64, host: HostId) -> Vec<v1::Desired> {
-        let Some(told) = self.hosts.get_mut(&host) else { return Vec::new() };
+        let told = self.hosts.get_mut(&host).filter(|told| !is_superseded(state, host, told.host_epoch));
+        let Some(told) = told else { return Vec::new() };
         let needs_start =
             |line: &DesiredRunner| told.sent.get(&line.runner).is_none_or(|sent| sent.epoch != line.epoch);
         let (frames, sent) = FullSet::of(state, host, told.host_epoch, needs_start).at(index);
@@ -161,6 +166,12 @@ impl Desk {
         told.sent = sent;
         frames
     }
+}
+
+/// P8: whether the host has had a later host epoch than that of a connection. Orders are for the later one only: it may be
+/// a copy of the machine, which is told to have nothing of the runners that live on the original.
+fn is_superseded(state: &State, host: HostId, host_epoch: Epoch) -> bool {
+    state.host(host).and_then(|host| host.host_epoch.or(host.fenced)) > Some(host_epoch)
 }
 
 /// Takes out what was sent to `host`; a runner that another one was sent since stays.

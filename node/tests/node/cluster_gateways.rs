@@ -67,6 +67,32 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p8_the_original_is_not_given_the_orders_of_a_copy_at_another_node() {
+    let mut scene = Scene::new().await;
+    let hello = v1::Hello { boot_id: "of-the-copy".into(), ..scene.host.hello() };
+    let copy = scene.host.connect_as(&scene.cluster.nodes[(scene.gateway + 1) % 3], hello).await;
+    assert_eq!(copy.welcome.clone().unwrap().desired.unwrap().runners[0].want(), v1::Want::Gone);
+    // When its gateway has answered a later change, it has applied the copy's hello.
+    scene.cluster.client(scene.gateway).await.project("later").await;
+    let refusal = |message| match message {
+        node_message::Message::Desired(desired) => {
+            assert!(desired.runners.iter().all(|line| line.want() == v1::Want::Run), "{desired:?}");
+            None
+        }
+        node_message::Message::Refused(refused) => Some(refused),
+        _ => None,
+    };
+    for _ in 0..100 {
+        scene.agent.say(agent_message::Message::Renewal(scene.agent.renewal())).await;
+        let wait = std::time::Duration::from_millis(500);
+        if tokio::time::timeout(wait, scene.agent.wait_for(refusal)).await.is_ok() {
+            return;
+        }
+    }
+    panic!("the original is not told that its host epoch is over");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p6_a_follower_relays_renewals_and_the_grant_echoes_them_exactly() {
     let mut scene = Scene::new().await;
     let sent = v1::Renewal { b0_ns: 77, ..scene.agent.renewal() };
