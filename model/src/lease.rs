@@ -97,10 +97,17 @@ pub fn reboot_waiting(state: &State, host: HostId) -> Vec<Coverable> {
     lines(state, state.runners_on(host).filter(|runner| waits_for_reboot(state, runner)))
 }
 
-/// The same of one earlier boot, which this host epoch belonged to.
+/// Of that, what the silence of one earlier boot settles, which this host epoch belonged to.
 #[must_use]
 pub fn waiting_for_boot(state: &State, host: HostId, old: Epoch) -> Vec<Coverable> {
-    lines(state, state.runners_on(host).filter(|runner| earlier_boot(state, runner) == Some(old)))
+    let Some(host) = state.host(host) else { return Vec::new() };
+    let waiting = state.runners_on(host.id).filter(|runner| earlier_boot(state, runner) == Some(old));
+    lines(state, waiting.filter(|runner| !may_live_on_twin(host, runner)))
+}
+
+/// P8: the other machine of a copied host holds no lease any more, so what has a deadline has met it; the rest may live.
+pub(crate) fn may_live_on_twin(host: &HostRecord, runner: &RunnerRecord) -> bool {
+    host.cloned && runner.on_disconnect == OnDisconnect::Keep
 }
 
 /// The host epochs of earlier boots that are waited for, each once.

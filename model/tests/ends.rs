@@ -163,6 +163,47 @@ fn p30_a_kill_after_a_restore_holds_when_a_host_lists_the_runner() {
 }
 
 #[test]
+fn p30_a_kill_after_a_restore_holds_for_a_later_start_on_another_host() {
+    let (mut lab, a, b) = two_hosts();
+    let (runner, epoch) = lab.placed(a, Stop, true);
+    restore(&mut lab);
+    lab.kill(&[runner], false).unwrap();
+    lab.connect(a, "boot-a", 2, vec![ended(&lab, runner, epoch, because("lease_expired"))]);
+    assert!(!lab.state.runner(runner).unwrap().is_live());
+    let later = Epoch { index: epoch.index + 900, ..epoch };
+    lab.connect(b, "boot-b", 2, vec![lab.observed(runner, later, 3, RunnerState::Running)]);
+    assert_eq!(shown(&lab, runner), ShownState::Stopping);
+}
+
+/// Why a hello of the host's first boot is refused.
+fn refused_hello(lab: &mut Lab, host: HostId, connection: u64) -> Code {
+    let hello = lab.connect_command(host, "boot-a", connection, None, vec![]);
+    lab.as_host(host, Command::HostConnect(hello)).unwrap_err().code
+}
+
+#[test]
+fn p8_only_a_new_hello_of_the_boot_before_shows_a_copy() {
+    let (mut lab, a, _) = two_hosts();
+    lab.connect(a, "boot-2", 5, vec![]);
+    assert_eq!(refused_hello(&mut lab, a, 4), Code::StaleConnection);
+    assert!(!lab.state.host(a).unwrap().cordoned);
+    assert_eq!(refused_hello(&mut lab, a, 6), Code::DuplicateHost);
+    assert!(lab.state.host(a).unwrap().cloned);
+}
+
+#[test]
+fn p8_the_leader_is_not_given_what_apply_would_refuse_on_a_copied_host() {
+    let (mut lab, a, _) = two_hosts();
+    lab.placed(a, Keep, true);
+    let old = lab.state.host(a).unwrap().host_epoch.unwrap();
+    lab.connect(a, "boot-2", 2, vec![]);
+    assert_eq!(refused_hello(&mut lab, a, 3), Code::DuplicateHost);
+    assert_eq!(query::waiting_for_boot(&lab.state, a, old), []);
+    lab.cordon("a", false).unwrap();
+    assert_eq!(query::waiting_for_boot(&lab.state, a, old).len(), 1);
+}
+
+#[test]
 fn p8_a_host_that_boots_again_and_again_strands_nobody() {
     let (mut lab, a, b) = two_hosts();
     let (first, _) = lab.placed(a, Stop, true);

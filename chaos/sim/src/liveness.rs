@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::{
-    HostId, HostRecord, HostState, Millis, REVISED_SINCE, RunnerRecord, RunnerState, Want,
+    HostId, HostRecord, HostState, Millis, OnDisconnect, REVISED_SINCE, RunnerRecord, RunnerState, Want,
 };
 use stratavore_node::cores::{StateClock, TURN_UP, outlook};
 
@@ -160,7 +160,11 @@ impl World {
 
     fn why_not_right(&self, runner: &RunnerRecord, working: &BTreeSet<HostId>) -> Option<String> {
         let host = runner.host.filter(|host| working.contains(host))?;
-        let name = &self.log.mirror.host(host)?.name;
+        let HostRecord { name, cloned, .. } = self.log.mirror.host(host)?;
+        // P8: it may live on the other machine, until a person says that there is none.
+        if *cloned && runner.on_disconnect == OnDisconnect::Keep && runner.marks.boot.is_some() {
+            return None;
+        }
         if !runner.is_live() {
             let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
             // What was left went with a reboot.

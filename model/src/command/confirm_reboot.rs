@@ -4,10 +4,12 @@ use super::fence_host::check_named;
 use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
 use crate::host::HostRecord;
 use crate::id::{Epoch, HostId};
-use crate::lease::{earlier_boot, earlier_boots, reboot_hold_ms, reboot_waiting, waited_enough};
+use crate::lease::{
+    earlier_boot, earlier_boots, may_live_on_twin, reboot_hold_ms, reboot_waiting, waited_enough,
+};
 use crate::lifecycle::{HOST_REBOOTED, close};
 use crate::reply::{Code, Covered, RefusedCoverage, Rejected, Reply};
-use crate::runner::{OnDisconnect, RunnerRecord};
+use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
 /// A new boot id alone may be a copy of the machine beside the running original; with this silence it is a reboot.
@@ -71,8 +73,7 @@ impl ConfirmReboot {
                 && earlier_boot(state, runner) == Some(self.host_epoch)
         });
         let runner = runner.ok_or("not_current")?;
-        // The other machine holds no lease any more, so what has a deadline has met it; the rest may live.
-        if host.cloned && runner.on_disconnect == OnDisconnect::Keep {
+        if may_live_on_twin(host, runner) {
             return Err("host_cloned");
         }
         if waited_enough(reboot_hold_ms(state, runner), self.waited_ms) {

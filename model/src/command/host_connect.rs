@@ -52,12 +52,13 @@ impl Body for HostConnect {
         self.check_texts()?;
         let host = known_host(tx, self.host)?;
         let same_boot = host.boot_id == self.boot_id;
-        if same_boot && self.connection < host.connection {
+        let rebooted = !same_boot && !host.boot_id.is_empty();
+        let returns = rebooted && host.previous_boot_id == self.boot_id;
+        // A hello of the boot before that comes late shows no second machine. One that lives tries again with a higher number.
+        if (same_boot || (revised && returns)) && self.connection < host.connection {
             let message = format!("connection {} is not the newest, {}", self.connection, host.connection);
             return Err(Rejected::new(Code::StaleConnection, message, "close it"));
         }
-        let rebooted = !same_boot && !host.boot_id.is_empty();
-        let returns = rebooted && host.previous_boot_id == self.boot_id;
         // Of two machines the one that is there keeps the identity, until it has fallen silent.
         if returns && (!revised || host.state == HostState::Ready) {
             return Ok(Success::done(refuse_clone(tx, host)));
@@ -292,7 +293,8 @@ fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
         settled: true,
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.placed(tx.now())),
-        marks: Marks::default(),
+        // Another host may list a start that is newer still.
+        marks: Marks { killed_in: runner.marks.killed_in, ..Marks::default() },
         ..runner.clone()
     };
     tx.runner_event(EventKind::RunnerRecovered, &runner, "listed by its host");

@@ -120,6 +120,11 @@ impl Kill {
             // P15: the record closes; whatever lives is told to go when its host returns.
             conclude(tx, asked, ended(RunnerState::Failed, CLOSED_WHILE_LOST, false));
         } else {
+            let runner = RunnerRecord { marks: asked.marks, ..runner };
+            if unlisted {
+                // Also when the backup had it stopping already.
+                tx.put_runner(runner.clone());
+            }
             ask_to_stop(tx, runner, self.force, After::End);
         }
     }

@@ -8,7 +8,7 @@ use crate::event::EventKind;
 use crate::host::{Fence, HostRecord, HostState};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::identity::Actor;
-use crate::lease::placed_hold;
+use crate::lease::{placed_hold, placed_policy};
 use crate::lifecycle::{self, DECLARED_DEAD, End, HOST_FENCED, HOST_REBOOTED, conclude, recover};
 use crate::limits::bounded;
 use crate::reply::{Code, ObservedKey, Rejected, Reply};
@@ -219,6 +219,10 @@ fn correct(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Ob
         state: RunnerState::Running,
         epoch: Some(last.epoch),
         host: Some(last.host),
+        on_disconnect: tx
+            .state()
+            .host(host)
+            .map_or(runner.on_disconnect, |host| placed_policy(&runner.spec, host)),
         hold_ms: placed_hold(tx.state(), &runner.spec),
         rev: observation.rev,
         started_at,

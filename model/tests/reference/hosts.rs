@@ -21,10 +21,10 @@ impl Reference {
             return Err(Code::IdentityRemoved);
         }
         let (present, before) = (record.boots.last().copied(), record.boots.iter().rev().nth(1).copied());
-        if present == Some(boot) && connection < record.connection {
+        let returns = before == Some(boot) && present != Some(boot);
+        if (present == Some(boot) || (self.revised && returns)) && connection < record.connection {
             return Err(Code::StaleConnection);
         }
-        let returns = before == Some(boot) && present != Some(boot);
         if returns && (!self.revised || record.state == HostState::Ready) {
             (record.cordoned, record.cloned) = (true, true);
             return Err(Code::DuplicateHost);

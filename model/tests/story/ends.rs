@@ -173,7 +173,9 @@ fn drained(lab: &mut Lab, p: HostId, q: HostId) {
 pub(super) fn confirmed(lab: &mut Lab, host: HostId) -> usize {
     let mut settled = 0;
     for old in query::earlier_boots(&lab.state, lab.state.host(host).unwrap()) {
-        let waiting = query::waiting_for_boot(&lab.state, host, old);
+        // Also what apply refuses on a copied host, which a leader may have proposed before it knew of the copy.
+        let mut waiting = query::reboot_waiting(&lab.state, host);
+        waiting.retain(|line| lab.state.runner(line.runner).unwrap().marks.boot.unwrap().host_epoch == old);
         let runners = waiting.iter().map(|line| Covered { runner: line.runner, epoch: line.epoch }).collect();
         let confirm = ConfirmReboot { host, host_epoch: old, waited_ms: HOLD_WAITED, runners };
         match lab.system(Command::ConfirmReboot(confirm)).unwrap() {
