@@ -175,6 +175,17 @@ fn p30_a_kill_after_a_restore_holds_for_a_later_start_on_another_host() {
     assert_eq!(shown(&lab, runner), ShownState::Stopping);
 }
 
+#[test]
+fn a_runner_whose_guessed_end_is_corrected_stays_restartable() {
+    let (mut lab, a, _) = two_hosts();
+    let (runner, epoch) = lab.placed(a, Stop, true);
+    lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
+    let left = Exit { leftovers: vec!["7 sh".into()], ..because("lease_expired") };
+    lab.connect(a, "boot-a", 2, vec![ended(&lab, runner, epoch, left)]);
+    let record = lab.state.runner(runner).unwrap();
+    assert_eq!((record.epoch, record.settled, record.on_disconnect), (Some(epoch), false, Stop));
+}
+
 /// Why a hello of the host's first boot is refused.
 fn refused_hello(lab: &mut Lab, host: HostId, connection: u64) -> Code {
     let hello = lab.connect_command(host, "boot-a", connection, None, vec![]);

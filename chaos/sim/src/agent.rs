@@ -401,6 +401,9 @@ impl World {
         if self.is(Mutant::StartsWhatRan) {
             desired.runners.iter_mut().for_each(|order| order.ran = false);
         }
+        if self.is(Mutant::OrdersOnlyTheNew) {
+            desired.runners.retain(|order| !order.ran || order.want() != v1::Want::Run);
+        }
     }
 
     fn hear_node(&mut self, machine: usize, link: usize, word: Word) {

@@ -17,7 +17,7 @@ const COPYING: Ns = SECOND;
 
 impl World {
     /// A backup when the fault begins, and its restore when that ends.
-    pub(super) fn set_directory_back(&mut self, machine: usize, on: bool) {
+    pub(super) fn set_directory_back(&mut self, machine: usize, drawn: u64, on: bool) {
         let subject = &mut self.machines[machine];
         if on {
             subject.backup = Some(subject.disk.clone());
@@ -28,6 +28,13 @@ impl World {
             return;
         }
         self.agent_dies(machine);
+        // Half of the time what is newer than the backup has died too, so that only the cluster knows that it ran.
+        let mortal = self.machines[machine].shims.iter().filter(|(key, shim)| {
+            drawn.is_multiple_of(2) && shim.is_strong() && !shim.is_stuck() && !backup.dirs.contains_key(key)
+        });
+        for key in mortal.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.shim_dies(machine, &key, "it was killed before the restore");
+        }
         let name = self.machines[machine].name.clone();
         self.note(|| format!("the directory of {name}'s agent is put back from a backup"));
         let disk = &mut self.machines[machine].disk;

@@ -96,6 +96,12 @@ kinds! {
     SecondCluster = "second-cluster", 50;
     /// A host gets thousands of runners. Only when asked for.
     Crowd = "crowd", 0;
+    /// The other nodes do not reach the leader for longer than a hold, and its hosts do.
+    SplitLeader = "split-leader", 40;
+    /// An agent is frozen until about the moment of its fence, while proposals come twice.
+    BackAtFence = "back-at-fence", 40;
+    /// Commands finish on a silent host that is being drained.
+    DoneUnheard = "done-unheard", 30;
 }
 
 impl FaultKind {
@@ -141,7 +147,8 @@ pub(super) struct Wrong {
 impl World {
     /// Begins the fault, and schedules its end.
     pub(super) fn begin_fault(&mut self, at: usize) {
-        let fault = self.plan.faults[at];
+        let fault = self.aim(self.plan.faults[at]);
+        self.plan.faults[at] = fault;
         self.note(|| format!("fault: {} for {}", fault.kind.name(), told(fault.lasts).trim_start()));
         *self.watched.faults.entry(fault.kind.name()).or_insert(0) += 1;
         self.turn(&fault, true);
@@ -169,7 +176,7 @@ impl World {
                 let out = fault.other.is_multiple_of(2);
                 self.cut_off(self.spot_of(fault), [out, !out], on);
             }
-            FaultKind::Split => {
+            FaultKind::Split | FaultKind::SplitLeader => {
                 for other in (0..self.nodes.len()).filter(|other| *other != node) {
                     self.network.cut(Spot::Node(node), Spot::Node(other), on);
                 }
@@ -180,6 +187,11 @@ impl World {
             }
             FaultKind::PauseNode => self.pause_node(node, on),
             FaultKind::PauseAgent => self.pause_agent(machine, on),
+            FaultKind::BackAtFence => {
+                count(&mut self.wrong.duplicate, on);
+                self.pause_agent(machine, on);
+            }
+            FaultKind::DoneUnheard => self.finish_unheard(machine, on),
             FaultKind::PauseShim => self.pause_shim(machine, fault.other, on),
             FaultKind::Suspend => self.suspend(machine, on),
             FaultKind::DiskFull => self.fill_disk(machine, on),
@@ -201,7 +213,7 @@ impl World {
             FaultKind::Upgrade if on => self.upgrade_node(fault.other),
             FaultKind::BootLoop if on => self.boot_again(machine, self.boots_until(fault.other)),
             FaultKind::Shutdown if on => self.shut_down(machine, fault.lasts),
-            FaultKind::OldDirectory => self.set_directory_back(machine, on),
+            FaultKind::OldDirectory => self.set_directory_back(machine, fault.other, on),
             FaultKind::Copy => self.copy_machine(machine, on),
             FaultKind::SecondCluster if on => self.found_rival(node, fault.other, fault.lasts),
             FaultKind::Crowd if on => self.gather(machine),

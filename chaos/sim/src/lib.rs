@@ -15,6 +15,7 @@
 mod acts;
 mod agent;
 mod ahead;
+mod aimed;
 mod calendar;
 mod clients;
 mod clock;

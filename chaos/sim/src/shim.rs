@@ -372,6 +372,15 @@ impl World {
         }
     }
 
+    /// The command ends by itself, now.
+    pub(super) fn finish_command(&mut self, machine: usize, key: &RunnerKey) {
+        let now = self.now;
+        if let Some(shim) = self.shim(machine, key).filter(|shim| shim.tree.alive) {
+            shim.tree.ends_at = Some(shim.tree.ends_at.unwrap_or(now).min(now));
+            self.schedule_wake(machine, key);
+        }
+    }
+
     pub(super) fn kill_shim(&mut self, machine: usize, drawn: u64) {
         if let Some(key) = self.drawn_shim(machine, drawn) {
             self.shim_dies(machine, &key, "it was killed");

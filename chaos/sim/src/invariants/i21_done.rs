@@ -50,6 +50,12 @@ fn undone(step: &Step<'_>, after: &State) -> Option<String> {
             let over = waits && admitted > max;
             (!lowered || over).then(|| format!("{admitted} of {max} runners have a place, some unused"))
         }
+        Command::RedeemToken(_) => {
+            let host = after.hosts().find(|host| step.before.host(host.id).is_none())?;
+            let mut asking = after.runners().filter(|runner| runner.spec.host == host.name.as_str());
+            let left = asking.find(|runner| runner.pinned != Some(host.id))?;
+            Some(format!("runner {}, which asks for {}, cannot go there", left.id, host.name))
+        }
         Command::ResetClock(_) => {
             let (now, stamp) = (after.now(), step.entry.at);
             (now > stamp).then(|| format!("the time is {now}, and its leader's clock says {stamp}"))

@@ -61,6 +61,7 @@ mutants! {
     ReinstalledIsAnother = "reinstalled-is-another";
     ShutdownIsAWish = "shutdown-is-a-wish";
     StartsWhatRan = "starts-what-ran";
+    OrdersOnlyTheNew = "orders-only-the-new";
     LaterIncarnationWins = "later-incarnation-wins";
     LongListRefused = "long-list-refused";
     ReportBringsItsTime = "report-brings-its-time";

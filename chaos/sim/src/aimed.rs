@@ -1,0 +1,39 @@
+//! Faults that are aimed at a moment or a role. Blind ones meet it once in thousands of seeds.
+
+use stratavore_model::Command;
+use stratavore_model::command::DrainHost;
+
+use super::clock::{MS, SECOND};
+use super::faults::{Fault, FaultKind};
+use super::world::World;
+
+impl World {
+    /// The fault of the plan, with whom it hits now and for how long.
+    pub(super) fn aim(&self, fault: Fault) -> Fault {
+        let hold = self.plan.lease.hold_ms * MS;
+        // Its end has to find the same one, whoever joins meanwhile.
+        let machine = self.machine_of(fault.whom) as u64;
+        match fault.kind {
+            FaultKind::SplitLeader => {
+                let leader = self.log.leader.unwrap_or_default() as u64;
+                Fault { whom: leader, lasts: hold + 4 * SECOND + fault.lasts, ..fault }
+            }
+            FaultKind::BackAtFence => {
+                Fault { whom: machine, lasts: hold + hold / 100 + fault.other % SECOND, ..fault }
+            }
+            FaultKind::DoneUnheard => Fault { whom: machine, ..fault },
+            _ => fault,
+        }
+    }
+
+    /// While its agent is frozen the commands of a host finish, and somebody drains it.
+    pub(super) fn finish_unheard(&mut self, machine: usize, on: bool) {
+        self.pause_agent(machine, on);
+        if !on {
+            return;
+        }
+        let keys: Vec<_> = self.machines[machine].shims.keys().cloned().collect();
+        keys.iter().for_each(|key| self.finish_command(machine, key));
+        self.ask(Command::DrainHost(DrainHost { host: self.machines[machine].host.to_string() }));
+    }
+}
