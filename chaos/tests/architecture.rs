@@ -288,13 +288,9 @@ fn the_api_knows_no_transport() {
 }
 
 #[test]
-fn one_file_of_the_agent_is_unsafe() {
-    let mut found = files_with("unsafe");
-    assert!(
-        found.remove("agent/src/shim/fork.rs"),
-        "the file that forks is no longer the unsafe one: {found:?}"
-    );
-    assert!(found.is_empty(), "unsafe code outside of the one file that forks: {found:?}");
+fn only_the_module_that_forks_is_unsafe() {
+    let found: Vec<_> = files_with("unsafe").into_iter().collect();
+    assert_eq!(found, ["agent/src/shim/fork/child.rs", "agent/src/shim/fork/mod.rs"]);
 }
 
 #[test]

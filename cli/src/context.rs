@@ -1,6 +1,6 @@
 //! Which cluster is meant, and as whom. The context file is read once, and only by commands that need it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use stratavore_certs::{Credentials, tls};
@@ -11,6 +11,9 @@ use stratavore_settings::dirs;
 use crate::args::Globals;
 use crate::client::Dialer;
 use crate::errors::{Exit, Failure, Result};
+
+/// Name of the context of the cluster that `up` starts.
+pub(crate) const LOCAL: &str = "local";
 
 /// A cluster, and who we are there.
 #[derive(Debug)]
@@ -133,6 +136,35 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
     }
 }
 
+/// The one context of a file such as a node's admin.yaml.
+///
+/// # Errors
+/// When the file holds none, or more than one without a current one.
+pub(crate) fn read_single(file: &Path) -> Result<Context> {
+    // A path always counts as a file, whatever its name.
+    let path = std::path::absolute(file)?;
+    let resolved = context::resolve(path.to_str(), &path).map_err(|error| failed(&error))?;
+    // Certificates that do not belong together are refused now, not at the first call.
+    Target::new(resolved.name, resolved.path, resolved.context.clone()).credentials()?;
+    Ok(resolved.context)
+}
+
+/// A contexts file that cannot be used.
+pub(crate) fn failed(error: &ContextError) -> Failure {
+    let (exit, next) = match error {
+        ContextError::Unknown { .. } | ContextError::MissingFile { .. } => {
+            (Exit::NotFound, "stratavore context list")
+        }
+        ContextError::None | ContextError::NoCurrent { .. } => {
+            (Exit::NotFound, "stratavore up, or stratavore login")
+        }
+        ContextError::Name { .. } => (Exit::Usage, "choose another name"),
+        ContextError::Exposed { .. } => (Exit::Permission, "run the chmod above"),
+        _ => (Exit::Generic, "repair or remove the file"),
+    };
+    Failure::new(exit, "cannot use the contexts").cause(chain(error)).next(next)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,7 +179,7 @@ mod tests {
         }
     }
 
-    fn globals(dir: &std::path::Path, context: Option<&str>, cluster: &[&str]) -> Globals {
+    fn globals(dir: &Path, context: Option<&str>, cluster: &[&str]) -> Globals {
         Globals {
             config: Some(dir.join("contexts.yaml")),
             context: context.map(str::to_owned),
@@ -156,7 +188,7 @@ mod tests {
         }
     }
 
-    fn written(dir: &std::path::Path) {
+    fn written(dir: &Path) {
         let mut contexts = context::Contexts::load(&dir.join("contexts.yaml")).unwrap();
         for name in ["a", "b"] {
             let context = Context {

@@ -3,17 +3,22 @@
 //! `main` parses, runs one command on a runtime of one thread, and turns its failure into three lines on stderr and
 //! an exit code. Everything is lazy: a command that needs no cluster reads no context and dials nobody.
 
+mod app;
 mod args;
 mod check;
 mod client;
 mod cmd;
+mod complete;
 mod context;
 mod errors;
 mod keys;
+mod line;
 mod local;
 mod program;
+mod read;
 mod readable;
 mod term;
+mod token;
 mod view;
 
 use std::ffi::OsString;
@@ -22,6 +27,7 @@ use std::process::ExitCode;
 use stratavore_cli::filter;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 
 /// What a shell reports for a program ended by SIGTERM and SIGHUP.
@@ -29,12 +35,12 @@ const EXIT_TERMINATED: u8 = 128 + 15;
 const EXIT_HANGUP: u8 = 128 + 1;
 
 fn main() -> ExitCode {
-    clap_complete::CompleteEnv::with_factory(cmd::complete::with_projects).complete();
+    clap_complete::CompleteEnv::with_factory(line::for_completion).complete();
     let line: Vec<OsString> = std::env::args_os().collect();
     if let Some(word) = line.first().and_then(|word| word.to_str()) {
         program::set(word);
     }
-    let invocation = match args::parse(line.clone()) {
+    let invocation = match line::parse(line.clone()) {
         Ok(invocation) => invocation,
         Err(error) => return refused(&error, &line),
     };
@@ -42,7 +48,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return failed(&Failure::new(Exit::Generic, "cannot start").cause(error.to_string())),
     };
-    let app = cmd::App::new(invocation.globals);
+    let app = App::new(invocation.globals);
     let result = runtime.block_on(interruptible(&app, cmd::run(&app, invocation.action)));
     // A thread that still reads stdin must not hold up the end.
     runtime.shutdown_background();
@@ -54,7 +60,7 @@ fn main() -> ExitCode {
 
 /// Runs a command until it ends or a signal ends it; either way what it borrowed (the terminal) is given back,
 /// because its future is dropped.
-async fn interruptible(app: &cmd::App, command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
+async fn interruptible(app: &App, command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
     let (mut interrupt, mut terminate, mut hangup) = match signals() {
         Ok(signals) => signals,
         Err(error) => {
@@ -86,7 +92,7 @@ fn failed(failure: &Failure) -> ExitCode {
 
 /// Help and version are answers; everything else clap says is a wrong command line.
 fn refused(error: &clap::Error, line: &[OsString]) -> ExitCode {
-    match args::usage::failure(error, line) {
+    match line::usage::failure(error, line) {
         Some(failure) => failed(&failure),
         None => {
             // With the reader of the help gone there is nobody to tell.

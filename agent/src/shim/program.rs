@@ -16,7 +16,7 @@ use rustix::termios::Winsize;
 
 use super::failure::{self, Step};
 use super::fence::{Fence, Kind};
-use super::fork::{Child, Namespaces};
+use super::fork::child::{Child, Namespaces};
 use super::screen::Size;
 use super::wire::{Order, Stream};
 

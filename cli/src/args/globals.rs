@@ -27,7 +27,6 @@ pub(crate) struct Globals {
     pub(crate) cluster: Vec<String>,
     /// A context by name, or a context file (when it holds a `/` or ends in .yaml).
     #[arg(long, global = true, env = "STRATAVORE_CONTEXT", value_name = "NAME|FILE", hide_env_values = true)]
-    #[arg(add = crate::cmd::complete::contexts())]
     pub(crate) context: Option<String>,
     /// For people, or as one JSON value (events: one object per line).
     #[arg(short = 'o', long, global = true, env = "STRATAVORE_OUTPUT", value_enum, hide_env_values = true)]

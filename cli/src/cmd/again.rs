@@ -2,8 +2,8 @@
 
 use stratavore_proto::v1::{Epoch, Exit, RestartPolicy, Runner, RunnerFilter, RunnerState};
 
-use super::App;
 use super::watch::Changes;
+use crate::app::App;
 use crate::errors::{Exit as ExitWith, Failure, Result};
 use crate::filter;
 use crate::view;

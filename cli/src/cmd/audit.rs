@@ -5,9 +5,11 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{ListAuditRequest, VerifyAuditRequest, VerifyAuditResponse};
 
-use super::{App, OK, complete, history};
+use super::{OK, history};
+use crate::app::App;
 use crate::args::value::{self, unix_ms};
 use crate::client;
+use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 

@@ -12,9 +12,11 @@ use stratavore_proto::v1::{
 use uuid::Uuid;
 
 use super::status::{self, StatusArgs};
-use super::{App, OK, complete, export, snapshot};
+use super::{OK, export, snapshot};
+use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
+use crate::complete;
 use crate::errors::Result;
 use crate::view;
 use crate::view::cluster::Changed;

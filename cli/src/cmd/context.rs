@@ -5,11 +5,12 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use stratavore_settings::chain;
-use stratavore_settings::context::{self, Context, ContextError, Contexts};
+use stratavore_settings::context::{Context, Contexts};
 
-use super::{App, OK, complete};
-use crate::context::{Target, contexts_file};
+use super::OK;
+use crate::app::App;
+use crate::complete;
+use crate::context::{contexts_file, failed, read_single};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::style::GOOD;
@@ -102,19 +103,6 @@ fn list(app: &App, file: &Path) -> Result<()> {
     view::list(app.output(), "ContextList", items, || table)
 }
 
-/// The one context of a file such as a node's admin.yaml.
-///
-/// # Errors
-/// When the file holds none, or more than one without a current one.
-pub(crate) fn read_single(file: &Path) -> Result<Context> {
-    // A path always counts as a file, whatever its name.
-    let path = std::path::absolute(file)?;
-    let resolved = context::resolve(path.to_str(), &path).map_err(|error| failed(&error))?;
-    // Certificates that do not belong together are refused now, not at the first call.
-    Target::new(resolved.name, resolved.path, resolved.context.clone()).credentials()?;
-    Ok(resolved.context)
-}
-
 /// Adds a context to the contexts file.
 ///
 /// # Errors
@@ -138,21 +126,6 @@ pub(crate) fn add(
             .next("choose another name, or repeat with --replace"));
     }
     Ok(())
-}
-
-fn failed(error: &ContextError) -> Failure {
-    let (exit, next) = match error {
-        ContextError::Unknown { .. } | ContextError::MissingFile { .. } => {
-            (Exit::NotFound, "stratavore context list")
-        }
-        ContextError::None | ContextError::NoCurrent { .. } => {
-            (Exit::NotFound, "stratavore up, or stratavore login")
-        }
-        ContextError::Name { .. } => (Exit::Usage, "choose another name"),
-        ContextError::Exposed { .. } => (Exit::Permission, "run the chmod above"),
-        _ => (Exit::Generic, "repair or remove the file"),
-    };
-    Failure::new(exit, "cannot use the contexts").cause(chain(error)).next(next)
 }
 
 #[cfg(test)]

@@ -4,11 +4,20 @@ use std::process::ExitCode;
 
 use stratavore_proto::v1::{GetRunnerRequest, GetRunnerResponse};
 
-use super::{App, OK};
-use crate::args::RunnerArg;
+use super::OK;
+use crate::app::App;
 use crate::client;
+use crate::complete;
 use crate::errors::Result;
 use crate::view;
+
+// Commands that name one runner and nothing else.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct RunnerArg {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "RUNNER", add = complete::runners())]
+    pub(crate) runner: String,
+}
 
 /// Prints everything about one runner.
 ///

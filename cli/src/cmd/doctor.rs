@@ -6,13 +6,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::chain;
 
-use super::{App, OK, status};
+use super::{OK, status};
+use crate::app::App;
 use crate::args::Output;
 use crate::check::{Check, Verdict};
 use crate::client::{Client, Dialer};
 use crate::context::Target;
 use crate::errors::{Exit, Result};
 use crate::local::machine;
+use crate::read;
 use crate::view;
 use crate::view::json::{self, List};
 use crate::view::style::{BAD, CARE, GOOD, QUIET};
@@ -112,7 +114,7 @@ async fn endpoints(app: &App, target: &Target) -> Vec<Check> {
         let begin = std::time::Instant::now();
         let dialer = Dialer::new(vec![endpoint.clone()], std::sync::Arc::clone(&tls));
         let client = Client::new(dialer, Some(ENDPOINT_WITHIN), app.globals.debug);
-        let asked = status::ask(&client, true, ENDPOINT_WITHIN).await;
+        let asked = read::status(&client, true, ENDPOINT_WITHIN).await;
         checks.push(match asked {
             Ok(answer) => {
                 let ms = begin.elapsed().as_secs_f64() * 1000.0;

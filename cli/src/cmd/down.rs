@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::{App, OK};
+use super::OK;
+use crate::app::App;
 use crate::errors::Result;
 use crate::local::record::Record;
 use crate::local::{Layout, stop};

@@ -7,9 +7,11 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use stratavore_proto::v1::{EventId, SubscribeEventsRequest, SubscribeEventsResponse};
 
-use super::{App, OK, complete, status};
+use super::{OK, status};
+use crate::app::App;
 use crate::args::value::{self, EventPosition};
 use crate::client::{self, Once};
+use crate::complete;
 use crate::errors::{Failure, Result};
 use crate::view;
 

@@ -5,8 +5,10 @@ use std::process::ExitCode;
 use serde::Serialize;
 use stratavore_proto::v1::{ExplainRunnerRequest, ExplainRunnerResponse};
 
-use super::{App, OK};
-use crate::args::{Output, RunnerArg};
+use super::OK;
+use super::describe::RunnerArg;
+use crate::app::App;
+use crate::args::Output;
 use crate::client;
 use crate::errors::Result;
 use crate::filter;

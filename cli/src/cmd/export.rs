@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use stratavore_proto::v1::ExportStateRequest;
 
-use super::{App, OK};
+use super::OK;
+use crate::app::App;
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use stratavore_proto::v1::{CheckHealthRequest, ComponentHealth, Health};
 
-use super::App;
+use crate::app::App;
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;

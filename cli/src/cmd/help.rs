@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::OK;
-use crate::args;
 use crate::errors::{Exit, Failure, Result};
+use crate::line;
 use crate::view;
 use crate::view::table::Table;
 
@@ -26,7 +26,7 @@ pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
         view::print(&exit_codes().render(None))?;
         return OK;
     }
-    let mut command = args::grammar();
+    let mut command = line::grammar();
     command.build();
     let mut found = &mut command;
     for word in &args.topic {

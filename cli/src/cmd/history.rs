@@ -5,9 +5,11 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{DropHistoryRequest, EventId, ListHistoryRequest, RebuildHistoryRequest};
 
-use super::{App, OK, complete, status, sure};
+use super::{OK, status, sure};
+use crate::app::App;
 use crate::args::value::{self, EventPosition, unix_ms};
 use crate::client;
+use crate::complete;
 use crate::errors::Result;
 use crate::view;
 

@@ -4,16 +4,18 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{
-    DeclareHostDeadRequest, DrainHostRequest, Host, LabelHostRequest, ListHostsRequest, ListHostsResponse,
-    ReadOptions, RemoveHostRequest, SetHostCordonRequest,
+    DeclareHostDeadRequest, DrainHostRequest, Host, LabelHostRequest, RemoveHostRequest, SetHostCordonRequest,
 };
 use uuid::Uuid;
 
-use super::{App, OK, complete, seen, sure};
+use super::{OK, seen, sure};
+use crate::app::App;
 use crate::args::Output;
 use crate::args::value::{self, LabelChange};
 use crate::client;
+use crate::complete;
 use crate::errors::Result;
+use crate::read;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -102,7 +104,7 @@ pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
 }
 
 async fn list(app: &App, args: &HostsListArgs) -> Result<ExitCode> {
-    let hosts = get(app, args.all, args.stale).await?;
+    let hosts = read::hosts(app, args.all, args.stale).await?.hosts;
     view::host::print(app.output(), &hosts, args.verbose)?;
     if hosts.is_empty() && app.output() == Output::Table {
         view::tell("no hosts yet; next: stratavore token create --role host");
@@ -114,23 +116,6 @@ async fn list(app: &App, args: &HostsListArgs) -> Result<ExitCode> {
         );
     }
     OK
-}
-
-/// Asks for the hosts.
-///
-/// # Errors
-/// The cluster's refusal.
-pub(crate) async fn get(app: &App, include_removed: bool, stale: bool) -> Result<Vec<Host>> {
-    Ok(read(app, include_removed, stale).await?.hosts)
-}
-
-async fn read(app: &App, include_removed: bool, stale: bool) -> Result<ListHostsResponse> {
-    app.client()?
-        .read("list the hosts", async |channel| {
-            let request = ListHostsRequest { read: Some(ReadOptions { stale }), include_removed };
-            client::hosts(channel).list_hosts(request).await
-        })
-        .await
 }
 
 async fn cordon(app: &App, args: &HostArg, cordoned: bool) -> Result<Option<Host>> {
@@ -179,7 +164,7 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
 }
 
 async fn declare_dead(app: &App, args: &HostArg, yes: bool) -> Result<Option<Host>> {
-    let seen = seen(read(app, false, false).await?.info);
+    let seen = seen(read::hosts(app, false, false).await?.info);
     sure(app, yes, &format!("Does really nothing run on {} any more? [y/N] ", args.host))?;
     let doing = format!("declare host {} dead", args.host);
     let answer = app

@@ -9,8 +9,10 @@ use stratavore_proto::v1::{KillRunnersRequest, Runner, RunnerFilter, RunnerState
 use uuid::Uuid;
 
 use super::watch::Changes;
-use super::{App, OK, complete, sure};
+use super::{OK, sure};
+use crate::app::App;
 use crate::client;
+use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 

@@ -8,9 +8,11 @@ use clap::{ArgAction, Args, ValueEnum};
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
-use super::{App, OK, attach, complete};
+use super::{OK, attach};
+use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
+use crate::complete;
 use crate::errors::{Failure, Result};
 use crate::view;
 
@@ -199,9 +201,9 @@ mod tests {
     use std::ffi::OsString;
 
     use super::*;
-    use crate::args::parse;
     use crate::cmd::{Action, Command};
     use crate::errors::Exit;
+    use crate::line::parse;
 
     fn spec_of(line: &str) -> Result<RunnerSpec> {
         let words = std::iter::once("stratavore").chain(line.split_whitespace()).map(OsString::from);

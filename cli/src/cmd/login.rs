@@ -11,7 +11,8 @@ use stratavore_proto::v1::{JoinRequest, JoinResponse};
 use stratavore_settings::chain;
 use stratavore_settings::context::{Context, Contexts};
 
-use super::{App, OK};
+use super::OK;
+use crate::app::App;
 use crate::client::{Client, Dialer};
 use crate::context::{check_endpoint, contexts_file};
 use crate::errors::{Exit, Failure, Result};

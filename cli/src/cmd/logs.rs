@@ -11,9 +11,11 @@ use stratavore_proto::v1::{Epoch, ReadLogsRequest, ReadLogsResponse, RunnerState
 use tonic::Streaming;
 
 use super::again::{self, After};
-use super::{App, OK, complete, describe};
+use super::{OK, describe};
+use crate::app::App;
 use crate::args::value;
 use crate::client::{self, Once};
+use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
 use crate::term::raw;

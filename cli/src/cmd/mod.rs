@@ -4,11 +4,10 @@ mod again;
 mod attach;
 mod audit;
 mod cluster;
-pub(crate) mod complete;
 mod completion;
-pub(crate) mod context;
+mod context;
 mod describe;
-pub(crate) mod doctor;
+mod doctor;
 mod down;
 mod events;
 mod explain;
@@ -16,7 +15,7 @@ mod export;
 mod health;
 mod help;
 mod history;
-pub(crate) mod hosts;
+mod hosts;
 mod kill;
 mod launch;
 mod login;
@@ -26,28 +25,27 @@ mod projects;
 mod quotas;
 mod renew;
 mod restart;
-pub(crate) mod runners;
+mod runners;
 mod screen;
 mod send;
 pub(crate) mod smart;
 mod snapshot;
-pub(crate) mod status;
-pub(crate) mod token;
+mod status;
+mod token;
 mod up;
 mod version;
 mod wait;
 mod watch;
 
-use std::cell::{Cell, OnceCell};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Subcommand;
 use stratavore_proto::v1::{Epoch, ReadInfo};
 
-use crate::args::{Globals, Output, RunnerArg, SuperviseArgs, UpArgs};
-use crate::client::Client;
-use crate::context::{Target, resolve};
+use self::describe::RunnerArg;
+use crate::app::App;
+use crate::args::{SuperviseArgs, UpArgs};
 use crate::errors::{Exit, Failure, Result};
 use crate::{local, term};
 
@@ -139,72 +137,6 @@ pub(crate) enum Action {
     Smart(smart::SmartArgs),
 }
 
-/// What every command works with; nothing is read or dialled before it is needed.
-#[derive(Debug)]
-pub(crate) struct App {
-    pub(crate) globals: Globals,
-    target: OnceCell<Target>,
-    client: OnceCell<Client>,
-    own_signals: Cell<bool>,
-}
-
-impl App {
-    /// An invocation with these global flags.
-    pub(crate) fn new(globals: Globals) -> Self {
-        Self { globals, target: OnceCell::new(), client: OnceCell::new(), own_signals: Cell::new(false) }
-    }
-
-    /// From now on the command itself answers Ctrl-C and SIGTERM.
-    pub(crate) fn handles_signals(&self) {
-        self.own_signals.set(true);
-    }
-
-    /// Whether signals are left to the command.
-    pub(crate) fn leaves_signals(&self) -> bool {
-        self.own_signals.get()
-    }
-
-    /// How to print.
-    pub(crate) fn output(&self) -> Output {
-        self.globals.output()
-    }
-
-    /// The cluster that is meant.
-    ///
-    /// # Errors
-    /// When there is no such context, or it cannot be read.
-    pub(crate) fn target(&self) -> Result<&Target> {
-        match self.target.get() {
-            Some(target) => Ok(target),
-            None => {
-                let target = resolve(&self.globals)?;
-                Ok(self.target.get_or_init(|| target))
-            }
-        }
-    }
-
-    /// The cluster and the connection to it, if the command needed them.
-    pub(crate) fn used(&self) -> Option<(&Target, &Client)> {
-        self.target.get().zip(self.client.get())
-    }
-
-    /// The connection to it, not dialled before its first call.
-    ///
-    /// # Errors
-    /// As [`Self::target`], or when its certificates do not parse.
-    pub(crate) fn client(&self) -> Result<&Client> {
-        match self.client.get() {
-            Some(client) => Ok(client),
-            None => {
-                let target = self.target()?;
-                let client = Client::new(target.dialer()?, self.globals.timeout, self.globals.debug);
-                let next = if target.name == local::CONTEXT { "stratavore up" } else { "" };
-                Ok(self.client.get_or_init(|| client.with_unreached_next(next)))
-            }
-        }
-    }
-}
-
 /// Runs what was asked for. The large ones are boxed, or every command would carry the largest one's state on its stack,
 /// and touch the pages for it.
 ///
@@ -269,7 +201,7 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
 /// # Errors
 /// Exit 130 when the answer is no.
 pub(crate) fn sure(app: &App, yes: bool, question: &str) -> Result<()> {
-    if yes || app.globals.no_input || !term::is_interactive() || smart::agreed(question)? {
+    if yes || app.globals.no_input || !term::is_interactive() || term::prompt::agreed(question)? {
         return Ok(());
     }
     Err(Failure::interrupted())

@@ -6,10 +6,12 @@ use clap::Args;
 use stratavore_proto::v1::CreateProjectRequest;
 use uuid::Uuid;
 
-use super::{App, OK};
-use crate::args::{Output, usage};
+use super::OK;
+use crate::app::App;
+use crate::args::Output;
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
+use crate::line::usage;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]

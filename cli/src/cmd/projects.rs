@@ -3,11 +3,12 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use stratavore_proto::v1::{ListProjectsRequest, Project, ReadOptions};
 
-use super::{App, OK, complete};
-use crate::client;
+use super::OK;
+use crate::app::App;
+use crate::complete;
 use crate::errors::{Exit, Failure, Result};
+use crate::read;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -29,7 +30,7 @@ pub(crate) struct ProjectsArgs {
 /// An unknown name, or the cluster's refusal.
 pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     let name = args.name.unwrap_or_default();
-    let projects = list(app, &name, args.stale).await?;
+    let projects = read::projects(app, &name, args.stale).await?;
     if projects.is_empty() && !name.is_empty() {
         return Err(Failure::new(Exit::NotFound, format!("cannot show project {name}"))
             .cause(format!("there is no project \"{name}\""))
@@ -40,19 +41,4 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
         view::tell("no projects yet; next: stratavore new NAME");
     }
     OK
-}
-
-/// Asks for the projects; an empty name means all.
-///
-/// # Errors
-/// The cluster's refusal.
-pub(crate) async fn list(app: &App, name: &str, stale: bool) -> Result<Vec<Project>> {
-    let answer = app
-        .client()?
-        .read("list the projects", async |channel| {
-            let request = ListProjectsRequest { read: Some(ReadOptions { stale }), name: name.to_owned() };
-            client::projects(channel).list_projects(request).await
-        })
-        .await?;
-    Ok(answer.projects)
 }

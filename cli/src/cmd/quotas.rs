@@ -6,9 +6,12 @@ use clap::{Args, Subcommand, ValueEnum};
 use stratavore_proto::v1::SetQuotaRequest;
 use uuid::Uuid;
 
-use super::{App, OK, complete, projects};
+use super::OK;
+use crate::app::App;
 use crate::client;
+use crate::complete;
 use crate::errors::Result;
+use crate::read;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -49,7 +52,7 @@ pub(crate) enum Quota {
 pub(crate) async fn run(app: &App, args: QuotasArgs) -> Result<ExitCode> {
     let (project, value, request_id) = match args.command {
         None | Some(QuotasCommand::List) => {
-            view::project::print_quotas(app.output(), &projects::list(app, "", false).await?)?;
+            view::project::print_quotas(app.output(), &read::projects(app, "", false).await?)?;
             return OK;
         }
         Some(QuotasCommand::Set { project, quota: Quota::MaxRunners, value, request_id }) => {

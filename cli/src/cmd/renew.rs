@@ -9,7 +9,7 @@ use stratavore_proto::v1::RenewCertificateRequest;
 use stratavore_settings::chain;
 use stratavore_settings::context::Contexts;
 
-use super::App;
+use crate::app::App;
 use crate::client::{self, Client};
 use crate::context::Target;
 use crate::view;

@@ -6,8 +6,10 @@ use clap::Args;
 use stratavore_proto::v1::RestartRunnerRequest;
 use uuid::Uuid;
 
-use super::{App, OK, complete};
+use super::OK;
+use crate::app::App;
 use crate::client;
+use crate::complete;
 use crate::errors::Result;
 use crate::view;
 

@@ -3,16 +3,16 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use stratavore_proto::v1::{
-    AdoptRunnerRequest, DeclareRunnerDeadRequest, Epoch, ListRunnersRequest, ReadOptions, Runner,
-    RunnerFilter,
-};
+use stratavore_proto::v1::{AdoptRunnerRequest, DeclareRunnerDeadRequest, Epoch, Runner, RunnerFilter};
 use uuid::Uuid;
 
-use super::{App, OK, complete, describe, seen, sure};
+use super::{OK, describe, seen, sure};
+use crate::app::App;
 use crate::args::{Output, State};
 use crate::client;
+use crate::complete;
 use crate::errors::Result;
+use crate::read;
 use crate::view;
 
 #[derive(Debug, Clone, Args)]
@@ -159,38 +159,10 @@ pub(crate) async fn live_of(app: &App, project: &str) -> Result<Vec<Runner>> {
 ///
 /// # Errors
 /// The cluster's refusal.
-pub(crate) async fn list(app: &App, filter: RunnerFilter, stale: bool) -> Result<Vec<Runner>> {
-    let (runners, index) = pages(app, &filter, stale).await?;
+async fn list(app: &App, filter: RunnerFilter, stale: bool) -> Result<Vec<Runner>> {
+    let (runners, index) = read::runners(app, &filter, stale).await?;
     if stale {
         view::tell(&format!("stale: a node's own state at index {index}"));
     }
     Ok(runners)
-}
-
-/// All runners of a filter, page by page, and the index of the last page.
-///
-/// # Errors
-/// The cluster's refusal.
-pub(crate) async fn pages(app: &App, filter: &RunnerFilter, stale: bool) -> Result<(Vec<Runner>, u64)> {
-    let mut runners = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let answer = app
-            .client()?
-            .read("list the runners", async |channel| {
-                let request = ListRunnersRequest {
-                    filter: Some(filter.clone()),
-                    read: Some(ReadOptions { stale }),
-                    page_size: 0,
-                    page_token: page_token.clone(),
-                };
-                client::runners(channel).list_runners(request).await
-            })
-            .await?;
-        runners.extend(answer.runners);
-        if answer.next_page_token.is_empty() {
-            return Ok((runners, answer.info.unwrap_or_default().applied_index));
-        }
-        page_token = answer.next_page_token;
-    }
 }

@@ -8,8 +8,10 @@ use stratavore_proto::v1::SendInputRequest;
 use tonic::Status;
 use uuid::Uuid;
 
-use super::{App, OK, complete};
+use super::OK;
+use crate::app::App;
 use crate::client;
+use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::keys;
 

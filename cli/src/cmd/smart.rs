@@ -1,7 +1,6 @@
 //! Bare `stratavore PROJECT`: attaches to the project's live runner, launches one when there is none, and never
 //! takes a mistyped command for a project.
 
-use std::io::{BufRead, Write};
 use std::process::ExitCode;
 
 use clap::ArgMatches;
@@ -9,9 +8,11 @@ use stratavore_proto::v1;
 
 use super::launch::{self, LaunchArgs};
 use super::new::{self, NewArgs};
-use super::{App, attach, runners};
-use crate::args::usage;
+use super::{attach, runners};
+use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
+use crate::line::usage;
+use crate::term::prompt::{agreed, ask};
 use crate::{term, view};
 
 /// `stratavore PROJECT …`: what `launch` takes, and `--new`.
@@ -122,23 +123,4 @@ fn pick(several: &[v1::Runner]) -> Result<Option<&v1::Runner>> {
             .cause("a number from the list was expected")
             .next("stratavore attach NAME")
     })
-}
-
-/// Asks for yes or no; no by default.
-///
-/// # Errors
-/// When the terminal is gone.
-pub(crate) fn agreed(question: &str) -> Result<bool> {
-    Ok(matches!(ask(question)?.to_ascii_lowercase().as_str(), "y" | "yes"))
-}
-
-fn ask(question: &str) -> Result<String> {
-    let mut stderr = std::io::stderr().lock();
-    stderr.write_all(question.as_bytes())?;
-    stderr.flush()?;
-    let mut line = String::new();
-    if std::io::stdin().lock().read_line(&mut line)? == 0 {
-        return Err(Failure::interrupted());
-    }
-    Ok(line.trim().to_owned())
 }

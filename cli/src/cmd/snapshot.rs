@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use stratavore_proto::v1::{SaveSnapshotRequest, SaveSnapshotResponse};
 use tonic::Streaming;
 
-use super::App;
+use crate::app::App;
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view::cluster::Changed;

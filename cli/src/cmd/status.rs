@@ -4,11 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use stratavore_proto::v1::{GetStatusRequest, GetStatusResponse, ReadOptions};
+use stratavore_proto::v1::GetStatusResponse;
 
-use super::{App, OK};
-use crate::client::{self, Client};
+use super::OK;
+use crate::app::App;
+use crate::client;
 use crate::errors::{Exit, Result};
+use crate::read;
 use crate::view;
 
 /// A fresh answer is worth this long a wait before the node's own state must do.
@@ -38,24 +40,10 @@ pub(crate) async fn run(app: &App, args: StatusArgs) -> Result<ExitCode> {
 pub(crate) async fn get(app: &App, stale: bool) -> Result<GetStatusResponse> {
     let client = app.client()?;
     if !stale {
-        match ask(client, false, FRESH_WITHIN).await {
+        match read::status(client, false, FRESH_WITHIN).await {
             Err(failure) if failure.exit() == Exit::Timeout => {}
             other => return other,
         }
     }
-    ask(client, true, client::READ_TIMEOUT).await
-}
-
-/// Asks one client for the status.
-///
-/// # Errors
-/// As [`run`].
-pub(crate) async fn ask(client: &Client, stale: bool, within: Duration) -> Result<GetStatusResponse> {
-    client
-        .read_within(within, "read the status", async |channel| {
-            client::cluster(channel)
-                .get_status(GetStatusRequest { read: Some(ReadOptions { stale }), local: false })
-                .await
-        })
-        .await
+    read::status(client, true, client::READ_TIMEOUT).await
 }

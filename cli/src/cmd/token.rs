@@ -1,28 +1,21 @@
-//! `token`: lets nodes, hosts and people join. The secret is made here; the cluster gets its hash only.
+//! `token`: lets nodes, hosts and people join.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{ArgAction, Args, Subcommand, ValueEnum};
-use stratavore_certs::{JoinToken, Role, SpkiHash};
-use stratavore_proto::v1::{self, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest};
+use clap::{ArgAction, Args, Subcommand};
+use stratavore_proto::v1::{ListTokensRequest, RevokeTokenRequest};
 use uuid::Uuid;
 
-use super::{App, OK};
+use super::OK;
+use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::Result;
+use crate::token::{TokenRole, Wanted, create};
 use crate::view;
 use crate::view::json::{self, List};
 use crate::view::token::TokenJson;
-
-/// What a join token admits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum TokenRole {
-    Node,
-    Host,
-    User,
-}
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TokenArgs {
@@ -56,15 +49,6 @@ pub(crate) enum TokenCommand {
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
-}
-
-/// What a new token is to admit.
-#[derive(Debug, Clone)]
-pub(crate) struct Wanted {
-    pub(crate) role: TokenRole,
-    pub(crate) ttl: Option<Duration>,
-    pub(crate) labels: Vec<(String, String)>,
-    pub(crate) request_id: Option<Uuid>,
 }
 
 /// Creates, lists or revokes.
@@ -114,42 +98,6 @@ async fn print_created(app: &App, wanted: Wanted) -> Result<ExitCode> {
     let until = view::time::rfc3339(info.expires_at_unix_ms).unwrap_or_default();
     view::tell(&format!("valid once, until {until}; shown only now. The second line joins with it."));
     OK
-}
-
-/// Makes a token and registers its hash.
-///
-/// # Errors
-/// The cluster's refusal.
-pub(crate) async fn create(app: &App, wanted: Wanted) -> Result<(JoinToken, v1::CreateTokenResponse)> {
-    let credentials = app.target()?.credentials()?;
-    let (role, wire) = match wanted.role {
-        TokenRole::Node => (Role::Node, v1::Role::Node),
-        TokenRole::Host => (Role::Host, v1::Role::Host),
-        TokenRole::User => (Role::User, v1::Role::User),
-    };
-    let token = credentials
-        .pin()
-        .and_then(|pin| JoinToken::generate(role, credentials.cluster(), pin))
-        .map_err(|error| Failure::new(Exit::Generic, "cannot make a token").cause(error.to_string()))?;
-    let ttl_ms = wanted.ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-    let answer = app
-        .client()?
-        .mutate("create a token", wanted.request_id, async |channel, request_id| {
-            let request = CreateTokenRequest {
-                request_id,
-                role: wire.into(),
-                ttl_ms,
-                labels: wanted.labels.iter().cloned().collect(),
-                token_id: token.id().to_owned(),
-                secret_sha256: token.secret_hash().to_vec().into(),
-                pins_answer: true,
-            };
-            client::tokens(channel).create_token(request).await
-        })
-        .await?;
-    // The cluster may have another CA than this context has heard of.
-    let pin = <[u8; 32]>::try_from(&answer.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);
-    Ok((token.pinning(pin), answer))
 }
 
 /// The line to run on the other side, the token by stdin, where no list of processes shows it.

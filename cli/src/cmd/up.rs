@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{App, OK};
+use super::OK;
+use crate::app::App;
 use crate::args::{Output, UpArgs};
+use crate::context::LOCAL;
 use crate::errors::{Exit, Failure, Result};
 use crate::local::child::Readers;
 use crate::local::foreground::Tails;
 use crate::local::programs::Programs;
 use crate::local::record::Record;
 use crate::local::supervisor::Supervisor;
-use crate::local::{CONTEXT, Layout, servers, start, stop};
+use crate::local::{Layout, servers, start, stop};
 use crate::view;
 use crate::view::json::{self, Object};
 
@@ -30,7 +32,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     servers::start(&layout, &args, Record::load(&layout)?.as_ref()).await?;
     let record = start::prepare(&app.globals, &layout, &programs, &args).await?;
     // Everything below talks to this cluster, whatever context is set elsewhere.
-    let local = App::new(app.globals.with_context(CONTEXT));
+    let local = App::new(app.globals.with_context(LOCAL));
     if args.foreground {
         app.handles_signals();
         return foreground(&local, &layout, &programs, record).await;

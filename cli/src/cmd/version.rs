@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::Serialize;
 use stratavore_proto::v1::{GetStatusRequest, ReadOptions};
 
-use super::{App, OK};
+use super::OK;
+use crate::app::App;
 use crate::args::Output;
 use crate::client;
 use crate::errors::Result;

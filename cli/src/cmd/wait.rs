@@ -6,8 +6,10 @@ use clap::Args;
 use stratavore_proto::v1::{Runner, RunnerFilter};
 
 use super::watch::Changes;
-use super::{App, OK, complete, describe};
+use super::{OK, describe};
+use crate::app::App;
 use crate::args::State;
+use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 

@@ -10,9 +10,10 @@ use clap::Args;
 use stratavore_proto::v1::{Runner, RunnerFilter, WatchRunnersRequest, WatchRunnersResponse};
 use tonic::Streaming;
 
-use super::{App, complete};
+use crate::app::App;
 use crate::args::Output;
 use crate::client::{self, Once};
+use crate::complete;
 use crate::errors::{Failure, Result};
 use crate::view::runner::RunnerJson;
 use crate::view::{self, json};

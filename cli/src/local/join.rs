@@ -6,9 +6,9 @@ use super::programs::Programs;
 use super::record::{Member, Record};
 use super::supervisor::nudge_supervisor;
 use super::{Layout, ports, tool};
-use crate::cmd::App;
-use crate::cmd::token::{self, TokenRole, Wanted};
+use crate::app::App;
 use crate::errors::Result;
+use crate::token::{self, TokenRole, Wanted};
 use crate::view;
 
 /// Lets everybody join who has not, nodes first, one after the other: each is a handful of milliseconds.

@@ -24,9 +24,6 @@ use stratavore_settings::dirs;
 
 use crate::errors::{Exit, Failure, Result};
 
-/// Name of the context that `up` writes.
-pub(crate) const CONTEXT: &str = "local";
-
 /// Where everything of the local cluster is.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {

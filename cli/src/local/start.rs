@@ -13,12 +13,12 @@ use super::ports::{self, Ports};
 use super::programs::Programs;
 use super::record::{Member, Record};
 use super::supervisor::nudge;
-use super::{CONTEXT, Layout, join, stop, tool};
+use super::{Layout, join, stop, tool};
+use crate::app::App;
 use crate::args::{Globals, UpArgs};
-use crate::cmd::context::read_single;
-use crate::cmd::{App, hosts, status};
-use crate::context::contexts_file;
+use crate::context::{LOCAL, contexts_file, read_single};
 use crate::errors::{Exit, Failure, Result};
+use crate::read;
 use crate::view;
 
 /// From nothing to ready; a cold start under load takes a few seconds.
@@ -125,7 +125,7 @@ fn write_context(globals: &Globals, layout: &Layout, record: &Record) -> Result<
         endpoints.map(|ports| std::net::SocketAddr::from((record.listen, ports.grpc)).to_string());
     let context = Context { endpoints: endpoints.collect(), ..admin };
     let file = contexts_file(globals)?;
-    Contexts::edit(&file, |contexts| contexts.put(CONTEXT, context, true)).map_err(|error| {
+    Contexts::edit(&file, |contexts| contexts.put(LOCAL, context, true)).map_err(|error| {
         Failure::new(Exit::Generic, "cannot write the context of the local cluster")
             .cause(chain(&error))
             .next("check the permissions of the contexts file")
@@ -134,7 +134,7 @@ fn write_context(globals: &Globals, layout: &Layout, record: &Record) -> Result<
 
 fn has_context(globals: &Globals) -> Result<bool> {
     let contexts = Contexts::load(&contexts_file(globals)?);
-    Ok(contexts.is_ok_and(|contexts| contexts.contexts.contains_key(CONTEXT)))
+    Ok(contexts.is_ok_and(|contexts| contexts.contexts.contains_key(LOCAL)))
 }
 
 /// Starts a supervisor unless one lives; one that lives is told to look again.
@@ -183,7 +183,7 @@ pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs)
     let within = app.globals.timeout.unwrap_or(READY_WITHIN + READY_WITHIN_EACH * members);
     let wait = Wait { begin: Instant::now(), within, layout, deaths: Deaths::count(layout)? };
     wait.until("a node answers with quorum", async || {
-        let status = status::ask(app.client()?, true, LOOK_WITHIN).await;
+        let status = read::status(app.client()?, true, LOOK_WITHIN).await;
         Ok(status.is_ok_and(|status| status.quorum))
     })
     .await?;
@@ -191,12 +191,12 @@ pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs)
     join::all(app, layout, programs, &record).await?;
     let nodes = record.nodes.len();
     wait.until("all nodes are voters", async || {
-        let status = status::ask(app.client()?, true, LOOK_WITHIN).await;
+        let status = read::status(app.client()?, true, LOOK_WITHIN).await;
         Ok(status.is_ok_and(|status| are_there(&status.nodes, nodes)))
     })
     .await?;
     wait.until("the agents are ready", async || {
-        let hosts = hosts::get(app, false, true).await;
+        let hosts = read::hosts(app, false, true).await.map(|answer| answer.hosts);
         Ok(hosts
             .is_ok_and(|hosts| hosts.iter().filter(|host| is_connected(host)).count() >= record.agents.len()))
     })
@@ -269,7 +269,7 @@ impl Deaths {
 pub(crate) fn say_ready(record: &Record) {
     let ports = record.nodes.iter().filter_map(|node| node.ports).map(|ports| ports.grpc.to_string());
     view::tell(&format!(
-        "the local cluster is up: {} ({} {}); context {CONTEXT}",
+        "the local cluster is up: {} ({} {}); context {LOCAL}",
         record.size(),
         if record.nodes.len() == 1 { "port" } else { "ports" },
         ports.collect::<Vec<_>>().join(", "),

@@ -13,12 +13,13 @@ use super::process::Stopped;
 use super::programs::Programs;
 use super::record::{Member, Record};
 use super::supervisor::nudge_supervisor;
-use super::{CONTEXT, Layout, servers};
+use super::{Layout, servers};
+use crate::app::App;
 use crate::args::Globals;
 use crate::client;
-use crate::cmd::{App, runners};
-use crate::context::contexts_file;
+use crate::context::{LOCAL, contexts_file};
 use crate::errors::{Exit, Failure, Result};
+use crate::read;
 use crate::view;
 
 /// A supervisor does nothing at its end.
@@ -91,7 +92,7 @@ fn noted(written: std::io::Result<()>) -> std::io::Result<()> {
 /// What its restart policy would start again some time later is on no host that could be stopped, and must not come back
 /// with the next `up`. Whether a node has taken that.
 async fn tell_waiting(globals: &Globals) -> bool {
-    let app = App::new(Globals { timeout: Some(ASK_WITHIN), ..globals.with_context(CONTEXT) });
+    let app = App::new(Globals { timeout: Some(ASK_WITHIN), ..globals.with_context(LOCAL) });
     end(&app, backs_off).await.is_ok()
 }
 
@@ -115,7 +116,7 @@ fn backs_off(runner: &Runner) -> bool {
 }
 
 async fn end(app: &App, is_meant: impl Fn(&Runner) -> bool) -> Result<()> {
-    let live = runners::list(app, RunnerFilter::default(), false).await?;
+    let (live, _) = read::runners(app, &RunnerFilter::default(), false).await?;
     let runners: Vec<String> = live.into_iter().filter(is_meant).map(|runner| runner.id).collect();
     if runners.is_empty() {
         return Ok(());
@@ -199,8 +200,8 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
         return Ok(());
     }
     Contexts::edit(&file, |contexts| {
-        contexts.remove(CONTEXT);
+        contexts.remove(LOCAL);
         Ok(())
     })
-    .map_err(|error| failed(format!("the context {CONTEXT}"), chain(&error)))
+    .map_err(|error| failed(format!("the context {LOCAL}"), chain(&error)))
 }

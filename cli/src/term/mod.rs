@@ -4,6 +4,7 @@ pub(crate) mod detach;
 mod graphics;
 pub(crate) mod input;
 pub(crate) mod pane;
+pub(crate) mod prompt;
 pub(crate) mod queries;
 pub(crate) mod raw;
 

@@ -7,14 +7,12 @@ use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use stratavore_proto::v1::RunnerFilter;
 use stratavore_settings::context::Contexts;
 
-use super::{
-    App, hosts as host_command, projects as project_command, runners as runner_command,
-    status as status_command,
-};
-use crate::args::{Globals, grammar};
+use crate::app::App;
+use crate::args::Globals;
 use crate::context::contexts_file;
 use crate::errors::Result;
 use crate::keys as key_names;
+use crate::read;
 
 /// Longer than this and the person has typed on.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -22,7 +20,7 @@ const PATIENCE: Duration = Duration::from_millis(300);
 /// Names of projects.
 pub(crate) fn projects() -> ArgValueCompleter {
     offer(async |app| {
-        let projects = project_command::list(app, "", true).await?;
+        let projects = read::projects(app, "", true).await?;
         Ok(projects.into_iter().map(|project| (project.name, project.path)).collect())
     })
 }
@@ -30,7 +28,7 @@ pub(crate) fn projects() -> ArgValueCompleter {
 /// Names of live runners.
 pub(crate) fn runners() -> ArgValueCompleter {
     offer(async |app| {
-        let (runners, _) = runner_command::pages(app, &RunnerFilter::default(), true).await?;
+        let (runners, _) = read::runners(app, &RunnerFilter::default(), true).await?;
         Ok(runners.into_iter().map(|runner| (runner.name, runner.id)).collect())
     })
 }
@@ -38,7 +36,7 @@ pub(crate) fn runners() -> ArgValueCompleter {
 /// Names of hosts.
 pub(crate) fn hosts() -> ArgValueCompleter {
     offer(async |app| {
-        let hosts = host_command::get(app, false, true).await?;
+        let hosts = read::hosts(app, false, true).await?.hosts;
         Ok(hosts.into_iter().map(|host| (host.name, host.id)).collect())
     })
 }
@@ -46,7 +44,7 @@ pub(crate) fn hosts() -> ArgValueCompleter {
 /// Ids of nodes.
 pub(crate) fn nodes() -> ArgValueCompleter {
     offer(async |app| {
-        let status = status_command::ask(app.client()?, true, PATIENCE).await?;
+        let status = read::status(app.client()?, true, PATIENCE).await?;
         Ok(status.nodes.into_iter().map(|node| (node.id.to_string(), node.address)).collect())
     })
 }
@@ -112,12 +110,11 @@ fn candidates(typed: &OsStr, names: Names) -> Vec<CompletionCandidate> {
 }
 
 /// Projects are offered beside the commands: `stratavore PROJECT`.
-pub(crate) fn with_projects() -> clap::Command {
+pub(crate) fn with_projects(mut grammar: clap::Command) -> clap::Command {
     let names = std::env::args_os().nth(1).is_some_and(|word| word == "--") && first_word_is_typed();
-    let mut grammar = grammar();
     if names {
         let app_names = asked(&async |app: &App| {
-            let projects = project_command::list(app, "", true).await?;
+            let projects = read::projects(app, "", true).await?;
             Ok(projects.into_iter().map(|project| (project.name, project.path)).collect())
         });
         for (name, path) in app_names.unwrap_or_default() {

@@ -1,9 +1,7 @@
-//! Arguments that several commands about runners take.
+//! The state of a runner as an argument.
 
-use clap::{Args, ValueEnum};
+use clap::ValueEnum;
 use stratavore_proto::v1;
-
-use crate::cmd::complete;
 
 /// Runner states as typed and printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -37,12 +35,4 @@ impl State {
     pub(crate) fn is_ended(self) -> bool {
         matches!(self, Self::Terminated | Self::Failed)
     }
-}
-
-// Commands that name one runner and nothing else.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct RunnerArg {
-    /// Name, id or unique id prefix.
-    #[arg(value_name = "RUNNER", add = complete::runners())]
-    pub(crate) runner: String,
 }

@@ -1,0 +1,82 @@
+//! Reads that commands share with completion and with the local cluster.
+
+use std::time::Duration;
+
+use stratavore_proto::v1::{
+    GetStatusRequest, GetStatusResponse, ListHostsRequest, ListHostsResponse, ListProjectsRequest,
+    ListRunnersRequest, Project, ReadOptions, Runner, RunnerFilter,
+};
+
+use crate::app::App;
+use crate::client::{self, Client};
+use crate::errors::Result;
+
+/// Asks for the projects; an empty name means all.
+///
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn projects(app: &App, name: &str, stale: bool) -> Result<Vec<Project>> {
+    let answer = app
+        .client()?
+        .read("list the projects", async |channel| {
+            let request = ListProjectsRequest { read: Some(ReadOptions { stale }), name: name.to_owned() };
+            client::projects(channel).list_projects(request).await
+        })
+        .await?;
+    Ok(answer.projects)
+}
+
+/// All runners of a filter, page by page, and the index of the last page.
+///
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn runners(app: &App, filter: &RunnerFilter, stale: bool) -> Result<(Vec<Runner>, u64)> {
+    let mut runners = Vec::new();
+    let mut page_token = String::new();
+    loop {
+        let answer = app
+            .client()?
+            .read("list the runners", async |channel| {
+                let request = ListRunnersRequest {
+                    filter: Some(filter.clone()),
+                    read: Some(ReadOptions { stale }),
+                    page_size: 0,
+                    page_token: page_token.clone(),
+                };
+                client::runners(channel).list_runners(request).await
+            })
+            .await?;
+        runners.extend(answer.runners);
+        if answer.next_page_token.is_empty() {
+            return Ok((runners, answer.info.unwrap_or_default().applied_index));
+        }
+        page_token = answer.next_page_token;
+    }
+}
+
+/// Asks for the hosts.
+///
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn hosts(app: &App, include_removed: bool, stale: bool) -> Result<ListHostsResponse> {
+    app.client()?
+        .read("list the hosts", async |channel| {
+            let request = ListHostsRequest { read: Some(ReadOptions { stale }), include_removed };
+            client::hosts(channel).list_hosts(request).await
+        })
+        .await
+}
+
+/// Asks one client for the status.
+///
+/// # Errors
+/// As [`run`].
+pub(crate) async fn status(client: &Client, stale: bool, within: Duration) -> Result<GetStatusResponse> {
+    client
+        .read_within(within, "read the status", async |channel| {
+            client::cluster(channel)
+                .get_status(GetStatusRequest { read: Some(ReadOptions { stale }), local: false })
+                .await
+        })
+        .await
+}

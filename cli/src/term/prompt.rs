@@ -1,0 +1,28 @@
+//! Questions to the person at the terminal.
+
+use std::io::{BufRead, Write};
+
+use crate::errors::{Failure, Result};
+
+/// Asks for yes or no; no by default.
+///
+/// # Errors
+/// When the terminal is gone.
+pub(crate) fn agreed(question: &str) -> Result<bool> {
+    Ok(matches!(ask(question)?.to_ascii_lowercase().as_str(), "y" | "yes"))
+}
+
+/// Asks for a line.
+///
+/// # Errors
+/// When the terminal is gone.
+pub(crate) fn ask(question: &str) -> Result<String> {
+    let mut stderr = std::io::stderr().lock();
+    stderr.write_all(question.as_bytes())?;
+    stderr.flush()?;
+    let mut line = String::new();
+    if std::io::stdin().lock().read_line(&mut line)? == 0 {
+        return Err(Failure::interrupted());
+    }
+    Ok(line.trim().to_owned())
+}

@@ -1,0 +1,65 @@
+//! A new join token. The secret is made here; the cluster gets its hash only.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use stratavore_certs::{JoinToken, Role, SpkiHash};
+use stratavore_proto::v1::{self, CreateTokenRequest};
+use uuid::Uuid;
+
+use crate::app::App;
+use crate::client;
+use crate::errors::{Exit, Failure, Result};
+
+/// What a join token admits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TokenRole {
+    Node,
+    Host,
+    User,
+}
+
+/// What a new token is to admit.
+#[derive(Debug, Clone)]
+pub(crate) struct Wanted {
+    pub(crate) role: TokenRole,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) labels: Vec<(String, String)>,
+    pub(crate) request_id: Option<Uuid>,
+}
+
+/// Makes a token and registers its hash.
+///
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn create(app: &App, wanted: Wanted) -> Result<(JoinToken, v1::CreateTokenResponse)> {
+    let credentials = app.target()?.credentials()?;
+    let (role, wire) = match wanted.role {
+        TokenRole::Node => (Role::Node, v1::Role::Node),
+        TokenRole::Host => (Role::Host, v1::Role::Host),
+        TokenRole::User => (Role::User, v1::Role::User),
+    };
+    let token = credentials
+        .pin()
+        .and_then(|pin| JoinToken::generate(role, credentials.cluster(), pin))
+        .map_err(|error| Failure::new(Exit::Generic, "cannot make a token").cause(error.to_string()))?;
+    let ttl_ms = wanted.ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+    let answer = app
+        .client()?
+        .mutate("create a token", wanted.request_id, async |channel, request_id| {
+            let request = CreateTokenRequest {
+                request_id,
+                role: wire.into(),
+                ttl_ms,
+                labels: wanted.labels.iter().cloned().collect(),
+                token_id: token.id().to_owned(),
+                secret_sha256: token.secret_hash().to_vec().into(),
+                pins_answer: true,
+            };
+            client::tokens(channel).create_token(request).await
+        })
+        .await?;
+    // The cluster may have another CA than this context has heard of.
+    let pin = <[u8; 32]>::try_from(&answer.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);
+    Ok((token.pinning(pin), answer))
+}
