@@ -51,7 +51,6 @@ async fn start(launcher: &Launcher, root: &Path, number: usize, argv: &[&str]) -
         runner,
         epoch: v1::Epoch { incarnation: 1, index: 1 },
         start,
-        size: None,
         kill_grace: Duration::from_secs(3),
         fence: FencePreference::Auto,
         lease: Default::default(),

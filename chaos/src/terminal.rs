@@ -230,6 +230,22 @@ impl Terminal {
         self.arrived().raw.clone()
     }
 
+    /// Every line that has scrolled by, and the screen. A notice that came and went is not in it.
+    #[must_use]
+    pub fn transcript(&self) -> Vec<u8> {
+        let (rows, cols) = self.with_screen(vt100::Screen::size);
+        let mut screen =
+            stratavore_screen::Screen::new(stratavore_screen::Size { rows: rows.get(), cols: cols.get() });
+        let mut lines = Vec::new();
+        for piece in self.raw().chunks(1024) {
+            screen.feed(piece);
+            lines.extend(screen.scrollback());
+            screen.clear_scrollback();
+        }
+        lines.extend(screen.text().rows.join("\r\n").bytes());
+        lines
+    }
+
     /// How many bytes arrived so far.
     #[must_use]
     pub fn arrived_bytes(&self) -> usize {

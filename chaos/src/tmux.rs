@@ -75,6 +75,14 @@ impl Tmux {
         self.ask(&["display-message", "-p", "#{alternate_on}"]).starts_with(b"1")
     }
 
+    /// Scrollback and screen with all attributes, and then where the cursor is.
+    #[must_use]
+    pub fn everything(&self) -> String {
+        let asked =
+            ["capture-pane", "-pe", "-S", "-", ";", "display-message", "-p", "#{cursor_y} #{cursor_x}"];
+        String::from_utf8_lossy(&self.ask(&asked)).into_owned()
+    }
+
     /// What its screen shows.
     #[must_use]
     pub fn grid(&self) -> Grid {

@@ -12,20 +12,21 @@ use cargo_metadata::{Metadata, MetadataCommand, Node, PackageId};
 const PREFIX: &str = "stratavore-";
 
 /// Who may know whom, exactly, in its tests too. Nothing knows the last two, which check the others.
-const EDGES: [(&str, &[&str]); 13] = [
+const EDGES: [(&str, &[&str]); 14] = [
     ("model", &[]),
     ("proto", &[]),
     ("certs", &[]),
     ("settings", &[]),
+    ("screen", &[]),
     ("join", &["certs", "proto", "settings"]),
     ("servers", &["settings"]),
     ("scheduler", &["model"]),
     ("raft", &["model", "proto"]),
     ("node", &["certs", "join", "model", "proto", "raft", "scheduler", "settings"]),
-    ("agent", &["certs", "join", "proto", "settings"]),
-    ("cli", &["certs", "join", "proto", "servers", "settings"]),
-    ("chaos", &["certs", "join", "proto", "servers", "settings"]),
-    ("sim", &["agent", "certs", "cli", "model", "node", "proto", "raft", "scheduler", "settings"]),
+    ("agent", &["certs", "join", "proto", "screen", "settings"]),
+    ("cli", &["certs", "join", "proto", "screen", "servers", "settings"]),
+    ("chaos", &["certs", "join", "proto", "screen", "servers", "settings"]),
+    ("sim", &["agent", "certs", "cli", "model", "node", "proto", "raft", "scheduler", "screen", "settings"]),
 ];
 
 /// Long enough for any one thing, short enough to be read at once.

@@ -20,6 +20,11 @@ pub fn bytes(value: &impl Serialize) -> Vec<u8> {
     out
 }
 
+/// A number that a later version has added is left out while it is 0, so that older digests hold.
+pub(crate) fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
+}
+
 /// SHA-256 over the canonical bytes.
 #[must_use]
 pub fn hash(value: &impl Serialize) -> [u8; 32] {

@@ -44,11 +44,6 @@ const fn is_false(value: &bool) -> bool {
     !*value
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
-const fn is_zero(value: &u64) -> bool {
-    *value == 0
-}
-
 /// A private key that never shows up in a log line and leaves memory zeroed.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 pub struct SecretBytes(Vec<u8>);
@@ -113,7 +108,7 @@ pub struct ClusterRecord {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_cas: Vec<FormerCa>,
     /// Log index of the last removal of a node: it has the present CA's key (P18). 0 = nobody outside has it.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub ca_lost_at: u64,
 }
 

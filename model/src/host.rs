@@ -177,13 +177,8 @@ pub struct HostRecord {
     pub agent_version: String,
     /// Runners that it brought and the cluster did not know (P14), since the incarnation was raised. Takes no byte while it is
     /// 0, as before cluster version 6.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub strangers: u32,
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
-const fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 impl HostRecord {

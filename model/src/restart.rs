@@ -40,13 +40,8 @@ pub struct Retry {
     pub last: Option<LastStart>,
     /// Ends in a row that neither its command nor a person caused. A stable start, an end of its own and `stratavore
     /// restart` set it back. Takes no byte while it is 0, so that rows of older versions keep their digest.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub setbacks: u32,
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde asks for")]
-const fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 /// Earlier starts that a runner's row remembers.

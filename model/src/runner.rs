@@ -207,6 +207,11 @@ pub struct RunnerSpec {
     /// 0 = the cluster's.
     pub hold_ms: u64,
     pub restart: RestartPolicy,
+    /// The size that its terminal starts with; 0 = the host's default.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub rows: u32,
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub cols: u32,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.

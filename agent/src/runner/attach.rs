@@ -97,6 +97,7 @@ impl Reading {
                     kind::SNAPSHOT => self.snapshot(decode(&body)?).await?,
                     kind::DRIVER => self.tell(Tell::Driver(decode(&body)?)).await?,
                     kind::TAKEN => self.tell(Tell::Taken(decode(&body)?)).await?,
+                    kind::QUERY => self.tell(Tell::Query(decode(&body)?)).await?,
                     kind::EXIT => {
                         let record: wire::Record = decode(&body)?;
                         let exit = record.observation.and_then(|observation| observation.exit);
@@ -125,7 +126,8 @@ impl Reading {
     async fn snapshot(&self, mut snapshot: v1::AttachSnapshot) -> Result<(), ClientError> {
         while snapshot.data.len() > SNAPSHOT_BYTES_MAX {
             let data = snapshot.data.split_to(SNAPSHOT_BYTES_MAX);
-            self.tell(Tell::Snapshot(v1::AttachSnapshot { data, ..snapshot })).await?;
+            let scrollback = std::mem::take(&mut snapshot.scrollback);
+            self.tell(Tell::Snapshot(v1::AttachSnapshot { data, scrollback, ..snapshot })).await?;
         }
         self.tell(Tell::Snapshot(snapshot)).await
     }
@@ -155,6 +157,7 @@ async fn write(
                 }
             }
             Some(Ask::Resize(size)) => writer.write_all(&wire::frame(kind::RESIZE, &size)).await?,
+            Some(Ask::Answered(id)) => writer.write_all(&wire::frame(kind::ANSWERED, &id)).await?,
             Some(Ask::CloseInput(true)) => writer.write_all(&wire::raw_frame(kind::CLOSE_INPUT, &[])).await?,
             Some(Ask::TakeDriver(true)) => writer.write_all(&wire::raw_frame(kind::TAKE_DRIVER, &[])).await?,
             // `open` again, or nothing: the viewer is open already.

@@ -21,7 +21,6 @@ use super::zygote::{Service, Zygote};
 use crate::epoch::{Epoch, KeyError, RunnerKey};
 use crate::shim::doors::beside;
 use crate::shim::identity::{COMMAND_NAME, boot_id};
-use crate::shim::screen::Size;
 use crate::shim::wire::{Lease, Order, Readiness};
 use crate::shim::{SOCKET_PATH_MAX, exit};
 
@@ -37,8 +36,6 @@ pub struct StartSpec {
     pub runner: String,
     pub epoch: v1::Epoch,
     pub start: v1::RunnerStart,
-    /// Of the terminal; `None` = 40 rows of 120 columns.
-    pub size: Option<v1::WindowSize>,
     /// Between TERM and KILL.
     pub kill_grace: Duration,
     pub fence: FencePreference,
@@ -194,7 +191,6 @@ impl Launcher {
         }
         // The shim keeps its working directory: the paths it is given must not depend on it.
         let dir = std::path::absolute(dir).map_err(StartError::Spawn)?;
-        let size = spec.size.map(|size| Size::clamped(size.rows, size.cols));
         Ok(Order {
             runner: spec.runner,
             epoch: Some(spec.epoch),
@@ -204,8 +200,8 @@ impl Launcher {
             env: shared.base.compose(&spec.start, key.runner(), key.epoch()),
             workdir: shared.base.workdir(&spec.start),
             tty: spec.start.tty,
-            rows: size.map_or(0, |size| size.rows.into()),
-            cols: size.map_or(0, |size| size.cols.into()),
+            rows: spec.start.rows,
+            cols: spec.start.cols,
             kill_grace_ms: u64::try_from(spec.kill_grace.as_millis()).unwrap_or(u64::MAX),
             boot_id: shared.boot_id.clone(),
             fence: Some(self.host().order(&key.to_string(), &spec.start, spec.fence)),

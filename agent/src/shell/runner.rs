@@ -86,7 +86,6 @@ pub(super) async fn start(context: Arc<Context>, key: RunnerKey, start: v1::Runn
         runner: key.runner().to_owned(),
         epoch: key.epoch().into(),
         start,
-        size: None,
         kill_grace,
         fence: FencePreference::Auto,
         lease,

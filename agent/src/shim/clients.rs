@@ -45,7 +45,7 @@ impl Shim {
             loop {
                 match self.clients[at].refill(end, snapshots) {
                     Need::Snapshot => {
-                        let frame = self.snapshot_frame();
+                        let frame = self.snapshot_frame(at);
                         self.clients[at].snapshot(frame);
                         let frame = self.driver_frame(at);
                         self.clients[at].push(frame);
@@ -61,12 +61,14 @@ impl Shim {
         }
     }
 
-    fn snapshot_frame(&mut self) -> Vec<u8> {
+    fn snapshot_frame(&mut self, at: usize) -> Vec<u8> {
         let offset = self.log.end();
-        let Some(screen) = &mut self.screen else { return wire::raw_frame(kind::DONE, &[]) };
+        let Some(screen) = &self.screen else { return wire::raw_frame(kind::DONE, &[]) };
         let data = screen.snapshot().into();
-        let size = Some(screen.size().wire());
-        wire::frame(kind::SNAPSHOT, &stratavore_proto::v1::AttachSnapshot { data, offset, size })
+        let size = Some(wire::size(screen.size()));
+        let wanted = std::mem::take(&mut self.clients[at].wants_scrollback);
+        let scrollback = if wanted { screen.scrollback() } else { Vec::new() }.into();
+        wire::frame(kind::SNAPSHOT, &stratavore_proto::v1::AttachSnapshot { data, offset, size, scrollback })
     }
 
     /// Tells every watcher the present status.

@@ -4,9 +4,11 @@ use stratavore_proto::typed::INPUT_ID_BYTES_MAX;
 use stratavore_proto::v1;
 
 use super::program::INPUT_MAX;
+use super::queries::{Driver, Step};
 use super::serve::Shim;
 use super::viewer::Counted;
 use super::wire::{self, kind};
+use crate::clock::boottime_ms;
 
 /// Why something is not typed: code and message.
 type Refusal = (&'static str, String);
@@ -58,6 +60,27 @@ impl Shim {
         input.is_news = false;
         let offset = self.taken.of(&input.id).unwrap_or_default();
         self.clients[at].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
+    }
+
+    /// Types the answers that are due, and passes on to the driver what only its terminal knows.
+    pub(super) fn answer_queries(&mut self) {
+        let mut client = self.clients.iter_mut().find(|client| Some(client.id) == self.driver);
+        let driver = match &client {
+            Some(client) if client.answers => Driver::Terminal(client.id),
+            Some(_) => Driver::Mute,
+            None => Driver::Nobody,
+        };
+        let mut answers = String::new();
+        while let Some(step) = self.queries.next(driver, boottime_ms()) {
+            match (step, &mut client) {
+                (Step::Type(answer), _) => answers.push_str(&answer),
+                (Step::Ask(query), Some(client)) => client.offer(wire::frame(kind::QUERY, &query)),
+                (Step::Ask(_), None) => {}
+            }
+        }
+        if !answers.is_empty() && !self.finished && self.program.pending_input() < INPUT_MAX {
+            self.program.type_in(answers.as_bytes());
+        }
     }
 
     /// The end of the input, from whoever drives.

@@ -21,8 +21,8 @@ mod input;
 pub(crate) mod ladder;
 pub mod log;
 mod program;
+mod queries;
 mod requests;
-pub mod screen;
 mod serve;
 mod signals;
 pub(crate) mod state;
@@ -50,9 +50,10 @@ use fork::Side;
 use identity::Identity;
 use log::writer::{Limits, LogWriter};
 use program::{Program, StartFailure};
-use screen::{DEFAULT_SIZE, Screen, Size};
+use queries::Queries;
 use serve::{Parts, Shim};
 use state::State;
+use stratavore_screen::{DEFAULT_SIZE, Screen, Size};
 use wire::{Order, Readiness};
 
 /// What the kernel's OOM killer is told about a shim: it is small and the last one that knows how a runner ended.
@@ -220,11 +221,22 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
     deadline.note();
     fork::silence_stdio()?;
     let screen = order.tty.then(|| Screen::new(size));
+    let queries = Queries::new(order.rows > 0, crate::clock::boottime_ms());
     let kill_grace_ms = order.kill_grace_ms;
     let socket = order.socket.clone();
     drop(order);
-    let mut shim =
-        Shim::new(Parts { program, fence, screen, log, log_dir, reserved, state, kill_grace_ms, deadline });
+    let mut shim = Shim::new(Parts {
+        program,
+        fence,
+        screen,
+        queries,
+        log,
+        log_dir,
+        reserved,
+        state,
+        kill_grace_ms,
+        deadline,
+    });
     shim.run(&signals, doors)?;
     for door in [PathBuf::from(socket), doors::beside(dir)] {
         drop(std::fs::remove_file(door));

@@ -12,12 +12,12 @@ use rustix::io::Errno;
 use rustix::pipe::PipeFlags;
 use rustix::process::{Pid, Signal};
 use rustix::pty::OpenptFlags;
-use rustix::termios::Winsize;
+use rustix::termios::{InputModes, OptionalActions, Winsize, tcgetattr, tcsetattr};
+use stratavore_screen::Size;
 
 use super::failure::{self, Step};
 use super::fence::{Fence, Kind};
 use super::fork::child::{Child, Namespaces};
-use super::screen::Size;
 use super::wire::{Order, Stream};
 
 /// Input waiting for a program that does not read; above it the driver's connection is not read either.
@@ -316,6 +316,10 @@ fn open_ends(tty: bool, size: Size) -> io::Result<(Ends, ChildEnds)> {
         // Needs no path, so it works in any mount namespace.
         let slave = rustix::pty::ioctl_tiocgptpeer(&master, flags)?;
         set_size(&master, size);
+        // Else Backspace at a plain prompt removes one byte of a character.
+        let mut modes = tcgetattr(&slave)?;
+        modes.input_modes |= InputModes::IUTF8;
+        tcsetattr(&slave, OptionalActions::Now, &modes)?;
         return Ok((Ends::Tty { master, slave: None }, ChildEnds::Tty(slave)));
     }
     let (stdin_read, stdin) = pipe()?;

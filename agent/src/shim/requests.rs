@@ -2,8 +2,8 @@
 
 use prost::Message;
 use stratavore_proto::v1;
+use stratavore_screen::{Size, Text};
 
-use super::screen::Size;
 use super::serve::Shim;
 use super::viewer::{Client, Viewer};
 use super::wire::{self, PROTOCOL_MAX, PROTOCOL_MIN, kind};
@@ -28,6 +28,11 @@ impl Shim {
             kind::INPUT => self.input(at, body),
             kind::TYPED => self.typed(at, body),
             kind::RESIZE => self.with(at, body, Self::resize),
+            kind::ANSWERED => self.with(at, body, |shim, at, id| {
+                if shim.drives(at) {
+                    shim.queries.answered(id);
+                }
+            }),
             kind::CLOSE_INPUT => self.close_input(at),
             kind::TAKE_DRIVER => self.take_driver(at),
             kind::STOP => self.with(at, body, |shim, at, stop: wire::Stop| {
@@ -92,6 +97,8 @@ impl Shim {
         let taken = if open.observe { None } else { self.count_input(at, &open.input_id) };
         let id = self.clients[at].id;
         self.clients[at].viewer = Some(self.viewer(&open, name));
+        self.clients[at].answers = open.answers;
+        self.clients[at].wants_scrollback = open.scrollback;
         if drives {
             self.driver = Some(id);
             if let Some(size) = open.size {
@@ -101,7 +108,7 @@ impl Shim {
         let ready = v1::AttachReady {
             epoch: self.state.record().observation.as_ref().and_then(|observation| observation.epoch),
             driver: drives,
-            size: self.screen.as_ref().map(|screen| screen.size().wire()),
+            size: self.screen.as_ref().map(|screen| wire::size(screen.size())),
             tty: self.screen.is_some(),
             driver_name: self.driver_name(),
             taken,
@@ -203,13 +210,15 @@ impl Shim {
     }
 
     fn screen_text(&mut self, at: usize) {
-        match &mut self.screen {
-            Some(screen) => {
-                let frame = wire::frame(kind::SCREEN_TEXT, &screen.text());
-                self.clients[at].push(frame);
-            }
-            None => self.clients[at].refuse("no_terminal", "this runner has pipes, not a terminal"),
-        }
+        let Some(screen) = &self.screen else {
+            return self.clients[at].refuse("no_terminal", "this runner has pipes, not a terminal");
+        };
+        let Text { rows, cursor, cursor_hidden, alternate, title } = screen.text();
+        let (size, cursor_row, cursor_col) =
+            (Some(wire::size(screen.size())), cursor.row.into(), cursor.col.into());
+        let text =
+            v1::GetScreenResponse { rows, size, cursor_row, cursor_col, alternate, title, cursor_hidden };
+        self.clients[at].push(wire::frame(kind::SCREEN_TEXT, &text));
     }
 
     /// The end has been acknowledged: nothing is left to serve.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 use stratavore_proto::typed::Taken;
+use stratavore_screen::Screen;
 
 use super::deadline::{self, Deadline};
 use super::doors::Doors;
@@ -17,8 +18,8 @@ use super::fork;
 use super::ladder::{Ladder, Step};
 use super::log::writer::LogWriter;
 use super::log::{kind as log_kind, wall_ms};
-use super::program::{INPUT_MAX, Program};
-use super::screen::Screen;
+use super::program::Program;
+use super::queries::Queries;
 use super::signals::next_signal;
 use super::state::{Outcome, State};
 use super::viewer::Client;
@@ -37,6 +38,7 @@ pub(super) struct Shim {
     pub(super) program: Program,
     pub(super) fence: Fence,
     pub(super) screen: Option<Screen>,
+    pub(super) queries: Queries,
     pub(super) log: LogWriter,
     pub(super) log_dir: PathBuf,
     pub(super) reserved: Reserved,
@@ -66,6 +68,7 @@ pub(super) struct Parts {
     pub(super) program: Program,
     pub(super) fence: Fence,
     pub(super) screen: Option<Screen>,
+    pub(super) queries: Queries,
     pub(super) log: LogWriter,
     pub(super) log_dir: PathBuf,
     pub(super) reserved: Reserved,
@@ -76,11 +79,13 @@ pub(super) struct Parts {
 
 impl Shim {
     pub(super) fn new(parts: Parts) -> Self {
-        let Parts { program, fence, screen, log, log_dir, reserved, state, kill_grace_ms, deadline } = parts;
+        let Parts { program, fence, screen, queries, log, log_dir, reserved, state, kill_grace_ms, deadline } =
+            parts;
         Self {
             program,
             fence,
             screen,
+            queries,
             log,
             log_dir,
             reserved,
@@ -110,9 +115,6 @@ impl Shim {
         // A command that ended before the first poll has left its SIGCHLD in the descriptor already.
         while !self.is_over() {
             let ready = self.wait(signals, &doors)?;
-            if ready.nothing {
-                self.draw();
-            }
             for stream in &ready.outputs {
                 self.pump(*stream);
             }
@@ -139,6 +141,7 @@ impl Shim {
             }
             self.serve_viewers();
             self.bury_clients();
+            self.answer_queries();
             if self.settle_at.is_some_and(|at| boottime_ms() >= at) {
                 self.settle_at = None;
                 doors.open_second();
@@ -181,18 +184,9 @@ impl Shim {
             client.flush();
         }
         self.log.output(if stream == Stream::Err { log_kind::ERR } else { log_kind::OUT }, data);
-        if self.screen.as_mut().is_some_and(|screen| screen.take(data)) {
-            self.draw();
-        }
-    }
-
-    /// Draws what waits for it, and answers what the program asked in it.
-    fn draw(&mut self) {
-        let Some(screen) = &mut self.screen else { return };
-        screen.catch_up();
-        let answers = screen.take_answers();
-        if !answers.is_empty() && self.program.pending_input() < INPUT_MAX {
-            self.program.type_in(&answers);
+        if let Some(screen) = &mut self.screen {
+            screen.feed(data);
+            self.queries.push(screen.take_replies());
         }
     }
 

@@ -31,10 +31,16 @@ pub(super) struct Client {
     /// Bytes of the first queued frame that are sent already.
     sent: usize,
     queued: usize,
+    /// Bytes still to be sent up to the end of the last snapshot. However large that is, it does not put its viewer behind.
+    drawing: usize,
     pub(super) greeted: bool,
     pub(super) watching: bool,
     pub(super) viewer: Option<Viewer>,
     pub(super) input: Option<Counted>,
+    /// It passes queries to a terminal.
+    pub(super) answers: bool,
+    /// Its next snapshot is to bring the scrollback.
+    pub(super) wants_scrollback: bool,
     pub(super) dead: bool,
 }
 
@@ -97,10 +103,13 @@ impl Client {
             outbox: VecDeque::new(),
             sent: 0,
             queued: 0,
+            drawing: 0,
             greeted: false,
             watching: false,
             viewer: None,
             input: None,
+            answers: false,
+            wants_scrollback: false,
             dead: false,
         }
     }
@@ -125,13 +134,20 @@ impl Client {
         self.outbox.push_back(frame);
     }
 
+    /// Queues a frame, unless the peer is far behind.
+    pub(super) fn offer(&mut self, frame: Vec<u8>) {
+        if self.queued <= 2 * QUEUE_MAX {
+            self.push(frame);
+        }
+    }
+
     /// New output. Whoever is behind reads it from the log, or not at all.
     pub(super) fn output(&mut self, offset: u64, stream: Stream, data: &[u8], log: &Path, snapshots: bool) {
         let Some(viewer) = &mut self.viewer else { return };
         if !matches!(viewer.feed, Feed::Live) {
             return;
         }
-        if self.queued + data.len() <= QUEUE_MAX {
+        if self.queued + data.len() <= QUEUE_MAX + self.drawing {
             return self.push(wire::output_frame(offset, stream, data));
         }
         if snapshots && !viewer.raw {
@@ -189,6 +205,7 @@ impl Client {
             viewer.feed = Feed::Live;
         }
         self.push(frame);
+        self.drawing = self.queued;
     }
 
     /// Sends the exit, in band behind the last output; only once.
@@ -211,6 +228,7 @@ impl Client {
                 Ok(written) => {
                     self.sent += written;
                     self.queued -= written;
+                    self.drawing = self.drawing.saturating_sub(written);
                     if self.sent == frame.len() {
                         self.outbox.pop_front();
                         self.sent = 0;

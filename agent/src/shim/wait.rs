@@ -7,7 +7,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::doors::Doors;
 use super::program::INPUT_MAX;
-use super::screen::Screen;
 use super::serve::Shim;
 use super::wire::Stream;
 use crate::clock::boottime_ms;
@@ -15,7 +14,6 @@ use crate::clock::boottime_ms;
 /// Which of the polled descriptors have something, copied out so that the borrow ends.
 #[derive(Default)]
 pub(super) struct Ready {
-    pub(super) nothing: bool,
     pub(super) signals: bool,
     pub(super) accept: bool,
     pub(super) init: bool,
@@ -55,13 +53,12 @@ impl Shim {
             fds.push(PollFd::from_borrowed_fd(client.fd(), events));
         }
         let timeout = self.timeout();
-        let found = match poll(&mut fds, timeout.as_ref()) {
-            Ok(found) => found,
-            Err(rustix::io::Errno::INTR) => 0,
+        match poll(&mut fds, timeout.as_ref()) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
-        };
+        }
         let any = |at: usize| !fds[at].revents().is_empty();
-        let mut ready = Ready { nothing: found == 0, signals: any(0), accept: any(1), ..Default::default() };
+        let mut ready = Ready { signals: any(0), accept: any(1), ..Default::default() };
         ready.init = self.program.init_report.is_some() && any(2);
         ready.outputs.extend(streams.iter().filter(|(at, _)| any(*at)).map(|(_, stream)| *stream));
         ready.input = input.is_some_and(any);
@@ -75,13 +72,15 @@ impl Shim {
         Ok(ready)
     }
 
-    /// How long nothing may happen: no time at all while there is something to draw in that time.
+    /// How long nothing may happen.
     fn timeout(&self) -> Option<Timespec> {
-        if self.screen.as_ref().is_some_and(Screen::is_behind) {
-            return Some(Timespec::default());
-        }
         let linger = self.reaped.then_some(self.linger_until);
-        let wakes = [self.ladder.deadline().or(linger), self.deadline.wake_ms(), self.settle_at];
+        let wakes = [
+            self.ladder.deadline().or(linger),
+            self.deadline.wake_ms(),
+            self.settle_at,
+            self.queries.wake_ms(),
+        ];
         let wake = wakes.into_iter().flatten().min();
         wake.map(|at| timespec(at.saturating_sub(boottime_ms())))
     }

@@ -45,6 +45,8 @@ pub mod kind {
     pub const TYPED: u8 = 13;
     /// As [`TYPE`], once for each request id; answered with [`TAKEN`]. Shims of the first release refuse it.
     pub const TYPE_ONCE: u8 = 14;
+    /// Only to a shim that has sent a [`QUERY`].
+    pub const ANSWERED: u8 = 15;
 
     pub const WELCOME: u8 = 64;
     pub const STATUS: u8 = 65;
@@ -59,6 +61,7 @@ pub mod kind {
     pub const REFUSED: u8 = 73;
     pub const LEASED: u8 = 74;
     pub const TAKEN: u8 = 75;
+    pub const QUERY: u8 = 76;
 }
 
 /// Which pipe a piece of output came from; a terminal has only the first.
@@ -348,6 +351,11 @@ pub fn peek(buffer: &[u8], max: usize) -> Result<Option<usize>, usize> {
         return Err(length);
     }
     Ok(Some(length + 4))
+}
+
+/// A size on the wire.
+pub(super) fn size(size: stratavore_screen::Size) -> v1::WindowSize {
+    v1::WindowSize { rows: size.rows.into(), cols: size.cols.into() }
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ impl Shown {
             Some(Tell::Output(output)) => self.offset = Some(output.offset + output.data.len() as u64),
             Some(Tell::Snapshot(snapshot)) => self.offset = Some(snapshot.offset),
             Some(Tell::Exit(_)) => self.exit = true,
-            Some(Tell::Ready(_) | Tell::Driver(_) | Tell::Taken(_)) | None => {}
+            Some(Tell::Ready(_) | Tell::Driver(_) | Tell::Taken(_) | Tell::Query(_)) | None => {}
         }
     }
 }

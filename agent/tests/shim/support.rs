@@ -76,7 +76,6 @@ impl Place {
             runner: self.runner.clone(),
             epoch: v1::Epoch { incarnation: 1, index: 42 },
             start,
-            size: None,
             kill_grace: self.kill_grace,
             fence: self.fence,
             lease: self.lease,
@@ -258,6 +257,7 @@ impl Viewer {
                 self.output.clear();
             }
             Some(Tell::Driver(driver)) => self.driver = Some(driver),
+            Some(Tell::Query(query)) => panic!("{query:?} goes to a viewer that does not answer"),
             Some(Tell::Taken(taken)) => self.taken = Some(taken.offset),
             Some(Tell::Exit(exit)) => self.exit = exit.exit,
             Some(Tell::Ready(_)) | None => {}

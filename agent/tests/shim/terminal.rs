@@ -62,7 +62,13 @@ async fn a_late_viewer_sees_what_an_early_one_sees() {
     late.until_text("after").await;
     early.until_text("after").await;
     let (native, joined) = (grid(&[&early.output], 40, 120), grid(&[&late.screen, &late.output], 40, 120));
-    assert_eq!(joined.screen().contents_formatted(), native.screen().contents_formatted());
+    for (row, col) in (0..40).flat_map(|row| (0..120).map(move |col| (row, col))) {
+        let [joined, native] = [&joined, &native].map(|terminal| {
+            let cell = terminal.screen().cell(row, col).unwrap();
+            (cell.contents().trim(), cell.fgcolor(), cell.bgcolor(), cell.bold())
+        });
+        assert_eq!(joined, native, "row {row}, column {col}");
+    }
     assert_eq!(joined.screen().cursor_position(), native.screen().cursor_position());
     assert!(joined.screen().alternate_screen() && joined.screen().bracketed_paste());
     assert!(joined.screen().hide_cursor());

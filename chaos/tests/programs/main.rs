@@ -5,6 +5,7 @@
 
 mod attach_observer;
 mod attach_screen;
+mod attach_terminal;
 mod bad_input;
 mod changed_ca;
 mod cli_contract;

@@ -120,7 +120,7 @@ fn a_client_on_a_terminal_loses_nothing() {
     eventually("the last line", SOON, || total(&client.raw()).ok_or("not there"));
     let status = client.wait();
     assert!(status.success(), "attach ended with {status}");
-    assert_whole(&client.raw());
+    assert_whole(&client.transcript());
     assert!(client.is_cooked(), "the outer terminal is left in raw mode");
     flood.check_exit(&farm);
 }

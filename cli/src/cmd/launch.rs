@@ -14,6 +14,7 @@ use crate::args::{Output, value};
 use crate::client;
 use crate::complete;
 use crate::errors::{Failure, Result};
+use crate::term::raw;
 use crate::view;
 
 /// More runners than this are not launched by one command: one log entry holds them all.
@@ -113,7 +114,8 @@ pub(crate) fn attaches(app: &App, args: &LaunchArgs) -> bool {
 /// # Errors
 /// The cluster's refusal.
 pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersResponse> {
-    let spec = spec(args)?;
+    let window = raw::window_size().filter(|_| attaches(app, args) && !args.no_tty);
+    let spec = spec(args, window.unwrap_or_default())?;
     let doing = format!("launch in {}", args.project);
     app.client()?
         .mutate(&doing, args.request_id, async |channel, request_id| {
@@ -157,7 +159,7 @@ pub(crate) async fn finish(
     OK
 }
 
-fn spec(args: &LaunchArgs) -> Result<RunnerSpec> {
+fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
     let restart = match args.restart {
         Restart::Never => v1::RestartPolicy::Never,
         Restart::OnFailure => v1::RestartPolicy::OnFailure,
@@ -185,6 +187,8 @@ fn spec(args: &LaunchArgs) -> Result<RunnerSpec> {
             .collect(),
         workdir: args.workdir.clone().unwrap_or_default(),
         tty: !args.no_tty,
+        rows: window.rows,
+        cols: window.cols,
         slots: args.slots,
         cpu_milli: args.cpu.unwrap_or_default(),
         memory_bytes: args.memory.unwrap_or_default(),
@@ -208,7 +212,7 @@ mod tests {
     fn spec_of(line: &str) -> Result<RunnerSpec> {
         let words = std::iter::once("stratavore").chain(line.split_whitespace()).map(OsString::from);
         let Action::Command(Command::Launch(args)) = parse(words).unwrap().action else { panic!("{line}") };
-        spec(&args)
+        spec(&args, v1::WindowSize::default())
     }
 
     #[test]

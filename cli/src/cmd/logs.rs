@@ -1,8 +1,7 @@
 //! `logs`: what a runner wrote, filtered so that it can do nothing to a terminal.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use crate::client::{self, Once};
 use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
-use crate::term::raw;
+use crate::term::raw::Sink;
 use crate::view;
 
 /// Pause before a lost stream is opened again.
@@ -234,15 +233,15 @@ impl Position {
 
 /// Stdout and stderr, each with a filter of its own.
 struct Printer {
-    streams: VecDeque<(File, LogFilter)>,
+    streams: VecDeque<(Sink, LogFilter)>,
 }
 
 impl Printer {
     fn new() -> Result<Self> {
         let colour =
             |is_terminal: bool| is_terminal && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-        let stdout = (raw::stdout()?, LogFilter::new(colour(std::io::stdout().is_terminal())));
-        let stderr = (raw::stderr()?, LogFilter::new(colour(std::io::stderr().is_terminal())));
+        let stdout = (Sink::stdout()?, LogFilter::new(colour(std::io::stdout().is_terminal())));
+        let stderr = (Sink::stderr()?, LogFilter::new(colour(std::io::stderr().is_terminal())));
         Ok(Self { streams: VecDeque::from([stdout, stderr]) })
     }
 
@@ -250,14 +249,15 @@ impl Printer {
         let (file, filter) = &mut self.streams[usize::from(stderr)];
         let mut out = Vec::with_capacity(data.len());
         filter.push(data, &mut out);
-        Ok(file.write_all(&out)?)
+        Ok(file.write(&out)?)
     }
 
     fn finish(&mut self) -> Result<()> {
         for (file, filter) in &mut self.streams {
             let mut out = Vec::new();
             filter.finish(&mut out);
-            file.write_all(&out)?;
+            file.end_line()?;
+            file.write(&out)?;
         }
         Ok(())
     }

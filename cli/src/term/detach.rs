@@ -15,6 +15,10 @@ const SEQUENCE_BYTES_MAX: usize = 24;
 const MODIFIER_CONTROL: u32 = 4;
 const MODIFIER_LOCKS: u32 = 64 | 128;
 
+/// What a terminal puts around pasted text, if the program has asked for it.
+const PASTE_START: [u8; 6] = *b"\x1b[200~";
+const PASTE_END: [u8; 6] = *b"\x1b[201~";
+
 /// The parser of one attached keyboard.
 #[derive(Debug)]
 pub(crate) struct DetachParser {
@@ -24,6 +28,9 @@ pub(crate) struct DetachParser {
     matched: usize,
     /// What was typed for those, in case they do not end in a detach.
     held: Vec<u8>,
+    /// The last bytes, since a read may end inside of a paste's mark.
+    recent: [u8; 6],
+    pasting: bool,
 }
 
 /// What came of typed bytes.
@@ -48,7 +55,7 @@ impl DetachParser {
                 _ => return Err(format!("\"{name}\" cannot be a detach key; use a character or ctrl-X")),
             }
         }
-        Ok(Self { keys: parsed, matched: 0, held: Vec::new() })
+        Ok(Self { keys: parsed, matched: 0, held: Vec::new(), recent: [0; 6], pasting: false })
     }
 
     /// Takes typed bytes.
@@ -58,11 +65,33 @@ impl DetachParser {
         while !rest.is_empty() {
             let (bytes, key) = next_key(rest);
             rest = &rest[bytes.len()..];
-            if self.key(bytes, key, &mut forward) {
-                return Typed { forward, detach: true };
+            if self.pasting {
+                forward.extend_from_slice(bytes);
+            } else if self.key(bytes, key, &mut forward) {
+                let held = self.pause();
+                // Fingers do not get text into the same read behind the keys: that is a paste without marks.
+                let text_follows = rest.first().is_some_and(|next| ![0x1b, self.keys[0]].contains(next));
+                if !text_follows || forward.len() + rest.len() == 1 {
+                    return Typed { forward, detach: true };
+                }
+                forward.extend(held.iter().chain(bytes));
             }
+            self.recent.rotate_left(1);
+            self.recent[5] = bytes[0];
+            self.pasting = self.recent == PASTE_START || (self.pasting && self.recent != PASTE_END);
         }
         Typed { forward, detach: false }
+    }
+
+    /// Whether [`Self::pause`] would change something.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.matched > 0 || self.pasting
+    }
+
+    /// Nothing has come for a moment: what was held back is meant for the runner, and a paste is over.
+    pub(crate) fn pause(&mut self) -> Vec<u8> {
+        (self.matched, self.pasting) = (0, false);
+        std::mem::take(&mut self.held)
     }
 
     /// Takes one key; true when it completes the detach keys.
@@ -163,7 +192,7 @@ mod tests {
 
     #[test]
     fn the_prefix_and_d_detach_also_in_two_reads() {
-        assert_eq!(parser().push(b"ab\x1ddignored"), typed(b"ab", true));
+        assert_eq!(parser().push(b"ab\x1dd"), typed(b"ab", true));
         let mut split = parser();
         assert_eq!(split.push(b"x\x1d"), typed(b"x", false));
         assert_eq!(split.push(b"d"), typed(b"", true));
@@ -174,6 +203,33 @@ mod tests {
         let mut parser = parser();
         assert_eq!(parser.push(b"\x1dx"), typed(b"\x1dx", false));
         assert_eq!(parser.push(b"d"), typed(b"d", false));
+    }
+
+    #[test]
+    fn the_prefix_alone_is_sent_after_a_pause() {
+        let mut parser = parser();
+        parser.push(b"\x1d");
+        assert!(parser.is_waiting());
+        assert_eq!(parser.pause(), b"\x1d");
+        assert_eq!(parser.push(b"d"), typed(b"d", false));
+    }
+
+    #[test]
+    fn pasted_text_does_not_detach() {
+        let mut parser = parser();
+        assert_eq!(parser.push(b"no\x1dd marks"), typed(b"no\x1dd marks", false));
+        for byte in b"\x1b[200~a\x1d\x1d\x1dd\x1b[201~".chunks(1) {
+            assert_eq!(parser.push(byte), typed(byte, false));
+        }
+        assert_eq!(parser.push(b"\x1dd"), typed(b"", true));
+    }
+
+    #[test]
+    fn the_keyboard_is_still_read_while_the_rest_of_the_input_leaves() {
+        let mut parser = parser();
+        assert!(parser.push(b"\x1dd").detach);
+        assert!(!parser.push(b"x").detach);
+        assert!(parser.push(b"\x1dd").detach);
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! The terminal this program runs in.
 
+pub(crate) mod answers;
 pub(crate) mod detach;
-mod graphics;
+pub(crate) mod display;
 pub(crate) mod input;
-pub(crate) mod pane;
 pub(crate) mod prompt;
-pub(crate) mod queries;
+mod queries;
 pub(crate) mod raw;
 
 use std::io::IsTerminal;

@@ -1,7 +1,5 @@
-//! Takes questions to the terminal out of a runner's output. The runner's own screen has answered them already;
-//! if the outer terminal answered too, its answer would arrive as typed text.
-//!
-//! A pure state machine over bytes; on its way it notes the modes that decide how the outer terminal is left.
+//! Takes queries to the terminal out of a runner's output. The shim answers them, or relays them to the driver alone; if every
+//! viewer's terminal answered too, its answer would arrive as typed text. A pure state machine over bytes.
 
 /// A sequence longer than this is passed on as it is: no question is that long.
 const SEQUENCE_BYTES_MAX: usize = 256;
@@ -24,21 +22,11 @@ enum State {
 pub(crate) struct QueryFilter {
     state: State,
     held: Vec<u8>,
-    modes: Modes,
-}
-
-/// Modes that decide how the outer terminal is left.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Modes {
-    /// The alternate screen is on.
-    pub(crate) alternate: bool,
-    /// The cursor is counted from the scroll region's top.
-    pub(crate) origin: bool,
 }
 
 impl Default for QueryFilter {
     fn default() -> Self {
-        Self { state: State::Ground, held: Vec::new(), modes: Modes::default() }
+        Self { state: State::Ground, held: Vec::new() }
     }
 }
 
@@ -59,11 +47,6 @@ impl QueryFilter {
             rest = tail;
             self.byte(byte, out);
         }
-    }
-
-    /// What the output has switched on.
-    pub(crate) fn modes(&self) -> Modes {
-        self.modes
     }
 
     fn byte(&mut self, byte: u8, out: &mut Vec<u8>) {
@@ -88,7 +71,6 @@ impl QueryFilter {
             State::Csi => match byte {
                 0x40..=0x7e => {
                     self.held.push(byte);
-                    self.note_modes();
                     if is_csi_query(&self.held[2..]) { self.drop_held() } else { self.release(out) }
                 }
                 0x1b => {
@@ -162,21 +144,6 @@ impl QueryFilter {
         let body_end = if byte == 0x07 { 1 } else { 2 };
         let body = &self.held[2..self.held.len() - body_end];
         if is_text_query(kind, body) { self.drop_held() } else { self.release(out) }
-    }
-
-    fn note_modes(&mut self) {
-        let Some(body) = self.held[2..].strip_prefix(b"?") else { return };
-        let Some((last, parameters)) = body.split_last() else { return };
-        if !matches!(last, b'h' | b'l') {
-            return;
-        }
-        for mode in parameters.split(|b| *b == b';') {
-            match mode {
-                b"47" | b"1047" | b"1049" => self.modes.alternate = *last == b'h',
-                b"6" => self.modes.origin = *last == b'h',
-                _ => {}
-            }
-        }
     }
 }
 
@@ -312,18 +279,6 @@ mod tests {
     fn a_long_control_string_streams_through() {
         let sixel = format!("\x1bPq{}\x1b\\after", "x".repeat(10_000));
         assert_eq!(filtered(&[sixel.as_bytes()]), sixel.as_bytes());
-    }
-
-    #[test]
-    fn modes_are_noted() {
-        let mut filter = QueryFilter::default();
-        let mut out = Vec::new();
-        filter.push(b"\x1b[?1049", &mut out);
-        assert!(!filter.modes().alternate);
-        filter.push(b"h", &mut out);
-        assert!(filter.modes().alternate);
-        filter.push(b"\x1b[?25;1049l", &mut out);
-        assert!(!filter.modes().alternate);
     }
 
     proptest! {

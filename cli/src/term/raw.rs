@@ -7,13 +7,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use stratavore_proto::v1;
 
-use super::queries::Modes;
-
 /// Puts every mode a program may have switched on back to what a shell expects: mouse, focus reports, bracketed
 /// paste, synchronised output, cursor keys, keypad, insert mode, wrap, reverse video, kitty keyboard and
 /// modifyOtherKeys, cursor shape, scroll region. Nothing in it moves the cursor but the last, which homes it.
 const RESET: &[u8] = b"\x1b[?9l\x1b[?1000l\x1b[?1001l\x1b[?1002l\x1b[?1003l\x1b[?1005l\x1b[?1006l\x1b[?1015l\
-    \x1b[?1016l\x1b[?1004l\x1b[?2004l\x1b[?2026l\x1b[?2031l\x1b[?1l\x1b>\x1b[4l\x1b[?7h\x1b[?5l\
+    \x1b[?1016l\x1b[?1004l\x1b[?2004l\x1b[?2026l\x1b[?2031l\x1b[?2048l\x1b[?1l\x1b>\x1b[4l\x1b[?7h\x1b[?5l\
     \x1b[<99u\x1b[=0u\x1b[>4m\x1b[0 q\x1b[r";
 
 /// Saves and brings back the cursor, and with it colours and character sets.
@@ -27,13 +25,26 @@ const PLAIN: &[u8] = b"\x1b[0m\x1b(B\x0f\x1b[?25h";
 const TITLE_PUSH: &[u8] = b"\x1b[22;0t";
 const TITLE_POP: &[u8] = b"\x1b[23;0t";
 
+/// Each of the two screens has a stack of kitty keyboard flags of its own.
+const KEYBOARD_RESET: &[u8] = b"\x1b[<99u\x1b[=0u";
+
+/// How a runner's program has left the terminal.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Left {
+    /// The alternate screen is on.
+    pub(crate) alternate: bool,
+    /// The cursor is counted from the scroll region's top.
+    pub(crate) origin: bool,
+    /// Takes back what must not be reset blindly, such as colours.
+    pub(crate) undo: Vec<u8>,
+}
+
 /// The outer terminal, lent to a runner until this is dropped, also by a panic or a signal.
 #[derive(Debug)]
 pub(crate) struct LentTerminal {
     input: OwnedFd,
     /// How stdin was found; `None` when it is no terminal and has no modes.
     cooked: Option<Termios>,
-    modes: Modes,
     returned: bool,
 }
 
@@ -45,7 +56,7 @@ impl LentTerminal {
     pub(crate) fn lend() -> io::Result<Self> {
         let input = rustix::stdio::stdin().try_clone_to_owned()?;
         let cooked = if input.is_terminal() { Some(tcgetattr(&input)?) } else { None };
-        let terminal = Self { input, cooked, modes: Modes::default(), returned: false };
+        let terminal = Self { input, cooked, returned: false };
         terminal.raw()?;
         stdout()?.write_all(TITLE_PUSH)?;
         Ok(terminal)
@@ -62,19 +73,14 @@ impl LentTerminal {
         Ok(tcsetattr(&self.input, OptionalActions::Drain, &raw)?)
     }
 
-    /// Notes what the runner's program has switched on.
-    pub(crate) fn set_modes(&mut self, modes: Modes) {
-        self.modes = modes;
-    }
-
     /// Resets what the runner's program switched on, then line mode as it was found. Further calls do nothing.
-    pub(crate) fn give_back(&mut self) {
+    pub(crate) fn give_back(&mut self, left: &Left) {
         if std::mem::replace(&mut self.returned, true) {
             return;
         }
         // A terminal that is gone needs no reset.
         if let Ok(mut output) = stdout() {
-            drop(output.write_all(&reset_trailer(self.modes)));
+            drop(output.write_all(&reset_trailer(left)));
         }
         if let Some(cooked) = &self.cooked {
             tcsetattr(&self.input, OptionalActions::Drain, cooked).ok();
@@ -84,23 +90,24 @@ impl LentTerminal {
 
 impl Drop for LentTerminal {
     fn drop(&mut self) {
-        self.give_back();
+        self.give_back(&Left::default());
     }
 }
 
 /// What is written so that the outer terminal is sane again. With the alternate screen on, leaving it brings back
 /// what stood there before and the cursor with it; without, what follows begins on the line below the cursor, and
 /// what a full-screen program drew below that is erased.
-pub(crate) fn reset_trailer(modes: Modes) -> Vec<u8> {
+fn reset_trailer(left: &Left) -> Vec<u8> {
     let mut trailer = Vec::new();
     let mut write = |bytes: &[u8]| trailer.extend_from_slice(bytes);
-    if modes.origin {
+    if left.origin {
         // Leaving it homes the cursor; then the bottom is the only place that is surely free.
         write(b"\x1b[?6l\x1b[999;1H");
     }
     write(SAVE_CURSOR);
+    write(&left.undo);
     write(RESET);
-    if modes.alternate {
+    if left.alternate {
         write(b"\x1b[?1049l");
     } else {
         write(RESTORE_CURSOR);
@@ -109,22 +116,16 @@ pub(crate) fn reset_trailer(modes: Modes) -> Vec<u8> {
         write(b"\x1b[?1049l");
         write(RESTORE_CURSOR);
     }
+    write(KEYBOARD_RESET);
     write(PLAIN);
     write(TITLE_POP);
-    write(if modes.alternate { b"\r\n" } else { b"\x1b[J\r\n" });
+    write(if left.alternate { b"\r\n" } else { b"\x1b[J\r\n" });
     trailer
 }
 
 /// What puts every mode back that a program may have switched on, while the terminal stays lent.
 pub(crate) fn reset_modes() -> Vec<u8> {
-    [b"\x1b[?6l".as_slice(), RESET, b"\x1b[?1049l", PLAIN].concat()
-}
-
-/// Moves what the terminal shows into its scrollback, so that the runner's screen overwrites nothing.
-pub(crate) fn keep_present_screen(rows: u32) -> Vec<u8> {
-    let mut lines = b"\r\n".repeat(rows as usize);
-    lines.extend_from_slice(b"\x1b[H");
-    lines
+    [b"\x1b[?6l".as_slice(), RESET, b"\x1b[?1049l", KEYBOARD_RESET, PLAIN].concat()
 }
 
 /// The size of the terminal at stdout, `None` when it is none or does not know.
@@ -142,12 +143,40 @@ pub(crate) fn stdout() -> io::Result<File> {
     Ok(File::from(rustix::stdio::stdout().as_fd().try_clone_to_owned()?))
 }
 
-/// Stderr without a buffer in between.
-///
-/// # Errors
-/// When stderr is closed.
-pub(crate) fn stderr() -> io::Result<File> {
-    Ok(File::from(rustix::stdio::stderr().as_fd().try_clone_to_owned()?))
+/// Stdout or stderr, for a runner's output.
+#[derive(Debug)]
+pub(crate) struct Sink {
+    file: File,
+    mid_line: bool,
+}
+
+impl Sink {
+    /// # Errors
+    /// When stdout is closed.
+    pub(crate) fn stdout() -> io::Result<Self> {
+        Ok(Self { file: stdout()?, mid_line: false })
+    }
+
+    /// # Errors
+    /// When stderr is closed.
+    pub(crate) fn stderr() -> io::Result<Self> {
+        Ok(Self { file: rustix::stdio::stderr().try_clone_to_owned()?.into(), mid_line: false })
+    }
+
+    /// # Errors
+    /// When it is closed.
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.mid_line = bytes.last().map_or(self.mid_line, |last| *last != b'\n');
+        self.file.write_all(bytes)
+    }
+
+    /// On a terminal, what comes next gets a line of its own. A file keeps the exact bytes.
+    ///
+    /// # Errors
+    /// When it is closed.
+    pub(crate) fn end_line(&mut self) -> io::Result<()> {
+        if self.mid_line && self.file.is_terminal() { self.write(b"\n") } else { Ok(()) }
+    }
 }
 
 #[cfg(test)]
@@ -157,7 +186,8 @@ mod tests {
     #[test]
     fn the_trailer_ends_what_programs_switch_on() {
         for (alternate, origin) in [(false, false), (true, false), (false, true)] {
-            let trailer = String::from_utf8(reset_trailer(Modes { alternate, origin })).unwrap();
+            let trailer =
+                String::from_utf8(reset_trailer(&Left { alternate, origin, undo: Vec::new() })).unwrap();
             for mode in [
                 "[0m", "[?1000l", "[?1002l", "[?1003l", "[?1006l", "[?1004l", "[?2004l", "[?2026l", "[?1049l",
             ] {
@@ -166,6 +196,7 @@ mod tests {
             for mode in ["[?1l", ">", "[<99u", "[>4m", "[?25h", "[?7h", "[0 q", "[r"] {
                 assert!(trailer.contains(&format!("\x1b{mode}")), "{mode}");
             }
+            assert!(trailer.rfind("[<99u") > trailer.rfind("[?1049l"), "the main screen's keyboard");
             assert!(trailer.ends_with("\r\n"));
             assert_eq!(trailer.contains("\x1b[?6l"), origin, "it would home the cursor");
         }

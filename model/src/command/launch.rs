@@ -42,7 +42,7 @@ pub(super) struct WithoutIds<'a> {
     project: &'a ProjectName,
     count: usize,
     name: Option<&'a RunnerName>,
-    spec: &'a RunnerSpec,
+    spec: RunnerSpec,
     no_queue: bool,
 }
 
@@ -52,7 +52,8 @@ impl Launch {
             project: &self.project,
             count: self.ids.len(),
             name: self.name.as_ref(),
-            spec: &self.spec,
+            // A request that is repeated from another window is the same request.
+            spec: RunnerSpec { rows: 0, cols: 0, ..self.spec.clone() },
             no_queue: self.no_queue,
         }
     }
@@ -131,6 +132,10 @@ impl Launch {
             spec.workdir.clone_from(&project.path);
         }
         spec.slots = spec.slots.max(1);
+        // P22: nodes of the first release would not keep it.
+        if !tx.state().is_at(REVISED_SINCE) {
+            (spec.rows, spec.cols) = (0, 0);
+        }
         check_spec(&spec)?;
         if let Some(cluster) = tx.state().cluster() {
             check_hold(&spec, cluster)?;
@@ -333,6 +338,22 @@ mod tests {
         assert_eq!(names, ["web-1", "web-3"]);
         let taken = launch(&mut lab, |l| l.name = Some("web-3".parse().unwrap())).unwrap_err();
         assert_eq!(taken.code, Code::NameTaken);
+    }
+
+    #[test]
+    fn p22_the_window_is_kept_from_version_6_on_and_makes_no_other_request() {
+        for (version, kept) in [(crate::command::FIRST_RELEASE, (0, 0)), (REVISED_SINCE, (24, 80))] {
+            let mut lab = crate::lab::founded_at(version);
+            lab.create_project("web", 9).unwrap();
+            launch(&mut lab, |launch| {
+                let without = launch.payload_hash();
+                (launch.spec.rows, launch.spec.cols) = (24, 80);
+                assert_eq!(launch.payload_hash(), without);
+            })
+            .unwrap();
+            let spec = &lab.state.runners().next().unwrap().spec;
+            assert_eq!((spec.rows, spec.cols), kept);
+        }
     }
 
     #[test]

@@ -129,6 +129,8 @@ fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         env: env_to_proto(spec),
         workdir: spec.workdir.clone(),
         tty: spec.tty,
+        rows: spec.rows,
+        cols: spec.cols,
         slots: spec.slots,
         cpu_milli: spec.cpu_milli,
         memory_bytes: spec.memory_bytes,
@@ -158,6 +160,8 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
         env: message.env.into_iter().map(|var| (var.name, var.value)).collect(),
         workdir: message.workdir,
         tty: message.tty,
+        rows: message.rows,
+        cols: message.cols,
         slots: message.slots,
         cpu_milli: message.cpu_milli,
         memory_bytes: message.memory_bytes,
@@ -201,6 +205,8 @@ pub(crate) fn start(record: &RunnerRecord, host_epoch: Epoch, kill_grace_ms: u64
         env: env_to_proto(&record.spec),
         workdir: record.spec.workdir.clone(),
         tty: record.spec.tty,
+        rows: record.spec.rows,
+        cols: record.spec.cols,
         cpu_milli: record.spec.cpu_milli,
         memory_bytes: record.spec.memory_bytes,
         project: record.project.to_string(),
@@ -268,6 +274,8 @@ mod tests {
     #[test]
     fn a_spec_survives_the_round_trip() {
         let message = v1::RunnerSpec {
+            rows: 24,
+            cols: 80,
             command: vec!["sh".into(), "-c".into(), "true".into()],
             env: vec![v1::EnvVar { name: "A".into(), value: "1".into() }],
             workdir: "/tmp".into(),

@@ -31,7 +31,8 @@ message!(model::EventId as EventId { incarnation, index, ordinal });
 message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
 message!(model::RunnerSpec as RunnerSpec {
-    command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart
+    command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
+    rows, cols
 });
 message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers

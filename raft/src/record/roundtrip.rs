@@ -47,6 +47,8 @@ fn spec() -> model::RunnerSpec {
         env: vec![("A".into(), "1".into()), ("A".into(), "2".into())],
         workdir: "/srv".into(),
         tty: true,
+        rows: 24,
+        cols: 80,
         slots: 2,
         cpu_milli: 1500,
         memory_bytes: 1 << 40,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rustix::process::Signal as Number;
 use stratavore_proto::v1::{
-    AttachReady, AttachRequest, AttachResponse, Epoch, Exit, WindowSize, attach_request,
+    AttachReady, AttachRequest, AttachResponse, AttachSnapshot, Epoch, Exit, WindowSize, attach_request,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
@@ -12,12 +12,13 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::progress::{Missing, Progress, Step, Wish};
-use super::screen::Screen;
+use super::screen::{Screen, cells};
 use super::wire::{Event, Wire};
 use crate::errors::Result;
+use crate::term::answers::Answers;
 use crate::term::detach::DetachParser;
 use crate::term::input::{self, Input, Kind};
-use crate::term::{pane, raw};
+use crate::term::raw;
 use crate::view;
 
 /// Input is not read any more when this much of it has not arrived: then whoever types or pastes has to wait, as before a
@@ -30,9 +31,15 @@ const LOST_AFTER: Duration = Duration::from_secs(5);
 /// Typed text of which nothing arrives is mentioned after this long: the program does not read, or its host is away.
 const UNREAD_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a notice covers the last line, and how long a new connection may take to draw that line by itself.
+/// How long a notice and the greeting cover the last line.
 const NOTICE: Duration = Duration::from_secs(4);
-const REDRAW: Duration = Duration::from_millis(300);
+const GREETING: Duration = Duration::from_secs(2);
+
+/// The greeting outlasts a prompt or a banner, and makes way for this much output at once.
+const GREETING_BYTES_MAX: usize = 2048;
+
+/// The first detach key goes to the runner when no other follows for so long.
+const KEY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Whoever leaves waits this long for what he has typed before. The detach keys once more end it.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(3);
@@ -56,6 +63,9 @@ pub(crate) struct Attachment<'a> {
     wire: Wire<'a>,
     progress: Progress,
     keyboard: Option<DetachParser>,
+    /// When the keyboard will have paused.
+    pause_at: Option<Instant>,
+    answers: Answers,
     input: Input,
     input_over: bool,
     /// The runner has a terminal; otherwise pipes.
@@ -64,6 +74,8 @@ pub(crate) struct Attachment<'a> {
     screen: Screen,
     /// It was said that the connection is lost.
     noticed: bool,
+    /// What a person should know first, until the first picture is there.
+    greeting: Option<String>,
     notice: Option<Notice>,
     /// Since when nothing of what waits has arrived, until that is said.
     unread: Option<Unread>,
@@ -75,12 +87,17 @@ pub(crate) struct Attachment<'a> {
     leaving: Option<Instant>,
 }
 
-/// What covers the last line, until that is drawn again.
-#[derive(Debug)]
-struct Notice {
-    /// Empty when it no longer holds.
-    text: String,
-    until: Instant,
+/// What covers the last line.
+#[derive(Debug, Clone, Copy)]
+enum Notice {
+    Greeting {
+        until: Instant,
+    },
+    Passing {
+        until: Instant,
+    },
+    /// Until the connection is back.
+    Lost,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -90,7 +107,7 @@ struct Unread {
 }
 
 impl<'a> Attachment<'a> {
-    /// An attachment over an open wire. The greeting stands on the first picture until something happens.
+    /// An attachment over an open wire.
     ///
     /// # Errors
     /// When stdin or stdout cannot be used.
@@ -107,7 +124,7 @@ impl<'a> Attachment<'a> {
             Kind::Terminal if wish.raw => Input::Absent,
             _ => Input::open()?,
         };
-        let screen = Screen::open(greeting)?;
+        let screen = Screen::open()?;
         let keyboard = (kind == Kind::Terminal).then_some(keyboard);
         Ok(Self {
             input_over: matches!(input, Input::Absent),
@@ -115,11 +132,14 @@ impl<'a> Attachment<'a> {
             wire,
             progress,
             keyboard,
+            pause_at: None,
+            answers: Answers::default(),
             input,
             tty: true,
             resize: None,
             screen,
             noticed: false,
+            greeting,
             notice: None,
             unread: None,
             uncounted: None,
@@ -143,12 +163,6 @@ impl<'a> Attachment<'a> {
     /// # Errors
     /// When the output is closed, or no attempt to reconnect can ever succeed.
     pub(crate) async fn run(&mut self, first: AttachResponse) -> Result<End> {
-        let end = self.until_end(first).await?;
-        self.screen.settle(self.size())?;
-        Ok(end)
-    }
-
-    async fn until_end(&mut self, first: AttachResponse) -> Result<End> {
         let mut resized = signal(SignalKind::window_change())?;
         let mut continued = signal(SignalKind::from_raw(Number::CONT.as_raw()))?;
         if let Some(end) = self.message(first)? {
@@ -163,21 +177,29 @@ impl<'a> Attachment<'a> {
 
     async fn turn(&mut self, resized: &mut Signal, continued: &mut Signal) -> Result<Option<End>> {
         self.flush();
+        self.screen.flush()?;
         if self.leaving.is_some() && self.unsent() == 0 {
             return Ok(Some(End::Detached));
         }
         let open = self.progress.open(self.size());
         let requests = self.wire.requests().cloned();
-        let blocked = requests.is_some() && (self.resize.is_some() || self.progress.has_input());
-        let due = self.next_due();
+        let blocked = requests.is_some()
+            && (self.resize.is_some() || self.answers.done.is_some() || self.progress.has_input());
         let reading = !self.input_over && self.unsent() < KEPT_BYTES_MAX;
+        // A keyboard that is not read has not paused.
+        self.pause_at.take_if(|_| !reading);
+        let due = self.next_due();
         tokio::select! {
             event = self.wire.next(&open) => self.event(event),
-            typed = self.input.next(), if reading => self.typed(&typed?),
+            typed = self.input.next(), if reading => Ok(self.typed(&typed?)),
             () = room(requests.as_ref()), if blocked => Ok(None),
-            _ = resized.recv() => self.resized(),
+            _ = resized.recv() => {
+                self.resize = self.size().filter(|_| self.progress.drives());
+                self.fit();
+                Ok(None)
+            }
             _ = continued.recv() => self.went_on(),
-            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.due(),
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => Ok(self.due()),
         }
     }
 
@@ -189,77 +211,76 @@ impl<'a> Attachment<'a> {
         self.unread.filter(|unread| !unread.said).map(|unread| unread.since + UNREAD_AFTER)
     }
 
-    /// The line below a notice is drawn again over a connection.
     fn notice_due(&self) -> Option<Instant> {
-        self.notice.as_ref().filter(|_| self.wire.requests().is_some()).map(|notice| notice.until)
+        match self.notice? {
+            Notice::Greeting { until } | Notice::Passing { until } => Some(until),
+            Notice::Lost => None,
+        }
     }
 
     fn next_due(&self) -> Option<Instant> {
-        let all =
-            [self.lost_due(), self.unread_due(), self.notice_due(), self.screen.next_due(), self.leaving];
+        let all = [
+            self.lost_due(),
+            self.unread_due(),
+            self.notice_due(),
+            self.screen.next_due(),
+            self.pause_at,
+            self.leaving,
+        ];
         all.into_iter().flatten().min()
     }
 
-    fn due(&mut self) -> Result<Option<End>> {
+    fn due(&mut self) -> Option<End> {
         let now = Instant::now();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.leaving) {
-            return Ok(Some(End::Detached));
-        }
-        if is_due(self.screen.next_due()) {
-            self.screen.due(self.size())?;
+        if is_due(self.notice_due()) {
+            self.end_notice();
         }
         if is_due(self.lost_due()) {
             self.noticed = true;
-            self.say("the connection is lost; reconnecting")?;
+            self.say_as(Notice::Lost, "the connection is lost; reconnecting");
         }
         if is_due(self.unread_due()) {
             self.unread = self.unread.map(|unread| Unread { said: true, ..unread });
-            let text =
-                format!("what you typed has not reached the program yet: {} bytes wait", self.unsent());
-            self.say(&text)?;
+            self.say(&format!(
+                "what you typed has not reached the program yet: {} bytes wait",
+                self.unsent()
+            ));
         }
-        if is_due(self.notice_due()) {
-            self.notice = None;
-            self.progress.redraw();
-            self.wire.reopen();
+        if self.pause_at.take_if(|at| *at <= now).is_some() {
+            let held = self.keyboard.as_mut().map(DetachParser::pause).unwrap_or_default();
+            self.forward(&held);
         }
-        Ok(None)
+        is_due(self.leaving).then_some(End::Detached)
     }
 
     /// Says something to the person, over the last line of a lent terminal.
-    fn say(&mut self, text: &str) -> Result<()> {
-        if self.wish.raw || !self.screen.is_lent() {
+    fn say(&mut self, text: &str) {
+        self.say_as(Notice::Passing { until: Instant::now() + NOTICE }, text);
+    }
+
+    fn say_as(&mut self, notice: Notice, text: &str) {
+        if self.screen.is_lent() {
+            self.notice = Some(notice);
+            self.screen.display.set_notice(text);
+        } else {
             view::tell(text);
-            return Ok(());
         }
-        self.notice = Some(Notice { text: format!(" {text} "), until: Instant::now() + NOTICE });
-        // What it covers comes back with a whole screen.
-        self.progress.redraw();
-        self.draw_notice()
     }
 
-    fn draw_notice(&mut self) -> Result<()> {
-        let (Some(notice), Some(window)) = (&self.notice, self.size()) else { return Ok(()) };
-        let columns = usize::try_from(window.cols).unwrap_or(usize::MAX);
-        let text: String = notice.text.chars().take(columns).collect();
-        self.screen.overlay(window.rows, &text)
+    fn end_notice(&mut self) {
+        self.notice = None;
+        self.screen.display.set_notice("");
     }
 
-    fn resized(&mut self) -> Result<Option<End>> {
-        match self.size() {
-            Some(size) if self.progress.drives() => {
-                self.screen.forget_greeting()?;
-                self.resize = Some(size);
-            }
-            // How much of the screen fits has changed.
-            Some(_) if self.screen.is_lent() => {
-                self.progress.redraw();
-                self.wire.reopen();
-            }
-            _ => {}
+    fn end_greeting(&mut self) {
+        if matches!(self.notice, Some(Notice::Greeting { .. })) {
+            self.end_notice();
         }
-        Ok(None)
+    }
+
+    fn fit(&mut self) {
+        self.screen.display.fit(self.size().map(cells), self.progress.drives());
     }
 
     fn size(&self) -> Option<WindowSize> {
@@ -269,6 +290,7 @@ impl<'a> Attachment<'a> {
     fn event(&mut self, event: Event) -> Result<Option<End>> {
         match event {
             Event::Message(message) => self.message(message),
+            Event::Lost => Ok(None),
             Event::Refused(status) => Ok(Some(End::Refused(status))),
             Event::End => Ok(Some(End::Refused(Status::unavailable("the node ended the stream")))),
             Event::Fatal(failure) => Err(failure),
@@ -282,18 +304,12 @@ impl<'a> Attachment<'a> {
             self.unread = None;
         }
         if let Some(missing) = self.progress.take_missing() {
-            self.missing(missing)?;
+            self.missing(missing);
         }
         match step {
             Step::Ready(ready) => self.ready(&ready)?,
-            Step::Draw { data, continued, size } => {
-                // A driver's screen has the size of his window; anybody else's may not fit.
-                let window = self.size();
-                let larger = size.filter(|size| window.is_some_and(|window| pane::is_larger(size, &window)));
-                self.screen.draw(&data, continued, larger.filter(|_| !self.progress.drives()), window)?;
-                self.notice.take_if(|notice| notice.text.is_empty());
-                self.draw_notice()?;
-            }
+            Step::Draw { snapshot, skipped } => self.draw(&snapshot, skipped),
+            Step::Ask(query) => self.screen.display.ask(&self.answers.ask(query.id, &query.data)),
             Step::Show { data, stderr, lost } => {
                 if lost > 0 && self.wish.raw {
                     view::tell(&format!(
@@ -301,6 +317,9 @@ impl<'a> Attachment<'a> {
                     ));
                 }
                 self.screen.show(&data, stderr)?;
+                if data.len() >= GREETING_BYTES_MAX || self.screen.display.is_on_last_row() {
+                    self.end_greeting();
+                }
             }
             Step::Ended(exit) => return Ok(Some(End::Exited(exit))),
             Step::Nothing => {}
@@ -308,7 +327,24 @@ impl<'a> Attachment<'a> {
         Ok(None)
     }
 
-    fn missing(&mut self, missing: Missing) -> Result<()> {
+    fn draw(&mut self, snapshot: &AttachSnapshot, skipped: u64) {
+        if skipped > 0 {
+            let text =
+                format!("{skipped} bytes skipped to catch up; see: stratavore logs {}", self.wish.runner);
+            self.screen.display.mark_gap(&text);
+        }
+        self.fit();
+        let size = snapshot.size.map_or(stratavore_screen::DEFAULT_SIZE, cells);
+        // The window may have changed before anybody listened for that.
+        self.resize =
+            self.size().filter(|window| self.progress.drives() && cells(*window) != size).or(self.resize);
+        self.screen.display.snapshot(&snapshot.data, size, &snapshot.scrollback);
+        if let Some(greeting) = self.greeting.take() {
+            self.say_as(Notice::Greeting { until: Instant::now() + GREETING }, &greeting);
+        }
+    }
+
+    fn missing(&mut self, missing: Missing) {
         let text = match missing {
             Missing::Perhaps => {
                 "what you typed last may be missing: an older version here cannot confirm it".to_owned()
@@ -322,21 +358,27 @@ impl<'a> Attachment<'a> {
                 format!("{by} drives now; the last {bytes} bytes that you typed did not arrive")
             }
         };
-        self.say(&text)
+        self.say(&text);
     }
 
     /// The stream stands, for the first time or again.
     fn ready(&mut self, ready: &AttachReady) -> Result<()> {
         self.tty = ready.tty;
         if std::mem::take(&mut self.noticed) {
-            if self.wish.raw {
+            if !self.screen.is_lent() {
                 view::tell("connected again");
             }
-            self.notice =
-                self.notice.take().map(|_| Notice { text: String::new(), until: Instant::now() + REDRAW });
+            if matches!(self.notice, Some(Notice::Lost)) {
+                self.end_notice();
+            }
+        }
+        // Somebody else has given it another size meanwhile.
+        let sizes = ready.size.map(cells).zip(self.screen.display.size());
+        if !ready.driver && sizes.is_some_and(|(now, drawn)| now != drawn) && self.progress.redraw() {
+            self.wire.reopen();
         }
         if std::mem::take(&mut self.doubtful) {
-            self.missing(Missing::Perhaps)?;
+            self.missing(Missing::Perhaps);
         }
         if self.wish.raw || !ready.tty || self.screen.is_lent() {
             return Ok(());
@@ -347,35 +389,39 @@ impl<'a> Attachment<'a> {
         self.screen.lend()
     }
 
-    fn typed(&mut self, bytes: &[u8]) -> Result<Option<End>> {
+    fn typed(&mut self, bytes: &[u8]) -> Option<End> {
         if bytes.is_empty() {
             self.end_of_input();
-            return Ok(None);
+            return None;
         }
         let Some(keyboard) = &mut self.keyboard else {
-            if self.progress.drives() {
-                self.progress.typing.push(bytes);
-            }
-            return Ok(None);
+            self.forward(bytes);
+            return None;
         };
-        let typed = keyboard.push(bytes);
-        self.screen.forget_greeting()?;
+        let typed = keyboard.push(&self.answers.filter(bytes));
+        self.pause_at = keyboard.is_waiting().then(|| Instant::now() + KEY_PAUSE);
         // Whoever only watches has no other use for Ctrl-C.
-        if self.wish.observe && typed.forward.contains(&0x03) {
-            return Ok(Some(End::Detached));
+        if (self.wish.observe && typed.forward.contains(&0x03)) || (typed.detach && self.leaving.is_some()) {
+            return Some(End::Detached);
         }
-        if self.leaving.is_some() {
-            return Ok(typed.detach.then_some(End::Detached));
+        // What begins with Escape may be the terminal's own report of focus or mouse, or an answer.
+        if typed.forward.first().is_some_and(|first| *first != 0x1b) {
+            self.end_greeting();
+            if !self.progress.drives() && self.screen.is_lent() && self.notice.is_none() {
+                self.say(&format!("you watch; to type: stratavore attach {} --steal", self.wish.runner));
+            }
         }
-        if self.progress.drives() {
-            self.progress.typing.push(&typed.forward);
-        } else if !typed.forward.is_empty() && self.screen.is_lent() {
-            self.screen.bell()?;
-        }
+        self.forward(&typed.forward);
         if typed.detach {
             self.leaving = Some(Instant::now() + LEAVE_PATIENCE);
         }
-        Ok(None)
+        None
+    }
+
+    fn forward(&mut self, bytes: &[u8]) {
+        if self.progress.drives() && self.leaving.is_none() {
+            self.progress.typing.push(bytes);
+        }
     }
 
     fn end_of_input(&mut self) {
@@ -400,7 +446,11 @@ impl<'a> Attachment<'a> {
         };
         while let Ok(place) = requests.try_reserve() {
             let resize = self.resize.take().map(attach_request::Message::Resize);
-            let Some(message) = resize.or_else(|| self.progress.next_input()) else { break };
+            // Behind the input, which holds the answers.
+            let answered = || self.answers.done.take().map(attach_request::Message::Answered);
+            let Some(message) = resize.or_else(|| self.progress.next_input()).or_else(answered) else {
+                break;
+            };
             if matches!(message, attach_request::Message::Input(_)) {
                 self.uncounted = Some(Instant::now());
             }

@@ -58,7 +58,8 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
     let raw = !std::io::stdout().is_terminal();
     // Without a terminal nobody types; bytes that are piped in are meant for the runner.
     let observe = args.observe || (raw && input::kind() != Kind::Stream);
-    let wish = Wish { runner, observe, steal: args.steal, raw, from_start: args.from_start };
+    let wish =
+        Wish { runner, observe, steal: args.steal, raw, from_start: args.from_start, ..Default::default() };
     if args.from_start && !raw {
         return Err(Failure::usage("--from-start needs an output that is no terminal")
             .cause("a terminal gets the present screen; the bytes since the start would garble it")
@@ -201,7 +202,8 @@ async fn one_start(
             .next("stratavore attach --help")
     })?;
     let name = &wish.runner;
-    let progress = Progress::new(wish.clone());
+    let progress =
+        Progress::new(Wish { answers: !wish.raw && input::kind() == Kind::Terminal, ..wish.clone() });
     let size = raw::window_size();
     let (wire, first) = Wire::open(app.client()?, &format!("attach to {name}"), progress.open(size)).await?;
     let greeting =

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use stratavore_proto::typed::Typing;
 use stratavore_proto::v1::{
-    AttachOpen, AttachOutput, AttachReady, AttachResponse, AttachSnapshot, Epoch, Exit, WindowSize,
-    attach_request, attach_response,
+    AttachOpen, AttachOutput, AttachQuery, AttachReady, AttachResponse, AttachSnapshot, Epoch, Exit,
+    WindowSize, attach_request, attach_response,
 };
 use uuid::Uuid;
 
@@ -20,6 +20,8 @@ pub(crate) struct Wish {
     pub(crate) raw: bool,
     /// With `raw`: from the epoch's first byte instead of from now.
     pub(crate) from_start: bool,
+    /// Input and output are a terminal, which answers queries.
+    pub(crate) answers: bool,
 }
 
 /// The state of one attachment, over all its connections.
@@ -31,6 +33,8 @@ pub(crate) struct Progress {
     next: Option<u64>,
     /// The last message was a snapshot at this offset; the next may be its continuation.
     drawing: Option<u64>,
+    /// The next open asks for a snapshot.
+    damaged: bool,
     driver: bool,
     /// What was typed here.
     pub(crate) typing: Typing,
@@ -51,13 +55,13 @@ pub(crate) enum Missing {
 pub(crate) enum Step {
     /// The stream stands.
     Ready(AttachReady),
-    /// Draw a whole screen, or go on drawing: a large one comes in pieces.
+    /// Draw a whole screen, in place of `skipped` bytes of output. Further pieces of a large one are shown like output.
     Draw {
-        data: Bytes,
-        continued: bool,
-        /// Of the runner's terminal.
-        size: Option<WindowSize>,
+        snapshot: AttachSnapshot,
+        skipped: u64,
     },
+    /// Ask the terminal.
+    Ask(AttachQuery),
     /// Show bytes; `lost` ones before them can no longer be had.
     Show {
         data: Bytes,
@@ -72,7 +76,16 @@ impl Progress {
     /// Nothing has been shown.
     pub(crate) fn new(wish: Wish) -> Self {
         let typing = Typing::new(Uuid::new_v4().to_string());
-        Self { wish, epoch: None, next: None, drawing: None, driver: false, typing, missing: None }
+        Self {
+            wish,
+            epoch: None,
+            next: None,
+            drawing: None,
+            damaged: false,
+            driver: false,
+            typing,
+            missing: None,
+        }
     }
 
     /// Whether what is typed reaches the runner.
@@ -111,17 +124,18 @@ impl Progress {
             observe: self.wish.observe || (again && !self.driver),
             steal: if again { self.driver } else { self.wish.steal },
             size: if self.wish.raw { None } else { size },
-            from_offset: self.next.or(from_start),
+            from_offset: self.next.or(from_start).filter(|_| !self.damaged),
             raw: self.wish.raw,
             input_id: self.typing.id().to_owned(),
+            scrollback: self.next.is_none(),
+            answers: self.wish.answers,
         }
     }
 
     /// The screen was damaged from our side; the next open asks for a whole one. Streams of bytes go on as they were.
-    pub(crate) fn redraw(&mut self) {
-        if !self.wish.raw {
-            self.next = None;
-        }
+    /// False when that changes nothing.
+    pub(crate) fn redraw(&mut self) -> bool {
+        !self.wish.raw && !std::mem::replace(&mut self.damaged, true)
     }
 
     /// Takes a message.
@@ -138,11 +152,14 @@ impl Progress {
                 Step::Ready(ready)
             }
             Some(Message::Snapshot(snapshot)) => {
-                let AttachSnapshot { data, offset, size } = snapshot;
-                self.next = Some(offset);
-                self.drawing = Some(offset);
-                Step::Draw { data, continued: drawing == Some(offset), size }
+                let shown = self.next.replace(snapshot.offset).unwrap_or(snapshot.offset);
+                (self.drawing, self.damaged) = (Some(snapshot.offset), false);
+                if drawing == self.drawing {
+                    return Step::Show { data: snapshot.data, stderr: false, lost: 0 };
+                }
+                Step::Draw { skipped: snapshot.offset.saturating_sub(shown), snapshot }
             }
+            Some(Message::Query(query)) => Step::Ask(query),
             Some(Message::Output(output)) => self.output(output),
             Some(Message::Driver(driver)) => {
                 self.drives_now(driver.driver, &driver.driver_name);
@@ -223,17 +240,15 @@ mod tests {
     }
 
     #[test]
-    fn a_large_snapshot_comes_in_pieces() {
-        let piece = |data: &'static str, offset| {
-            message(Message::Snapshot(AttachSnapshot { data: data.into(), offset, size: None }))
-        };
-        let draw = |data: &'static str, continued| Step::Draw { data: data.into(), continued, size: None };
+    fn a_large_snapshot_comes_in_pieces_and_a_later_one_says_what_it_skips() {
+        let at = |offset| AttachSnapshot { data: "a".into(), offset, ..Default::default() };
         let mut progress = progress(false, false);
-        assert_eq!(progress.on(piece("a", 5)), draw("a", false));
-        assert_eq!(progress.on(piece("b", 5)), draw("b", true));
-        assert_eq!(progress.on(piece("c", 9)), draw("c", false));
-        progress.on(output(9, "x"));
-        assert_eq!(progress.on(piece("d", 9)), draw("d", false));
+        assert!(progress.open(None).scrollback);
+        let mut piece = |offset| progress.on(message(Message::Snapshot(at(offset))));
+        assert_eq!(piece(5), Step::Draw { snapshot: at(5), skipped: 0 });
+        assert_eq!(piece(5), show("a", 0));
+        assert_eq!(piece(9), Step::Draw { snapshot: at(9), skipped: 4 });
+        assert!(!progress.open(None).scrollback);
     }
 
     #[test]

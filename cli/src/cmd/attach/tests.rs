@@ -52,7 +52,7 @@ impl Terminal {
         send(Message::Ready(ready)).await?;
         let begin = open.from_offset.unwrap_or(NOW);
         if open.from_offset.is_none() && !open.raw {
-            let snapshot = v1::AttachSnapshot { data: "screen".into(), offset: begin, size: None };
+            let snapshot = v1::AttachSnapshot { data: "screen".into(), offset: begin, ..Default::default() };
             send(Message::Snapshot(snapshot)).await?;
         }
         // What was sent once more does not matter: offsets decide.
@@ -142,16 +142,17 @@ async fn follow(bench: &Bench, wish: Wish) -> (Vec<u8>, v1::Exit) {
             cut_at += CUT_AFTER;
         }
         match step {
-            Step::Draw { data, .. } => shown.extend_from_slice(&data),
+            Step::Draw { snapshot, .. } => shown.extend_from_slice(&snapshot.data),
             Step::Show { data, lost, .. } => {
                 assert_eq!(lost, 0);
                 shown.extend_from_slice(&data);
             }
             Step::Ended(exit) => return (shown, exit),
-            Step::Ready(_) | Step::Nothing => {}
+            Step::Ready(_) | Step::Ask(_) | Step::Nothing => {}
         }
         step = match wire.next(&progress.open(None)).await {
             Event::Message(message) => progress.on(message),
+            Event::Lost => Step::Nothing,
             other => panic!("{other:?}"),
         };
     }

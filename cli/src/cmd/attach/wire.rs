@@ -60,6 +60,8 @@ impl std::fmt::Debug for Wire<'_> {
 #[derive(Debug)]
 pub(crate) enum Event {
     Message(AttachResponse),
+    /// The stream broke, or an attempt to open it again has failed. The next one follows by itself.
+    Lost,
     /// The node refused to open or to go on: the runner is gone, or somebody else has it.
     Refused(Status),
     /// The other side ended the stream without an exit message, twice.
@@ -144,25 +146,25 @@ impl<'a> Wire<'a> {
                     Ok(None) => {
                         // The host may still have the rest, and how it ended.
                         self.ended_early = true;
-                        self.lose();
-                        continue;
+                        return self.lose();
                     }
                     Err(status) => self.client.failed(status),
                 },
             };
-            match failed {
-                Once::Fatal(failure) => return Event::Fatal(failure),
-                Once::Refused(status) if !is_passing(&status) => return Event::Refused(status),
+            return match failed {
+                Once::Fatal(failure) => Event::Fatal(failure),
+                Once::Refused(status) if !is_passing(&status) => Event::Refused(status),
                 Once::Refused(_) | Once::Unreached(_) | Once::Broken(_) => self.lose(),
-            }
+            };
         }
     }
 
-    fn lose(&mut self) {
+    fn lose(&mut self) -> Event {
         let now = Instant::now();
         self.lost_at.get_or_insert(now);
         self.state = State::Waiting { until: now + self.pause };
         self.pause = (self.pause * 2).min(PAUSE_MAX);
+        Event::Lost
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a runner prints, on the screen that its shim keeps: whoever attaches is sent a picture of it.
 
-use stratavore_agent::shim::screen::{Screen, Size};
+use stratavore_screen::{Screen, Size};
 
 use crate::fuzz::{Form, Target, hash};
 
@@ -69,14 +69,13 @@ fn run(input: &[u8]) -> u64 {
         screen.resize(resized);
     }
     screen.feed(behind);
-    screen.take_answers();
+    assert_eq!(screen.failures(), 0, "the emulator panicked");
     let shown = screen.text();
     let mut viewer = Screen::new(screen.size());
     viewer.feed(&screen.snapshot());
     assert_eq!(viewer.text(), shown, "a viewer sees something else");
-    assert_eq!(screen.text(), shown, "the picture changed the screen");
     let rows = shown.rows.iter().filter(|row| !row.is_empty()).count() as u8;
-    hash(&[rows, u8::from(shown.alternate), u8::from(shown.cursor_hidden), shown.cursor_row as u8])
+    hash(&[rows, u8::from(shown.alternate), u8::from(shown.cursor_hidden), shown.cursor.row as u8])
 }
 
 fn examples() -> Vec<Vec<u8>> {

@@ -1,9 +1,13 @@
-//! What a program sets once and expects to stay set: the mode latch. The emulator keeps the cells; a viewer that
+//! What a program sets once and expects to stay set: the mode latch. The grid keeps the cells; a viewer that
 //! attaches later also needs the modes, or its keyboard, mouse, paste and redraw break.
 
 use std::collections::BTreeSet;
 
-use super::csi::Csi;
+use crate::csi::Csi;
+use crate::palette::Palette;
+use crate::pen::{LINK_END, Style};
+use crate::size::Position;
+use crate::tabs::Tabs;
 
 /// Private modes (`CSI ? n h`) that are restored on attach, with whether they are set in a fresh terminal.
 /// Order is the order in which they are sent: encodings before the mouse modes that use them.
@@ -27,18 +31,17 @@ const PRIVATE: &[(u16, bool)] = &[
     (1036, true),  // meta sends escape
     (2004, false), // bracketed paste
     (2031, false), // colour scheme reports
-    (2048, false), // in-band resize reports
 ];
 
 /// Modes handled apart because they change how the snapshot itself is drawn.
-pub(super) const ORIGIN: u16 = 6;
-pub(super) const AUTOWRAP: u16 = 7;
-pub(super) const CURSOR_VISIBLE: u16 = 25;
-pub(super) const SYNC: u16 = 2026;
+pub(crate) const ORIGIN: u16 = 6;
+pub(crate) const AUTOWRAP: u16 = 7;
+pub(crate) const CURSOR_VISIBLE: u16 = 25;
+pub(crate) const SYNC: u16 = 2026;
 
 /// ANSI modes.
-pub(super) const INSERT: u16 = 4;
-pub(super) const NEWLINE: u16 = 20;
+pub(crate) const INSERT: u16 = 4;
+pub(crate) const NEWLINE: u16 = 20;
 
 /// Depth of the kitty keyboard stack; the protocol lets terminals bound it, the oldest entry goes.
 const KITTY_MAX: usize = 16;
@@ -48,50 +51,53 @@ const TITLE_MAX: usize = 1024;
 
 /// The latch. `Default` is a terminal just switched on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Modes {
+pub(crate) struct Modes {
     /// Private modes that differ from their default.
     flipped: BTreeSet<u16>,
     /// Private modes the program ever set or reset: only these are sent, the others are the viewer's own business.
     touched: BTreeSet<u16>,
     ansi: BTreeSet<u16>,
-    pub(super) title: String,
+    pub(crate) title: String,
     /// DECSCUSR value, once there was one.
-    pub(super) cursor_style: Option<u16>,
-    pub(super) keypad: bool,
+    pub(crate) cursor_style: Option<u16>,
+    pub(crate) keypad: bool,
     /// xterm modifyOtherKeys (resource 4).
-    pub(super) modify_other_keys: u16,
+    pub(crate) modify_other_keys: u16,
     kitty: [Vec<u16>; 2],
     kitty_used: bool,
     modify_used: bool,
     /// Scroll region, zero based and inclusive, when it is not the whole screen.
-    pub(super) region: Option<(u16, u16)>,
-    pub(super) charsets: Charsets,
+    pub(crate) region: Option<(u16, u16)>,
+    pub(crate) charsets: Charsets,
     /// What DECSC kept, on the main and on the alternate screen.
-    pub(super) saved: [Option<Saved>; 2],
+    pub(crate) saved: [Saved; 2],
+    pub(crate) tabs: Tabs,
+    pub(crate) palette: Palette,
+    /// The arguments of the last `OSC 9 ; 4`, which shows a progress bar.
+    pub(crate) progress: Option<String>,
+    pub(crate) links_used: bool,
 }
 
 /// A saved cursor.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Saved {
-    /// Zero based.
-    pub(super) position: (u16, u16),
-    /// The sequences that set its attributes.
-    pub(super) attributes: String,
-    pub(super) charsets: Charsets,
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Saved {
+    pub(crate) position: Position,
+    pub(crate) style: Style,
+    pub(crate) charsets: Charsets,
     /// Whether rows were counted from the scroll region.
-    pub(super) origin: bool,
+    pub(crate) origin: bool,
 }
 
 /// Which of G0 and G1 draw lines, and which is shifted in.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Charsets {
-    pub(super) lines: [bool; 2],
-    pub(super) shifted: bool,
+pub(crate) struct Charsets {
+    pub(crate) lines: [bool; 2],
+    pub(crate) shifted: bool,
 }
 
 impl Charsets {
     /// Sequences that set both sets and the shift, whatever they were.
-    pub(super) fn write(self, out: &mut Vec<u8>) {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
         for (set, lines) in [(b'(', self.lines[0]), (b')', self.lines[1])] {
             out.extend_from_slice(&[0x1b, set, if lines { b'0' } else { b'B' }]);
         }
@@ -100,7 +106,7 @@ impl Charsets {
 
     /// Whether printed ASCII means line drawing now.
     #[must_use]
-    pub(super) const fn drawing(self) -> bool {
+    pub(crate) const fn drawing(self) -> bool {
         self.lines[self.shifted as usize]
     }
 }
@@ -108,25 +114,25 @@ impl Charsets {
 impl Modes {
     /// Whether a private mode is set now.
     #[must_use]
-    pub(super) fn private(&self, mode: u16) -> bool {
+    pub(crate) fn private(&self, mode: u16) -> bool {
         default_of(mode) != self.flipped.contains(&mode)
     }
 
     /// Whether an ANSI mode is set now.
     #[must_use]
-    pub(super) fn ansi(&self, mode: u16) -> bool {
+    pub(crate) fn ansi(&self, mode: u16) -> bool {
         self.ansi.contains(&mode)
     }
 
     /// Whether a private mode is one that this terminal knows (for DECRQM).
     #[must_use]
-    pub(super) fn knows(mode: u16) -> bool {
+    pub(crate) fn knows(mode: u16) -> bool {
         let apart = [ORIGIN, AUTOWRAP, CURSOR_VISIBLE, SYNC, 47, 1047, 1049];
         apart.contains(&mode) || PRIVATE.iter().any(|(known, _)| *known == mode)
     }
 
     /// `CSI ? n h` or `l`.
-    pub(super) fn set_private(&mut self, mode: u16, on: bool) {
+    pub(crate) fn set_private(&mut self, mode: u16, on: bool) {
         let known = [ORIGIN, AUTOWRAP, CURSOR_VISIBLE, SYNC].contains(&mode)
             || PRIVATE.iter().any(|(known, _)| *known == mode);
         if !known {
@@ -147,7 +153,7 @@ impl Modes {
     }
 
     /// `CSI n h` or `l`.
-    pub(super) fn set_ansi(&mut self, mode: u16, on: bool) {
+    pub(crate) fn set_ansi(&mut self, mode: u16, on: bool) {
         if on && [INSERT, NEWLINE].contains(&mode) {
             self.ansi.insert(mode);
         } else {
@@ -156,24 +162,27 @@ impl Modes {
     }
 
     /// OSC 0 and 2.
-    pub(super) fn set_title(&mut self, title: &[u8]) {
-        let title = String::from_utf8_lossy(&title[..title.len().min(TITLE_MAX)]);
-        self.title = title.chars().filter(|c| !c.is_control()).collect();
+    pub(crate) fn set_title(&mut self, title: &str) {
+        title[..title.floor_char_boundary(TITLE_MAX)].clone_into(&mut self.title);
     }
 
     /// RIS: everything but what tells which of a viewer's settings we have ever changed.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self {
             touched: std::mem::take(&mut self.touched),
             cursor_style: self.cursor_style.map(|_| 0),
             kitty_used: self.kitty_used,
             modify_used: self.modify_used,
+            tabs: self.tabs.reset(),
+            palette: self.palette.reset(),
+            progress: self.progress.take(),
+            links_used: self.links_used,
             ..Self::default()
         };
     }
 
     /// DECSTR: what a soft reset puts back.
-    pub(super) fn soft_reset(&mut self) {
+    pub(crate) fn soft_reset(&mut self) {
         for mode in [1, 66, ORIGIN, AUTOWRAP, CURSOR_VISIBLE] {
             self.flipped.remove(&mode);
         }
@@ -181,11 +190,11 @@ impl Modes {
         self.keypad = false;
         self.region = None;
         self.charsets = Charsets::default();
-        self.saved = [None, None];
+        self.saved = Default::default();
     }
 
     /// `CSI > f u`, `CSI < n u`, `CSI = f ; m u` of the kitty keyboard protocol, on the stack of the shown screen.
-    pub(super) fn kitty(&mut self, csi: &Csi, alternate: bool) {
+    pub(crate) fn kitty(&mut self, csi: &Csi<'_>, alternate: bool) {
         self.kitty_used = true;
         let stack = &mut self.kitty[usize::from(alternate)];
         match csi.prefix {
@@ -213,18 +222,18 @@ impl Modes {
 
     /// The keyboard flags in force.
     #[must_use]
-    pub(super) fn kitty_flags(&self, alternate: bool) -> u16 {
+    pub(crate) fn kitty_flags(&self, alternate: bool) -> u16 {
         self.kitty[usize::from(alternate)].last().copied().unwrap_or(0)
     }
 
     /// `CSI > 4 ; n m`.
-    pub(super) const fn set_modify_other_keys(&mut self, value: u16) {
+    pub(crate) const fn set_modify_other_keys(&mut self, value: u16) {
         self.modify_used = true;
         self.modify_other_keys = value;
     }
 
     /// Sequences that bring any terminal's keyboard stack into this state; before and after switching screens.
-    pub(super) fn write_kitty(&self, alternate: bool, out: &mut Vec<u8>) {
+    pub(crate) fn write_kitty(&self, alternate: bool, out: &mut Vec<u8>) {
         if !self.kitty_used {
             return;
         }
@@ -236,7 +245,7 @@ impl Modes {
 
     /// Every mode the program ever touched and that does not change how the snapshot is drawn, set or reset explicitly:
     /// a viewer that fell behind may have any of them left over.
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
         let touched = || PRIVATE.iter().map(|(mode, _)| *mode).filter(|mode| self.touched.contains(mode));
         for mode in touched().filter(|mode| !self.private(*mode)) {
             out.extend_from_slice(format!("\x1b[?{mode}l").as_bytes());
@@ -254,6 +263,28 @@ impl Modes {
         if !self.title.is_empty() {
             out.extend_from_slice(format!("\x1b]2;{}\x1b\\", self.title).as_bytes());
         }
+        if let Some(progress) = &self.progress {
+            out.extend_from_slice(format!("\x1b]9;{progress}\x1b\\").as_bytes());
+        }
+        self.palette.write(out);
+    }
+
+    /// Sequences that take back what the program has changed here.
+    pub(crate) fn write_undo(&self, cols: u16, out: &mut Vec<u8>) {
+        for (mode, on) in PRIVATE.iter().filter(|(mode, _)| self.flipped.contains(mode)) {
+            out.extend_from_slice(format!("\x1b[?{mode}{}", if *on { 'h' } else { 'l' }).as_bytes());
+        }
+        for mode in &self.ansi {
+            out.extend_from_slice(format!("\x1b[{mode}l").as_bytes());
+        }
+        if self.progress.is_some() {
+            out.extend_from_slice(b"\x1b]9;4;0\x1b\\");
+        }
+        if self.links_used {
+            out.extend_from_slice(LINK_END);
+        }
+        self.palette.reset().write(out);
+        self.tabs.reset().write(cols, out);
     }
 }
 
@@ -261,23 +292,23 @@ fn default_of(mode: u16) -> bool {
     [AUTOWRAP, CURSOR_VISIBLE].contains(&mode) || PRIVATE.iter().any(|(known, on)| *known == mode && *on)
 }
 
-/// The DEC special graphics character of an ASCII byte (VT100 manual, table 3-9), or the byte itself.
+/// The DEC special graphics character of an ASCII one (VT100 manual, table 3-9), or that one itself.
 #[must_use]
-pub(super) const fn line_drawing(byte: u8) -> char {
+pub(crate) const fn line_drawing(c: char) -> char {
     const GRAPHICS: [char; 32] = [
         ' ', '\u{25c6}', '\u{2592}', '\u{2409}', '\u{240c}', '\u{240d}', '\u{240a}', '\u{b0}', '\u{b1}',
         '\u{2424}', '\u{240b}', '\u{2518}', '\u{2510}', '\u{250c}', '\u{2514}', '\u{253c}', '\u{23ba}',
         '\u{23bb}', '\u{2500}', '\u{23bc}', '\u{23bd}', '\u{251c}', '\u{2524}', '\u{2534}', '\u{252c}',
         '\u{2502}', '\u{2264}', '\u{2265}', '\u{3c0}', '\u{2260}', '\u{a3}', '\u{b7}',
     ];
-    if byte >= 0x5f && byte <= 0x7e { GRAPHICS[(byte - 0x5f) as usize] } else { byte as char }
+    if matches!(c, '_'..='~') { GRAPHICS[c as usize - '_' as usize] } else { c }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn csi(body: &str) -> Csi {
+    fn csi(body: &str) -> Csi<'_> {
         Csi::parse(body.as_bytes()).unwrap()
     }
 
@@ -320,8 +351,8 @@ mod tests {
 
     #[test]
     fn line_drawing_covers_the_frame_characters() {
-        let drawn: String = "lqkxmj".bytes().map(line_drawing).collect();
+        let drawn: String = "lqkxmj".chars().map(line_drawing).collect();
         assert_eq!(drawn, "\u{250c}\u{2500}\u{2510}\u{2502}\u{2514}\u{2518}");
-        assert_eq!(line_drawing(b'A'), 'A');
+        assert_eq!(line_drawing('A'), 'A');
     }
 }

@@ -1,7 +1,7 @@
 //! Cuts a program's output into text, controls and whole escape sequences, across any chunking.
 //!
 //! What is not whole yet stays here, so that the emulator behind always stands between two sequences: a snapshot plus
-//! the held bytes is the exact state. Follows the state machine of `vte` (which the emulator uses): C0 controls inside
+//! the held bytes is the exact state. Follows the state machine of the DEC terminals: C0 controls inside
 //! a sequence act at once, CAN and SUB abort, ESC restarts, bytes above 0x7f are text only outside of sequences.
 
 /// Longest CSI or ESC sequence kept: the longest legitimate ones (SGR with many colours) stay below 300 bytes.
@@ -12,7 +12,7 @@ const STRING_MAX: usize = 4096;
 
 /// One element of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Token<'a> {
+pub(crate) enum Token<'a> {
     /// Printable bytes, whole UTF-8 characters as far as they are valid.
     Text(&'a [u8]),
     Control(u8),
@@ -23,6 +23,7 @@ pub(super) enum Token<'a> {
     /// Content, and whether BEL ended it.
     Osc(&'a [u8], bool),
     Dcs(&'a [u8]),
+    Apc(&'a [u8]),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,13 +34,13 @@ enum State {
     Csi,
     Osc,
     Dcs,
-    /// SOS, PM, APC: ignored up to the terminator.
-    Ignored,
+    /// SOS, PM or APC.
+    OtherString,
 }
 
 /// The scanner; see the module.
 #[derive(Debug)]
-pub(super) struct Scanner {
+pub(crate) struct Scanner {
     state: State,
     /// The unfinished sequence from its ESC on (or the unfinished character).
     held: Vec<u8>,
@@ -55,7 +56,7 @@ impl Default for Scanner {
 
 impl Scanner {
     /// Scans `input` and hands every whole element to `sink`, in order.
-    pub(super) fn scan(&mut self, input: &[u8], mut sink: impl FnMut(Token<'_>)) {
+    pub(crate) fn scan(&mut self, input: &[u8], mut sink: impl FnMut(Token<'_>)) {
         let mut at = 0;
         while at < input.len() {
             at = match self.state {
@@ -66,9 +67,13 @@ impl Scanner {
         }
     }
 
+    pub(crate) fn is_ground(&self) -> bool {
+        self.state == State::Ground
+    }
+
     /// Bytes that belong to an unfinished element: sent after a snapshot they put a viewer's terminal into this state.
     #[must_use]
-    pub(super) fn held(&self) -> Vec<u8> {
+    pub(crate) fn held(&self) -> Vec<u8> {
         if !self.overlong {
             return self.held.clone();
         }
@@ -77,7 +82,7 @@ impl Scanner {
         match self.state {
             State::Osc => b"\x1b]99999;".to_vec(),
             State::Dcs => b"\x1bP99999z".to_vec(),
-            State::Ignored => b"\x1b_".to_vec(),
+            State::OtherString => b"\x1b_".to_vec(),
             _ => self.held.clone(),
         }
     }
@@ -92,7 +97,7 @@ impl Scanner {
             sink(Token::Control(byte));
             return at + 1;
         }
-        let end = input[at..].iter().position(|byte| is_control(*byte)).map_or(input.len(), |n| at + n);
+        let end = at + text_length(&input[at..]);
         let tail = if end == input.len() { unfinished_tail(&input[at..]) } else { 0 };
         if at < end - tail {
             sink(Token::Text(&input[at..end - tail]));
@@ -128,7 +133,7 @@ impl Scanner {
                 self.finish(sink, false);
                 self.begin();
             }
-            (State::Osc | State::Dcs | State::Ignored, _) => return self.string(input, at),
+            (State::Osc | State::Dcs | State::OtherString, _) => return self.string(input, at),
             (_, 0x00..=0x1f) => sink(Token::Control(byte)),
             (_, 0x7f..=0xff) => {}
             (State::Escape, _) => self.escape(byte, sink),
@@ -150,7 +155,7 @@ impl Scanner {
             (2, b'[') => State::Csi,
             (2, b']') => State::Osc,
             (2, b'P') => State::Dcs,
-            (2, b'X' | b'^' | b'_') => State::Ignored,
+            (2, b'X' | b'^' | b'_') => State::OtherString,
             _ => {
                 if !self.overlong {
                     sink(Token::Escape(&self.held[1..]));
@@ -196,6 +201,7 @@ impl Scanner {
                 }
                 State::Osc => sink(Token::Osc(body, bel)),
                 State::Dcs => sink(Token::Dcs(body)),
+                State::OtherString if self.held[1] == b'_' => sink(Token::Apc(body)),
                 _ => {}
             }
         }
@@ -209,6 +215,14 @@ impl Scanner {
         self.overlong = false;
         self.state = State::Ground;
     }
+}
+
+/// How many bytes come before the first control character.
+fn text_length(bytes: &[u8]) -> usize {
+    // Without a branch inside, so that the compiler looks at all sixteen at once.
+    let is_text = |stride: &&[u8; 16]| stride.iter().fold(true, |all, byte| all & !is_control(*byte));
+    let at = 16 * bytes.as_chunks().0.iter().take_while(is_text).count();
+    at + bytes[at..].iter().take_while(|byte| !is_control(**byte)).count()
 }
 
 const fn is_control(byte: u8) -> bool {
@@ -240,6 +254,7 @@ mod tests {
         let mut out: Vec<String> = Vec::new();
         for chunk in chunks {
             scanner.scan(chunk, |token| match token {
+                Token::Apc(_) => {}
                 Token::Text(text) => {
                     let text = String::from_utf8_lossy(text).into_owned();
                     match out.last_mut() {

@@ -1,14 +1,12 @@
 //! Sizes of terminals and their bounds.
 
-use stratavore_proto::v1;
-
-/// Largest screen kept: 32 bytes a cell and two grids make 32 MiB at most, for one deliberate giant.
-pub(super) const ROWS_MAX: u16 = 500;
+/// Largest screen kept.
+pub(crate) const ROWS_MAX: u16 = 500;
 /// See [`ROWS_MAX`].
-pub(super) const COLS_MAX: u16 = 1000;
+pub(crate) const COLS_MAX: u16 = 1000;
 
 /// Smallest screen: below two columns a wide character has no place.
-pub(super) const SIDE_MIN: u16 = 2;
+pub(crate) const SIDE_MIN: u16 = 2;
 
 /// Size of a terminal nobody has attached to yet: programs wrap badly at 80x24.
 pub const DEFAULT_SIZE: Size = Size { rows: 40, cols: 120 };
@@ -28,9 +26,20 @@ impl Size {
         Self { rows: side(rows, ROWS_MAX), cols: side(cols, COLS_MAX) }
     }
 
-    /// On the wire.
-    #[must_use]
-    pub fn wire(self) -> v1::WindowSize {
-        v1::WindowSize { rows: self.rows.into(), cols: self.cols.into() }
+    pub(crate) fn bounded(self) -> Self {
+        Self::clamped(self.rows.into(), self.cols.into())
+    }
+}
+
+/// A cell, counted from 0. Inside the crate a cursor may be one column past the last: the next character wraps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Position {
+    pub row: u16,
+    pub col: u16,
+}
+
+impl Position {
+    pub(crate) fn within(self, size: Size) -> Self {
+        Self { row: self.row.min(size.rows - 1), col: self.col.min(size.cols - 1) }
     }
 }

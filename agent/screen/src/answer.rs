@@ -1,8 +1,8 @@
-//! Answers to what programs ask their terminal. The shim answers always and alone: with nobody attached a program
-//! would otherwise hang at its start, and with several viewers it would get several answers.
+//! Answers to what programs ask their terminal. The emulator answers whatever it can: with nobody attached a program would
+//! otherwise hang at its start, and with several viewers it would get several answers.
 
-use super::csi::Csi;
-use super::modes::{INSERT, Modes, NEWLINE};
+use crate::csi::Csi;
+use crate::modes::{INSERT, Modes, NEWLINE};
 
 /// Primary device attributes: a VT220 with colour, what every program understands.
 const DEVICE_ATTRIBUTES: &str = "\x1b[?62;22c";
@@ -14,19 +14,57 @@ const SECONDARY_ATTRIBUTES: &str = "\x1b[>41;354;0c";
 const COLOURS: [(&str, &str); 3] =
     [("10", "rgb:c0c0/c0c0/c0c0"), ("11", "rgb:0000/0000/0000"), ("12", "rgb:c0c0/c0c0/c0c0")];
 
+/// `attach` filters no sequence above 256 bytes out of the output, so a longer query has reached the terminal already.
+const RELAYED_BYTES_MAX: usize = 256;
+
+/// What is owed for one query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reply {
+    /// This goes to the program's input.
+    Answer(String),
+    /// Only a real terminal can answer this query: pixels, images, palette, clipboard.
+    Relay(Vec<u8>),
+}
+
+fn relayed(parts: [&[u8]; 3]) -> Option<Reply> {
+    Some(parts.concat()).filter(|query| query.len() <= RELAYED_BYTES_MAX).map(Reply::Relay)
+}
+
+/// Sizes in pixels, and the bounds of sixel images.
+pub(crate) fn relayed_csi(csi: &Csi<'_>) -> Option<Reply> {
+    match (csi.prefix, csi.intermediate, csi.action) {
+        (0, 0, b't') if matches!(csi.param(0), 14..=16) => relayed([b"\x1b[", csi.params, b"t"]),
+        (b'?', 0, b'S') => relayed([b"\x1b[?", csi.params, b"S"]),
+        _ => None,
+    }
+}
+
+/// The palette, the selection's colours, and the clipboard.
+pub(crate) fn relayed_osc(body: &[u8], bel: bool) -> Option<Reply> {
+    let mut fields = body.split(|byte| *byte == b';');
+    let asks = matches!(fields.next()?, b"4" | b"17" | b"19" | b"52") && fields.any(|field| field == b"?");
+    asks.then(|| relayed([b"\x1b]", body, if bel { b"\x07" } else { b"\x1b\\" }]))?
+}
+
+/// Whether kitty's images can be shown.
+pub(crate) fn relayed_apc(body: &[u8]) -> Option<Reply> {
+    let asks = body.strip_prefix(b"G")?.split(|byte| matches!(byte, b',' | b';')).any(|key| key == b"a=q");
+    asks.then(|| relayed([b"\x1b_", body, b"\x1b\\"]))?
+}
+
 /// What the emulator knows at the moment of a question.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Facts {
-    pub(super) rows: u16,
-    pub(super) cols: u16,
+pub(crate) struct Facts {
+    pub(crate) rows: u16,
+    pub(crate) cols: u16,
     /// Zero based; the column may be one past the last (pending wrap).
-    pub(super) cursor: (u16, u16),
-    pub(super) alternate: bool,
+    pub(crate) cursor: (u16, u16),
+    pub(crate) alternate: bool,
 }
 
 /// The answer to a control sequence, if it is a question.
 #[must_use]
-pub(super) fn csi(csi: &Csi, modes: &Modes, facts: Facts) -> Option<String> {
+pub(crate) fn csi(csi: &Csi<'_>, modes: &Modes, facts: Facts) -> Option<String> {
     match (csi.prefix, csi.intermediate, csi.action) {
         (0, 0, b'c') if csi.param(0) == 0 => Some(DEVICE_ATTRIBUTES.into()),
         (b'>', 0, b'c') if csi.param(0) == 0 => Some(SECONDARY_ATTRIBUTES.into()),
@@ -74,7 +112,7 @@ fn private_status(what: u16, modes: &Modes, facts: Facts) -> Option<String> {
 
 fn position(lead: &str, page: &str, modes: &Modes, facts: Facts) -> String {
     let top = match modes.region {
-        Some((top, _)) if modes.private(super::modes::ORIGIN) => top,
+        Some((top, _)) if modes.private(crate::modes::ORIGIN) => top,
         _ => 0,
     };
     let row = facts.cursor.0.saturating_sub(top) + 1;
@@ -96,14 +134,14 @@ const fn set_or_reset(on: bool) -> u8 {
 
 /// The answer to an operating system command, ended as the question was.
 #[must_use]
-pub(super) fn osc(body: &[u8], bel: bool) -> Option<String> {
+pub(crate) fn osc(body: &[u8], bel: bool) -> Option<String> {
     let mut parts = body.split(|byte| *byte == b';');
     let first = std::str::from_utf8(parts.next()?).ok()?;
     let number: u16 = first.parse().ok()?;
     let end = if bel { "\x07" } else { "\x1b\\" };
     // `OSC 10 ; ? ; ?` asks for 10 and 11: each further part means the next colour.
     let mut answer = String::new();
-    for (at, part) in (number..).zip(parts) {
+    for (at, part) in (number..=u16::MAX).zip(parts) {
         let colour = COLOURS.iter().find(|(name, _)| name.parse() == Ok(at));
         if let (b"?", Some((name, value))) = (part, colour) {
             answer.push_str(&format!("\x1b]{name};{value}{end}"));
@@ -114,7 +152,7 @@ pub(super) fn osc(body: &[u8], bel: bool) -> Option<String> {
 
 /// The answer to a device control string: settings that are known, and a clear no for all others.
 #[must_use]
-pub(super) fn dcs(body: &[u8], modes: &Modes, facts: Facts) -> Option<String> {
+pub(crate) fn dcs(body: &[u8], modes: &Modes, facts: Facts) -> Option<String> {
     if body.starts_with(b"+q") {
         return Some("\x1bP0+r\x1b\\".into());
     }

@@ -3,27 +3,34 @@
 
 use proptest::prelude::*;
 
+use super::interpret::REPLIES_MAX;
 use super::modes::AUTOWRAP;
 use super::size::{COLS_MAX, ROWS_MAX, SIDE_MIN};
 use super::*;
 
 const SIZE: Size = Size { rows: 12, cols: 40 };
 
-type Shown = (Vec<String>, (u16, u16), bool);
+type Shown = (Vec<String>, Position, bool);
 
-/// Cells with their colours, cursor, and which screen.
-fn shown(screen: &mut Screen) -> Shown {
-    let facts = screen.facts();
-    let view = screen.parser.screen();
-    let styled = |cell: &vt100::Cell| {
-        let plain = (vt100::Color::Default, vt100::Color::Default, false, false);
-        let style = (cell.fgcolor(), cell.bgcolor(), cell.bold(), cell.inverse());
-        let style = if style == plain { String::new() } else { format!("{style:?}") };
-        format!("{style}{}", if cell.has_contents() { cell.contents() } else { " " })
+/// Cells with their attributes, cursor, and which screen.
+fn shown(screen: &Screen) -> Shown {
+    let row = |row: &row::Row| {
+        let (mut row, mut out) = (row.clone(), Vec::new());
+        row.pad(screen.size().cols);
+        row.write(None, &mut out);
+        String::from_utf8(out).unwrap()
     };
-    let row = |row| (0..SIZE.cols).filter_map(|col| view.cell(row, col)).map(styled).collect::<String>();
-    let rows = (0..SIZE.rows).map(row).collect();
-    (rows, (facts.cursor.0, facts.cursor.1.min(SIZE.cols - 1)), facts.alternate)
+    (screen.grid.rows.iter().map(row).collect(), screen.cursor, screen.is_alternate())
+}
+
+fn fed(rows: u16, cols: u16, output: &str) -> Screen {
+    let mut screen = Screen::new(Size { rows, cols });
+    screen.feed(output.as_bytes());
+    screen
+}
+
+fn string(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes).unwrap()
 }
 
 fn differences(left: &Shown, right: &Shown) -> Vec<String> {
@@ -50,12 +57,14 @@ fn both(bytes: &[u8], cut: usize) -> (Screen, Screen) {
 }
 
 fn assert_joined(bytes: &[u8], cut: usize) {
-    let (mut whole, mut joined) = both(bytes, cut);
-    let found = differences(&shown(&mut whole), &shown(&mut joined));
+    let (whole, joined) = both(bytes, cut);
+    let found = differences(&shown(&whole), &shown(&joined));
     assert!(found.is_empty(), "cut at {cut} of {:?}: {found:#?}", String::from_utf8_lossy(bytes));
     for mode in [1, 25, 1000, 1002, 1003, 1004, 1006, 2004, 2026, AUTOWRAP] {
         assert_eq!(whole.modes.private(mode), joined.modes.private(mode), "mode {mode}, cut at {cut}");
     }
+    assert_eq!((whole.failures(), joined.failures()), (0, 0));
+    assert_eq!((&whole.pen, &whole.modes.palette), (&joined.pen, &joined.modes.palette));
     assert_eq!(whole.modes.title, joined.modes.title);
     assert_eq!(whole.modes.region, joined.modes.region);
     assert_eq!(whole.modes.charsets, joined.modes.charsets);
@@ -74,23 +83,6 @@ const SESSION: &str = "$ vim x\r\n\x1b[?1049h\x1b[?1h\x1b=\x1b[?2004h\x1b[?1002h
 fn a_snapshot_at_any_byte_goes_on_as_if_one_had_watched() {
     for cut in 0..=SESSION.len() {
         assert_joined(SESSION.as_bytes(), cut);
-    }
-}
-
-#[test]
-fn the_screen_equals_a_plain_emulator_where_both_know_the_sequences() {
-    let text = "plain\r\n\x1b[1;31mred\x1b[0m\x1b[5;5Hmiddle\x1b[2K\x1b[3;1Hthird\x1b[K\x1b[10;1H\n\n\nscrolled \u{6f22}";
-    let mut native = vt100::Parser::new(side(SIZE.rows), side(SIZE.cols), 0);
-    native.process(text.as_bytes());
-    let mut screen = Screen::new(SIZE);
-    for chunk in text.as_bytes().chunks(3) {
-        screen.feed(chunk);
-    }
-    let mut replayed = vt100::Parser::new(side(SIZE.rows), side(SIZE.cols), 0);
-    replayed.process(&screen.snapshot());
-    for view in [screen.parser.screen(), replayed.screen()] {
-        assert_eq!(view.contents_formatted(), native.screen().contents_formatted());
-        assert_eq!(view.cursor_position(), native.screen().cursor_position());
     }
 }
 
@@ -123,10 +115,10 @@ fn a_row_is_counted_from_the_scroll_region_where_rows_are() {
     let mut screen = Screen::new(Size { rows: 6, cols: 7 });
     screen.feed(b"\x1b[?6h\x1b[4r  \x1b[2d");
     let shown = screen.text();
-    assert_eq!((shown.cursor_row, shown.cursor_col), (4, 2));
+    assert_eq!((shown.cursor.row, shown.cursor.col), (4, 2));
     screen.feed(b"\x1b[?6l\x1b[1;3H\x1b[2d");
     let shown = screen.text();
-    assert_eq!((shown.cursor_row, shown.cursor_col), (1, 2));
+    assert_eq!((shown.cursor.row, shown.cursor.col), (1, 2));
 }
 
 #[test]
@@ -139,18 +131,7 @@ fn the_main_screen_is_under_the_alternate_one() {
     viewer.feed(b"\x1b[?1049l");
     let text = viewer.text();
     assert_eq!(text.rows[0], "before");
-    assert_eq!((text.cursor_row, text.cursor_col), (1, 5));
-}
-
-#[test]
-fn questions_in_the_stream_are_answered_in_order_and_bounded() {
-    let mut screen = Screen::new(SIZE);
-    screen.feed(b"ab\x1b[6n\x1b[c\x1b[5n");
-    assert_eq!(screen.take_answers(), b"\x1b[1;3R\x1b[?62;22c\x1b[0n");
-    for _ in 0..10_000 {
-        screen.feed(b"\x1b[5n");
-    }
-    assert!(screen.take_answers().len() <= ANSWERS_MAX);
+    assert_eq!((text.cursor.row, text.cursor.col), (1, 5));
 }
 
 #[test]
@@ -158,25 +139,6 @@ fn no_wrap_and_insert_do_what_they_say() {
     let mut screen = Screen::new(Size { rows: 3, cols: 5 });
     screen.feed(b"\x1b[?7labcdefgh\x1b[?7h\r\n123\r\x1b[4hX\x1b[4l");
     assert_eq!(screen.text().rows[..2], ["abcdh".to_owned(), "X123".to_owned()]);
-}
-
-#[test]
-fn what_was_taken_is_drawn_before_anybody_looks() {
-    let mut screen = Screen::new(SIZE);
-    assert!(!screen.take(b"one\x1b[6n"), "a little may wait");
-    assert!(screen.is_behind() && screen.take_answers().is_empty());
-    assert_eq!(screen.text().rows[0], "one");
-    assert!(!screen.is_behind());
-    assert_eq!(screen.take_answers(), b"\x1b[1;4R");
-    assert!(!screen.take(b"\r\ntwo"));
-    let mut viewer = Screen::new(SIZE);
-    viewer.feed(&screen.snapshot());
-    assert_eq!(viewer.text().rows[1], "two");
-    assert!(!screen.take(b"\x1b[12;40Hx"));
-    screen.resize(Size { rows: 12, cols: 50 });
-    assert_eq!(screen.text().rows[11].len(), 40, "drawn at the size that it was printed for");
-    let much = vec![b'x'; UNDRAWN_MAX];
-    assert!(screen.take(&much), "a lot may not");
 }
 
 #[test]
@@ -212,10 +174,12 @@ fn piece() -> impl Strategy<Value = Vec<u8>> {
 fn stroke() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         "[a-z ]{0,30}".prop_map(String::into_bytes),
-        "[\u{6f22}\u{e9}]{0,4}".prop_map(String::into_bytes),
+        "[\u{6f22}\u{e9}\u{301}\u{200d}]{0,4}".prop_map(String::into_bytes),
         "\u{1b}\\[[0-9]{1,2};[0-9]{1,2}H".prop_map(String::into_bytes),
         "\u{1b}\\[[0-9]?[ABCDGJKLMPSTX@d]".prop_map(String::into_bytes),
-        "\u{1b}\\[(0|1|7|31|44|38;5;200|38;2;1;2;3)m".prop_map(String::into_bytes),
+        "\u{1b}\\[([0-9]|2[1-9]|53|4:3|58;5;9|31|44|38;5;200|38;2;1;2;3)m".prop_map(String::into_bytes),
+        "\u{1b}\\](8;;|8;id=1;http://a|4;1;red|12;blue|104|112)\u{7}".prop_map(String::into_bytes),
+        "\u{1b}(H|\\[[03]g|\\[(4|\\?6|\\?7)[hl])".prop_map(String::into_bytes),
         "\u{1b}\\[[1-6];[7-9]r".prop_map(String::into_bytes),
         "\u{1b}\\[\\?(1|25|1000|1002|1004|1006|1049|2004|2026)[hl]".prop_map(String::into_bytes),
         "\u{1b}[78DEM]".prop_map(String::into_bytes),
@@ -255,45 +219,92 @@ proptest! {
         viewer.feed(&snapshot);
         prop_assert_eq!(screen.failures(), 0);
         prop_assert_eq!(viewer.failures(), 0);
-        prop_assert!(viewer.take_answers().is_empty(), "a snapshot asks nothing");
+        prop_assert_eq!(shown(&viewer), shown(&screen));
+        prop_assert!(viewer.take_replies().is_empty(), "a snapshot asks nothing");
     }
-}
-
-/// Lines as floods have them, and now and then something that no skimming may pass over.
-fn flood_piece() -> impl Strategy<Value = Vec<u8>> {
-    prop_oneof![
-        12 => "[ -~]{0,60}(\r\n|\n)".prop_map(String::into_bytes),
-        3 => "[a-z \t\u{e9}\u{6f22}\u{1f600}\u{301}]{0,20}(\r\n|\n|\r)".prop_map(String::into_bytes),
-        3 => "\u{1b}\\[(0|1|7|31|44|0;32|38;5;200|38:2::1:2:3|)m".prop_map(String::into_bytes),
-        1 => "[ -~]{500,3000}".prop_map(String::into_bytes),
-        1 => "[#1]{30}[#1\u{fe0f}]{0,9}".prop_map(String::into_bytes),
-        1 => "\n{1,30}".prop_map(String::into_bytes),
-        1 => stroke(),
-    ]
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_scrolls_away_need_not_be_drawn(
-        floods in proptest::collection::vec((proptest::collection::vec(flood_piece(), 0..80), any::<bool>()), 1..6),
-        rest in proptest::collection::vec(stroke(), 0..10),
+    fn visits_from_other_windows_leave_text_and_cursor_as_they_were(
+        lines in proptest::collection::vec("((\u{1b}\\[3[1-3]m)?[a-z \u{6f22}]{0,30}e\u{301}){0,4}", 0..25),
+        visits in proptest::collection::vec((2u16..30, 2u16..90), 1..4),
     ) {
-        let (mut skimmed, mut drawn) = (Screen::new(SIZE), Screen::new(SIZE));
-        let chunks = floods.into_iter().map(|(pieces, cut)| {
-            let mut bytes = pieces.concat();
-            // Chunks end anywhere, also inside a sequence.
-            bytes.truncate(bytes.len() - usize::from(cut && !bytes.is_empty()));
-            bytes
-        });
-        for chunk in chunks.chain(rest) {
-            skimmed.feed(&chunk);
-            drawn.scan(&chunk);
-            drawn.flush();
-            let found = differences(&shown(&mut skimmed), &shown(&mut drawn));
-            prop_assert!(found.is_empty(), "{found:#?} after {:?}", String::from_utf8_lossy(&chunk));
-            prop_assert_eq!(skimmed.snapshot(), drawn.snapshot());
+        let mut screen = fed(SIZE.rows, SIZE.cols, &(lines.join("\r\n") + "$ "));
+        let before = (shown(&screen), screen.scrollback());
+        for (rows, cols) in visits {
+            screen.resize(Size { rows, cols });
         }
+        screen.resize(SIZE);
+        prop_assert_eq!((shown(&screen), screen.scrollback()), before);
     }
+
+    #[test]
+    fn a_notice_goes_without_a_trace(
+        before in proptest::collection::vec(stroke(), 0..40), after in proptest::collection::vec(stroke(), 0..10),
+    ) {
+        let (mut mirror, mut terminal) = (Screen::new(SIZE), Screen::new(SIZE));
+        mirror.feed(&before.concat());
+        terminal.feed(&[before.concat(), mirror.last_row("a notice"), mirror.last_row(""), after.concat()].concat());
+        mirror.feed(&after.concat());
+        prop_assert_eq!(shown(&terminal), shown(&mirror));
+    }
+}
+
+#[test]
+fn queries_are_answered_or_relayed_in_order_and_bounded() {
+    let relayed = ["\x1b[14t", "\x1b[16t", "\x1b_Gi=1,a=q;AAAA\x1b\\", "\x1b]52;c;?\x07", "\x1b]4;1;?\x1b\\"];
+    let mut screen =
+        fed(3, 9, &format!("ab\x1b[6n{}\x1b]52;c;YQ==\x07\x1b_Ga=T\x1b\\\x1b[?2048$p", relayed.concat()));
+    let mut expected = vec![Reply::Answer("\x1b[1;3R".into())];
+    expected.extend(relayed.map(|query| Reply::Relay(query.into())));
+    expected.push(Reply::Answer("\x1b[?2048;0$y".into()));
+    assert_eq!(screen.take_replies(), expected);
+    screen.feed(&b"\x1b[5n".repeat(10_000));
+    assert_eq!(screen.take_replies().len(), REPLIES_MAX);
+}
+
+#[test]
+fn the_scrollback_has_the_newest_lines_of_the_main_screen() {
+    let lines = |range: std::ops::Range<usize>| range.map(|line| format!("{line}\r\n")).collect::<String>();
+    let mut screen = fed(3, 9, &format!("{}\x1b[?1049h{}", lines(0..5000), lines(0..9)));
+    assert_eq!(string(screen.scrollback()), lines(4998 - scrollback::ROWS_MAX..4998));
+    screen.feed(b"\x1b[3J");
+    assert_eq!(screen.scrollback(), b"");
+    assert_eq!(fed(2, 3, "\x1b[31ma\x1b[mbcde\r\n\n").scrollback(), b"\x1b[0;31ma\x1b[0mbcde\r\n");
+}
+
+#[test]
+fn what_a_program_can_make_the_screen_keep_is_bounded() {
+    let link = format!("\x1b]8;;http://{}\x07x\r\n", "a".repeat(4000));
+    assert!((300_000..400_000).contains(&fed(3, 9, &link.repeat(500)).scrollback().len()));
+    assert_eq!(fed(3, 9, &format!("e{}", "\u{301}".repeat(500))).text().rows[0].chars().count(), 9);
+}
+
+#[test]
+fn a_larger_window_does_not_bring_back_what_was_cleared_away() {
+    let mut screen = fed(2, 9, "1\r\n2\r\n3\r\n\x1b[H\x1b[2J$ ");
+    screen.resize(Size { rows: 4, cols: 9 });
+    assert_eq!(screen.text().rows, ["$", "", "", ""]);
+    assert_eq!(screen.scrollback(), b"1\r\n2\r\n");
+}
+
+#[test]
+fn the_shell_below_an_editor_is_wrapped_anew_too() {
+    let mut screen = fed(4, 9, "12345678\r\n\x1b[?1049heditor");
+    screen.resize(Size { rows: 4, cols: 5 });
+    screen.feed(b"\x1b[?1049l$");
+    assert_eq!(screen.text().rows, ["12345", "678", "$", ""]);
+}
+
+#[test]
+fn undo_takes_back_what_was_changed_and_nothing_else() {
+    assert_eq!(fed(2, 9, "text\x1b]11;?\x07\x1b]9;done\x07").undo(), b"");
+    let changed = fed(2, 12, "\x1b]12;red\x07\x1b]4;1;blue\x07\x1b]9;4;1;50\x07\x1b[?67h\x1b[?1036l\x1b[3g");
+    assert_eq!(
+        string(changed.undo()),
+        "\x1b[?67l\x1b[?1036h\x1b]9;4;0\x1b\\\x1b]104;1\x1b\\\x1b]112\x1b\\\x1b[3g\x1b[9G\x1bH"
+    );
 }

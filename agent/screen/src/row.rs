@@ -1,0 +1,282 @@
+//! One row, as its text and the runs of equal pens in it. So a line of a flood costs one copy, and a row in the scrollback
+//! little more than its bytes; an array of cells would take some 30 bytes a column.
+
+use std::io::Write;
+use std::ops::Range;
+
+use unicode_width::UnicodeWidthChar;
+
+use crate::pen::Pen;
+use crate::size::COLS_MAX;
+
+/// Zero-width characters on one cell. The longest real ones, flags of regions, have six.
+const MARKS_MAX: usize = 8;
+
+static PLAIN: Pen = Pen::PLAIN;
+
+const BLANKS: &str = match str::from_utf8(&[b' '; COLS_MAX as usize]) {
+    Ok(blanks) => blanks,
+    Err(_) => unreachable!(),
+};
+
+/// See the module. Columns beyond its width are blank.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Row {
+    text: String,
+    width: u16,
+    /// Together as wide as the row; none while all of it is plain.
+    runs: Vec<Run>,
+    /// Its line goes on in the next row.
+    pub(crate) wrapped: bool,
+    /// It has had a character about whose width terminals disagree.
+    disputed: bool,
+}
+
+#[derive(Debug, Clone)]
+struct Run {
+    width: u16,
+    pen: Pen,
+    /// The program has put it in its column, however wide a terminal draws what comes before.
+    pinned: bool,
+}
+
+/// Text with its width in columns.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Span<'a> {
+    pub(crate) text: &'a str,
+    pub(crate) width: u16,
+}
+
+impl<'a> Span<'a> {
+    pub(crate) fn blanks(width: u16) -> Self {
+        Self { text: &BLANKS[..usize::from(width)], width }
+    }
+
+    /// The longest front of `text` that fits `room` columns.
+    pub(crate) fn front(text: &'a str, room: u16) -> Self {
+        // One byte more, which might begin a combining character.
+        if text.as_bytes()[..text.len().min(usize::from(room) + 1)].is_ascii() {
+            let width = u16::try_from(text.len()).map_or(room, |length| length.min(room));
+            return Self { text: &text[..usize::from(width)], width };
+        }
+        let mut width = 0;
+        for (at, c) in text.char_indices() {
+            let wider = width + width_of(c);
+            if wider > room {
+                return Self { text: &text[..at], width };
+            }
+            width = wider;
+        }
+        Self { text, width }
+    }
+}
+
+/// Columns of one character, as `wcwidth` counts them.
+pub(crate) fn width_of(c: char) -> u16 {
+    match c.width() {
+        Some(0) | None => u16::from(c == '\u{ad}'),
+        Some(2) => 2,
+        Some(_) => 1,
+    }
+}
+
+/// Joiner, variation selectors, skin tones and the halves of flags: what makes one emoji of several characters.
+const fn is_disputed(c: char) -> bool {
+    matches!(c, '\u{200d}' | '\u{fe0e}' | '\u{fe0f}' | '\u{1f3fb}'..='\u{1f3ff}' | '\u{1f1e6}'..='\u{1f1ff}')
+}
+
+impl Row {
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    pub(crate) const fn width(&self) -> u16 {
+        self.width
+    }
+
+    pub(crate) const fn is_disputed(&self) -> bool {
+        self.disputed
+    }
+
+    pub(crate) fn is_blank(&self) -> bool {
+        self.text.bytes().all(|byte| byte == b' ')
+    }
+
+    /// The memory that it holds.
+    pub(crate) fn bytes(&self) -> usize {
+        let links: usize = self.runs.iter().filter_map(|run| run.pen.link.as_deref()).map(str::len).sum();
+        size_of::<Self>() + self.text.capacity() + self.runs.capacity() * size_of::<Run>() + links
+    }
+
+    /// Empties it, and keeps its buffers.
+    pub(crate) fn clear(&mut self) {
+        self.text.clear();
+        self.runs.clear();
+        (self.width, self.wrapped, self.disputed) = (0, false, false);
+    }
+
+    /// Gives back buffers that an earlier, much longer line has left.
+    pub(crate) fn compact(&mut self) {
+        self.text.shrink_to(2 * self.text.len() + 64);
+        self.runs.shrink_to(4 * self.runs.len());
+    }
+
+    /// Puts `span` in the place of some columns; what follows moves if their widths differ.
+    pub(crate) fn splice(&mut self, cols: Range<u16>, span: Span<'_>, pen: &Pen) {
+        self.pad(cols.start);
+        if cols.start == self.width {
+            return self.push(span, pen);
+        }
+        let end = cols.end.min(self.width);
+        let bytes = self.cut_text(cols.start)..self.cut_text(end);
+        self.text.replace_range(bytes, span.text);
+        if !self.runs.is_empty() || *pen != PLAIN {
+            let runs = self.cut_runs(cols.start)..self.cut_runs(end);
+            let run = (span.width > 0).then(|| Run { width: span.width, pen: pen.clone(), pinned: false });
+            self.runs.splice(runs, run);
+            self.runs.dedup_by(|next, run| {
+                let joins = !next.pinned && next.pen == run.pen;
+                run.width += if joins { next.width } else { 0 };
+                joins
+            });
+        }
+        self.width -= end - cols.start;
+        self.count(span);
+    }
+
+    /// Appends.
+    pub(crate) fn push(&mut self, span: Span<'_>, pen: &Pen) {
+        self.text.push_str(span.text);
+        match self.runs.last_mut() {
+            Some(last) if last.pen == *pen => last.width += span.width,
+            None if *pen == PLAIN => {}
+            _ if span.width == 0 => {}
+            _ => {
+                self.cover();
+                self.runs.push(Run { width: span.width, pen: pen.clone(), pinned: false });
+            }
+        }
+        self.count(span);
+    }
+
+    fn count(&mut self, added: Span<'_>) {
+        self.width += added.width;
+        self.disputed |= added.text.len() > usize::from(added.width) && added.text.chars().any(is_disputed);
+    }
+
+    /// Makes it at least so wide.
+    pub(crate) fn pad(&mut self, width: u16) {
+        if self.width < width {
+            self.push(Span::blanks(width - self.width), &PLAIN);
+        }
+    }
+
+    /// Makes it at most so wide.
+    pub(crate) fn truncate(&mut self, width: u16) {
+        if self.width > width {
+            self.splice(width..self.width, Span::blanks(0), &PLAIN);
+        }
+    }
+
+    /// Blanks some columns.
+    pub(crate) fn erase(&mut self, cols: Range<u16>, eraser: &Pen) {
+        if *eraser == PLAIN && cols.end >= self.width {
+            self.truncate(cols.start);
+        } else if !cols.is_empty() {
+            self.splice(cols.clone(), Span::blanks(cols.end - cols.start), eraser);
+        }
+    }
+
+    /// Adds a zero-width character to the cell before `col`.
+    pub(crate) fn combine(&mut self, col: u16, mark: char) {
+        self.pad(col);
+        let before = if col == self.width { &self.text } else { Span::front(&self.text, col).text };
+        if before.chars().rev().take(MARKS_MAX).any(|c| width_of(c) > 0) {
+            self.text.insert(before.len(), mark);
+            self.disputed |= is_disputed(mark);
+        }
+    }
+
+    /// Notes that the program has named the column of the text that begins there.
+    pub(crate) fn pin(&mut self, col: u16) {
+        if self.disputed && col > 0 {
+            let at = self.cut_runs(col);
+            self.runs[at].pinned = true;
+        }
+    }
+
+    /// The column in which the character at `col` begins.
+    pub(crate) fn start_of(&self, col: u16) -> u16 {
+        if col < self.width { Span::front(&self.text, col).width } else { col }
+    }
+
+    /// A copy of some columns.
+    pub(crate) fn part(&self, cols: Range<u16>) -> Self {
+        let mut part = self.clone();
+        part.truncate(cols.end);
+        part.splice(0..cols.start, Span::blanks(0), &PLAIN);
+        part
+    }
+
+    /// The byte at which `col` begins. A wide character that lies across it becomes two blanks.
+    fn cut_text(&mut self, col: u16) -> usize {
+        let Span { text: before, width } = Span::front(&self.text, col);
+        let at = before.len();
+        if width == col {
+            return at;
+        }
+        let wide = Span::front(&self.text[at..], 2).text.len();
+        self.text.replace_range(at..at + wide, "  ");
+        at + 1
+    }
+
+    fn cover(&mut self) {
+        if self.runs.is_empty() && self.width > 0 {
+            self.runs.push(Run { width: self.width, pen: Pen::PLAIN, pinned: false });
+        }
+    }
+
+    /// The run that begins at `col`. One that lies across it becomes two.
+    fn cut_runs(&mut self, col: u16) -> usize {
+        self.cover();
+        let mut left = col;
+        for (at, run) in self.runs.iter_mut().enumerate() {
+            if left == 0 {
+                return at;
+            }
+            if left < run.width {
+                let rest = Run { width: run.width - left, pen: run.pen.clone(), pinned: false };
+                run.width = left;
+                self.runs.insert(at + 1, rest);
+                return at + 1;
+            }
+            left -= run.width;
+        }
+        self.runs.len()
+    }
+
+    /// Its text, run by run.
+    pub(crate) fn spans(&self) -> impl Iterator<Item = (Span<'_>, &Pen)> {
+        let mut rest = self.text.as_str();
+        let plain = self.runs.is_empty().then_some((Span { text: rest, width: self.width }, &PLAIN));
+        plain.into_iter().chain(self.runs.iter().map(move |run| {
+            let span = Span::front(rest, run.width);
+            rest = &rest[span.text.len()..];
+            (span, &run.pen)
+        }))
+    }
+
+    /// Prints it with a plain pen, and leaves one. `first`: the column that it begins in, where that is known.
+    pub(crate) fn write(&self, first: Option<u16>, out: &mut Vec<u8>) {
+        let (mut before, mut col) = (&PLAIN, 0);
+        for (at, (span, pen)) in self.spans().enumerate() {
+            if let Some(first) = first.filter(|_| self.runs.get(at).is_some_and(|run| run.pinned)) {
+                write!(out, "\x1b[{}G", first + col + 1).ok();
+            }
+            pen.write_after(before, out);
+            out.extend_from_slice(span.text.as_bytes());
+            (before, col) = (pen, col + span.width);
+        }
+        PLAIN.write_after(before, out);
+    }
+}

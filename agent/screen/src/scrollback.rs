@@ -1,0 +1,81 @@
+//! The rows that have left the top of the main screen, within bounds.
+
+use std::collections::VecDeque;
+
+use crate::row::Row;
+
+/// As many as tmux keeps.
+pub(crate) const ROWS_MAX: usize = 2000;
+
+/// Memory for them, in each of perhaps thousands of shims on a host.
+const BYTES_MAX: usize = 512 * 1024;
+
+/// With the first 512 KiB of a snapshot it has to fit a frame of 1 MiB.
+const FORMATTED_BYTES_MAX: usize = 384 * 1024;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Scrollback {
+    rows: VecDeque<Row>,
+    bytes: usize,
+    /// So many of the newest have come since the screen was cleared: a larger window shows them again.
+    recent: usize,
+}
+
+impl Scrollback {
+    /// Keeps a row, and returns an empty one: in a flood that is the oldest, so that nothing is allocated.
+    pub(crate) fn push(&mut self, mut row: Row) -> Row {
+        row.compact();
+        self.bytes += row.bytes();
+        self.rows.push_back(row);
+        let mut spare = Row::default();
+        while (self.rows.len() > ROWS_MAX || self.bytes > BYTES_MAX)
+            && let Some(oldest) = self.rows.pop_front()
+        {
+            self.bytes -= oldest.bytes();
+            spare = oldest;
+        }
+        self.recent = self.rows.len().min(self.recent + 1);
+        spare.clear();
+        spare
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// The screen was cleared: what is here stays off it, and its last line is over.
+    pub(crate) fn seal(&mut self) {
+        self.recent = 0;
+        self.end_line();
+    }
+
+    /// The newest row does not go on at the top of the screen.
+    pub(crate) fn end_line(&mut self) {
+        if let Some(newest) = self.rows.back_mut() {
+            newest.wrapped = false;
+        }
+    }
+
+    /// Takes out the rows that may return to the screen.
+    pub(crate) fn take_recent(&mut self) -> VecDeque<Row> {
+        let recent = self.rows.split_off(self.rows.len() - std::mem::take(&mut self.recent));
+        self.bytes -= recent.iter().map(Row::bytes).sum::<usize>();
+        recent
+    }
+
+    /// As text with its attributes. Wrapped rows are joined, so the terminal wraps them at its own width.
+    pub(crate) fn formatted(&self) -> Vec<u8> {
+        let (mut out, mut starts) = (Vec::new(), Vec::new());
+        for row in &self.rows {
+            starts.push(out.len());
+            row.write(None, &mut out);
+            if !row.wrapped {
+                out.extend_from_slice(b"\r\n");
+            }
+        }
+        let first = starts.into_iter().find(|start| out.len() - start <= FORMATTED_BYTES_MAX);
+        out.drain(..first.unwrap_or(out.len()));
+        out
+    }
+}
