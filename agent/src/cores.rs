@@ -6,7 +6,7 @@ pub use crate::link::followed::{is_decision, may_be_left};
 pub use crate::owed::Owed;
 pub use crate::runner::Gone;
 pub use crate::shell::deadlines::{Deadlines, Wish};
-pub use crate::shell::numbers::Skip;
+pub use crate::shell::numbers::used_connection;
 pub use crate::shim::countdown::Countdown;
 pub use crate::shim::ended::Ended;
 pub use crate::shim::ladder::{Ladder, Step};

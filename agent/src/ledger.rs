@@ -48,10 +48,10 @@ pub(crate) enum Op {
     Discard {
         key: RunnerKey,
     },
-    /// Count the connection number up and make it durable before it is used (P14). What is skipped was used before the data
+    /// Count the connection number up and make it durable before it is used (P14). Those up to `above` were used before the data
     /// directory was set back.
     NextConnection {
-        skip: u64,
+        above: u64,
     },
     /// Look at the free space again.
     CheckDisk,
@@ -125,7 +125,7 @@ impl Ledger {
                 Op::Conclude { key, state, reason } => self.conclude(key, state, reason, &mut done),
                 Op::Acknowledge { key } => self.acknowledge(&key),
                 Op::Discard { key } => self.discard(&key),
-                Op::NextConnection { skip } => done.connection = Some(self.next_connection(skip)),
+                Op::NextConnection { above } => done.connection = Some(self.next_connection(above)),
                 Op::CheckDisk => done.disk_full = Some(self.disk.check()),
                 Op::Restock => stocking = self.stock.fill(),
             }
@@ -135,9 +135,9 @@ impl Ledger {
         done
     }
 
-    fn next_connection(&mut self, skip: u64) -> io::Result<u64> {
+    fn next_connection(&mut self, above: u64) -> io::Result<u64> {
         let value = self.seen.value();
-        let connection = value.connection.saturating_add(skip).saturating_add(1);
+        let connection = value.connection.max(above).saturating_add(1);
         self.seen.save(Seen { connection, ..value })?;
         Ok(connection)
     }
@@ -335,10 +335,10 @@ mod tests {
     #[test]
     fn connection_numbers_only_grow() {
         let (temp, mut ledger) = ledger();
-        assert_eq!(ledger.run(vec![Op::NextConnection { skip: 0 }]).connection.unwrap().unwrap(), 1);
+        assert_eq!(ledger.run(vec![Op::NextConnection { above: 0 }]).connection.unwrap().unwrap(), 1);
         drop(ledger);
         let mut again = Ledger::open(DataDir::new(temp.path()).unwrap()).unwrap();
-        assert_eq!(again.run(vec![Op::NextConnection { skip: 0 }]).connection.unwrap().unwrap(), 2);
-        assert_eq!(again.run(vec![Op::NextConnection { skip: 16 }]).connection.unwrap().unwrap(), 19);
+        assert_eq!(again.run(vec![Op::NextConnection { above: 0 }]).connection.unwrap().unwrap(), 2);
+        assert_eq!(again.run(vec![Op::NextConnection { above: 16 }]).connection.unwrap().unwrap(), 17);
     }
 }

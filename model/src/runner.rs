@@ -373,6 +373,11 @@ pub struct EarlierBoot {
 }
 
 impl RunnerRecord {
+    /// P14: a host has listed it, and the cluster does not know its command.
+    pub(crate) fn is_brought(&self) -> bool {
+        self.created_by == Actor::System && self.spec.command.is_empty()
+    }
+
     /// The state that people see: lost beats a wish to stop, which beats what was last reported.
     #[must_use]
     pub const fn shown_state(&self) -> ShownState {

@@ -334,6 +334,17 @@ fn what_a_host_brought_is_not_started_anew_with_another_command() {
 }
 
 #[test]
+fn what_a_host_brought_and_never_started_is_not_queued_as_a_shell() {
+    let (mut lab, a, _) = two_hosts();
+    let (stranger, epoch) = (lab.fresh_runner_id(), Epoch { incarnation: 1, index: 1 });
+    lab.connect(a, "boot-a", 2, vec![lab.observed(stranger, epoch, 0, RunnerState::Starting)]);
+    let unstarted =
+        Observation { started_at: None, pid: 0, ..ended(&lab, stranger, epoch, because("lease_expired")) };
+    lab.report(a, vec![unstarted]).unwrap();
+    assert!(!lab.state.runner(stranger).unwrap().is_live());
+}
+
+#[test]
 fn p13_maintenance_does_not_delay_the_fence_of_a_host_that_was_silent_before() {
     let (mut lab, a, b) = two_hosts();
     let (runner, _) = lab.placed(a, Stop, true);

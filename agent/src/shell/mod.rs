@@ -29,7 +29,7 @@ use crate::epoch::RunnerKey;
 use crate::ledger::{Done, Ledger, Op};
 use crate::registry::Registry;
 use crate::runner::Launcher;
-use numbers::Skip;
+use numbers::used_connection;
 use stillness::Stillness;
 
 use crate::supervisor::{self, Core, Effect, Finish, LinkEvent, Move, RunnerEvent};
@@ -129,7 +129,8 @@ pub(crate) struct Shell {
     restock: Option<Instant>,
     finish: Option<Finish>,
     stillness: Stillness,
-    skip: Skip,
+    /// The highest connection number that a refusal has named.
+    used: u64,
 }
 
 impl Shell {
@@ -145,7 +146,7 @@ impl Shell {
         };
         let shell = Self {
             stillness: Stillness::new(&context.registry),
-            skip: Skip::default(),
+            used: 0,
             core: parts.core,
             open: parts.open,
             out: Vec::new(),
@@ -223,7 +224,7 @@ impl Shell {
             Input::Runner(key, event) => supervisor::on_runner(&mut self.core, &key, event, &mut self.out),
             Input::Hello(reply) => {
                 self.hellos.push(reply);
-                self.ops.push(Op::NextConnection { skip: self.skip.numbers() });
+                self.ops.push(Op::NextConnection { above: self.used });
             }
             Input::Check(welcome, reply) => {
                 let _gone = reply.send(self.core.check_welcome(&welcome));
@@ -234,7 +235,6 @@ impl Shell {
             }
             Input::Up { serial, welcome, sender } => {
                 self.link = Some(Link { serial, sender });
-                self.skip.welcomed();
                 supervisor::on_link(&mut self.core, LinkEvent::Up(welcome), now_ns, &mut self.out);
             }
             Input::Message(serial, message) if self.is_current(serial) => {
@@ -246,7 +246,7 @@ impl Shell {
             // Before a link is up the only message is a refusal; it concerns no link.
             Input::Message(_, refused @ Down::Refused(_)) => {
                 if let Down::Refused(refused) = &refused {
-                    self.skip.refused(&refused.code);
+                    self.used = self.used.max(used_connection(refused));
                 }
                 supervisor::on_message(&mut self.core, refused, now_ns, &mut self.out);
             }

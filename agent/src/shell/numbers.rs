@@ -1,34 +1,14 @@
-//! Connection numbers that are left out. The cluster refuses one that is not the newest (P14); after the restore of the agent's
-//! directory all of them were used before.
+//! Connection numbers that are used up. The cluster refuses one that is not the newest (P14); after the restore of the agent's
+//! directory its next ones were all used before.
 
-/// Code of a refusal that says that the cluster has seen a higher one.
-const CODE_STALE: &str = "stale_connection";
+use stratavore_proto::v1;
 
-/// So many times more are left out after each such refusal: a handful of tries finds any number.
-const FACTOR: u64 = 16;
-
-/// How many to leave out next time.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Skip(u64);
-
-impl Skip {
-    /// Numbers between the last one and the next.
-    #[must_use]
-    pub const fn numbers(self) -> u64 {
-        self.0
-    }
-
-    /// A node has refused a hello with this code.
-    pub fn refused(&mut self, code: &str) {
-        if code == CODE_STALE {
-            self.0 = self.0.max(1).saturating_mul(FACTOR);
-        }
-    }
-
-    /// A node has taken one.
-    pub const fn welcomed(&mut self) {
-        self.0 = 0;
-    }
+/// The highest number that the cluster has seen, if that is why it refuses a hello; else 0. Nodes of the first release say it
+/// nowhere but at the end of their message.
+#[must_use]
+pub fn used_connection(refused: &v1::Refused) -> u64 {
+    let last = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");
+    last.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -36,16 +16,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p14_a_few_refusals_leave_any_number_behind() {
-        let mut skip = Skip::default();
-        skip.refused("fenced");
-        assert_eq!(skip.numbers(), 0);
-        let tries = (1..).find(|_| {
-            skip.refused(CODE_STALE);
-            skip.numbers() > 1_000_000
-        });
-        assert_eq!(tries, Some(5));
-        skip.welcomed();
-        assert_eq!(skip.numbers(), 0);
+    fn p14_a_refusal_names_the_number_to_go_on_from() {
+        let message = "connection 3 is not the newest, 17".to_owned();
+        let stale = v1::Refused { code: "stale_connection".into(), message, ..Default::default() };
+        assert_eq!(used_connection(&stale), 17);
+        assert_eq!(used_connection(&v1::Refused { code: "too_many".into(), ..stale }), 0);
     }
 }

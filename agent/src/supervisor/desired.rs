@@ -37,9 +37,12 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
             Ok(key) => {
                 set.named.insert(key.clone());
                 // What an earlier incarnation ordered was recalled when this one began.
-                let may_start =
-                    !stale && key.epoch() <= index && key.epoch().incarnation == index.incarnation;
-                on_order(core, key, order, desired.full, may_start, &mut set.intents, out);
+                let recalled = key.epoch().incarnation < index.incarnation;
+                let may_start = !stale && key.epoch() <= index && !recalled;
+                on_order(core, key.clone(), order, desired.full, may_start, &mut set.intents, out);
+                if recalled {
+                    end_unstarted(core, key, out);
+                }
             }
             Err(error) => warn!(%error, "an order names no runner"),
         }
@@ -112,6 +115,16 @@ fn on_order(
         on_vanished(core, key, out);
     } else {
         on_unknown(core, key, want, order.start, may_start, intents, out);
+    }
+}
+
+/// P30: an order of an earlier incarnation never gets a lease to start under. Its end lets the cluster place the runner again.
+fn end_unstarted(core: &mut Core, key: RunnerKey, out: &mut Out) {
+    let waits = |entry: &&mut Entry| matches!(entry.phase, Phase::Held | Phase::Intending | Phase::Intended);
+    if let Some(entry) = core.runners.get_mut(&key).filter(waits) {
+        entry.phase = Phase::Concluding;
+        let reason = "lease_expired: the cluster was recovered before it could start".to_owned();
+        out.push(Effect::Conclude { key, state: v1::RunnerState::Failed, reason });
     }
 }
 
@@ -318,6 +331,23 @@ mod tests {
         let lost = v1::Observation { rev: 1000, ..super::super::blank_report(&ran, v1::RunnerState::Failed) };
         on_runner(&mut core, &ran, RunnerEvent::Recalled(lost), &mut out);
         assert_eq!(core.report(&ran).map(v1::Observation::state), Some(v1::RunnerState::Failed));
+    }
+
+    #[test]
+    fn p30_an_order_from_before_a_recovery_that_was_not_carried_out_ends() {
+        let ordered = key(1, Epoch::new(1, 3));
+        let inventory = Inventory { intended: vec![ordered.clone()], ..Inventory::default() };
+        let (mut core, mut out) = (Core::new(identity(), inventory), Out::new());
+        let runners = vec![v1::DesiredRunner {
+            runner: ordered.runner().into(),
+            epoch: Some(ordered.epoch().into()),
+            want: v1::Want::Run.into(),
+            start: Some(v1::RunnerStart::default()),
+            ..Default::default()
+        }];
+        let index = Some(Epoch::new(2, 2).into());
+        on_desired(&mut core, v1::Desired { index, runners, full: true, ..Default::default() }, &mut out);
+        assert!(matches!(&out[0], Effect::Conclude { key, .. } if *key == ordered), "{out:?}");
     }
 
     #[test]

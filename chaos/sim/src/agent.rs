@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use stratavore_agent::cores::{Deadlines, Gone, Owed, Skip};
+use stratavore_agent::cores::{Deadlines, Gone, Owed};
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::shim::wire;
 use stratavore_agent::supervisor::{
@@ -44,7 +44,7 @@ pub(super) struct Agent {
     pub(super) failures: u32,
     /// P1: when a node of the incarnation that it follows answered last.
     pub(super) answered_at: Ns,
-    pub(super) skip: Skip,
+    pub(super) used: u64,
     tick_at: Ns,
 }
 
@@ -89,7 +89,7 @@ impl World {
             tries: 0,
             failures: 0,
             answered_at: self.now,
-            skip: Skip::default(),
+            used: 0,
             tick_at: Ns::MAX,
         });
         for key in observed {

@@ -216,7 +216,7 @@ impl World {
             node_message::Message::Refused(refused) if refused.code == LATER => {}
             // It concerns no link.
             node_message::Message::Refused(refused) => {
-                agent.skip.refused(&refused.code);
+                agent.used = agent.used.max(stratavore_agent::cores::used_connection(&refused));
                 if of_its_own && is_decision(&refused.code) {
                     agent.answered_at = self.now;
                 }
@@ -232,7 +232,6 @@ impl World {
         let Some(Search { welcome: Some(welcome), early, .. }) = agent.search.take() else { return };
         agent.failures = 0;
         agent.answered_at = self.now;
-        agent.skip.welcomed();
         self.machines[machine].disk.followed = welcome.incarnation;
         let Some(agent) = &mut self.machines[machine].agent else { return };
         let old = agent.link.replace(link);

@@ -96,7 +96,7 @@ kinds! {
     SecondCluster = "second-cluster", 50;
     /// A host gets thousands of runners. Only when asked for.
     Crowd = "crowd", 0;
-    /// The other nodes do not reach the leader for longer than a hold, and its hosts do.
+    /// The leader and the hosts are cut off from the other nodes for longer than a hold.
     SplitLeader = "split-leader", 40;
     /// An agent is frozen until about the moment of its fence, while proposals come twice.
     BackAtFence = "back-at-fence", 40;
@@ -179,6 +179,10 @@ impl World {
             FaultKind::Split | FaultKind::SplitLeader => {
                 for other in (0..self.nodes.len()).filter(|other| *other != node) {
                     self.network.cut(Spot::Node(node), Spot::Node(other), on);
+                    for machine in (0..self.plan.hosts.len()).filter(|_| fault.kind == FaultKind::SplitLeader)
+                    {
+                        self.network.cut(Spot::Machine(machine), Spot::Node(other), on);
+                    }
                 }
             }
             FaultKind::LinkCut => {

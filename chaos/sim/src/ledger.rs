@@ -107,7 +107,7 @@ impl World {
                     disk.dirs.remove(&key);
                 }
                 Op::NextConnection => {
-                    disk.connection += agent.skip.numbers() + 1;
+                    disk.connection = disk.connection.max(agent.used) + 1;
                     connection = Some(disk.connection);
                 }
             }

@@ -56,6 +56,7 @@ impl Body for HostConnect {
         let returns = rebooted && host.previous_boot_id == self.boot_id;
         // A hello of the boot before that comes late shows no second machine. One that lives tries again with a higher number.
         if (same_boot || (revised && returns)) && self.connection < host.connection {
+            // Agents go on from the number that this ends with.
             let message = format!("connection {} is not the newest, {}", self.connection, host.connection);
             return Err(Rejected::new(Code::StaleConnection, message, "close it"));
         }

@@ -6,7 +6,6 @@ use crate::audit::Arguments;
 use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
-use crate::identity::Actor;
 use crate::lifecycle::{After, ask_to_stop, requeue};
 use crate::query::resolve_runner;
 use crate::reply::{Code, Rejected, Reply};
@@ -80,8 +79,7 @@ fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
 
 /// P14: of what a host brought nobody here knows the command, and another one is no restart.
 fn check_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
-    let brought = runner.created_by == Actor::System && runner.spec.command.is_empty();
-    if !brought || !tx.state().is_at(REVISED_SINCE) {
+    if !runner.is_brought() || !tx.state().is_at(REVISED_SINCE) {
         return Ok(());
     }
     let message =
