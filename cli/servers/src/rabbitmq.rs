@@ -79,6 +79,8 @@ impl Rabbitmq {
             .env("RABBITMQ_NODENAME", format!("{}@localhost", node.name))
             .env("RABBITMQ_DIST_PORT", node.distribution_port.to_string())
             .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", ERLANG_ARGUMENTS)
+            // By itself it ties a thread to each core, and then starts no faster than the busiest core lets it.
+            .env("RABBITMQ_SCHEDULER_BIND_TYPE", "u")
             .env("RABBITMQ_MNESIA_BASE", directory.join("mnesia"))
             .env("RABBITMQ_LOG_BASE", directory.join("log"))
             .env("RABBITMQ_CONF_ENV_FILE", directory.join("none"))
