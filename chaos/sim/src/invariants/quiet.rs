@@ -13,5 +13,7 @@ pub(super) fn check(span: &mut (Ns, u32), now: Ns, step: &Step<'_>) -> Option<St
     }
     span.1 += 1;
     let name = step.entry.command.name();
-    (span.1 > ENTRIES_MAX).then(|| format!("{ENTRIES_MAX} entries within 10 s, the last one {name}"))
+    // Thousands of runners that start or end at once are reported in a few entries each.
+    let most = ENTRIES_MAX.max(u32::try_from(2 * step.before.live_runners()).unwrap_or(u32::MAX));
+    (span.1 > most).then(|| format!("{most} entries within 10 s, the last one {name}"))
 }
