@@ -48,11 +48,13 @@ pub(crate) struct Span<'a> {
 }
 
 impl<'a> Span<'a> {
+    #[inline]
     pub(crate) fn blanks(width: u16) -> Self {
         Self { text: &BLANKS[..usize::from(width)], width }
     }
 
     /// The longest front of `text` that fits `room` columns.
+    #[inline]
     pub(crate) fn front(text: &'a str, room: u16) -> Self {
         // One byte more, which might begin a combining character.
         if text.as_bytes()[..text.len().min(usize::from(room) + 1)].is_ascii() {
@@ -103,12 +105,14 @@ impl Row {
     }
 
     /// The memory that it holds.
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
         let links: usize = self.runs.iter().filter_map(|run| run.pen.link.as_deref()).map(str::len).sum();
         size_of::<Self>() + self.text.capacity() + self.runs.capacity() * size_of::<Run>() + links
     }
 
     /// Empties it, and keeps its buffers.
+    #[inline]
     pub(crate) fn clear(&mut self) {
         self.text.clear();
         self.runs.clear();
@@ -116,8 +120,10 @@ impl Row {
     }
 
     /// Gives back buffers that an earlier, much longer line has left.
+    #[inline]
     pub(crate) fn compact(&mut self) {
-        self.text.shrink_to(2 * self.text.len() + 64);
+        // With room for a usual line, or a flood of lines that differ in length would reallocate for each.
+        self.text.shrink_to((2 * self.text.len()).max(160));
         self.runs.shrink_to(4 * self.runs.len());
     }
 
@@ -145,6 +151,7 @@ impl Row {
     }
 
     /// Appends.
+    #[inline]
     pub(crate) fn push(&mut self, span: Span<'_>, pen: &Pen) {
         self.text.push_str(span.text);
         match self.runs.last_mut() {
@@ -159,12 +166,14 @@ impl Row {
         self.count(span);
     }
 
+    #[inline]
     fn count(&mut self, added: Span<'_>) {
         self.width += added.width;
         self.disputed |= added.text.len() > usize::from(added.width) && added.text.chars().any(is_disputed);
     }
 
     /// Makes it at least so wide.
+    #[inline]
     pub(crate) fn pad(&mut self, width: u16) {
         if self.width < width {
             self.push(Span::blanks(width - self.width), &PLAIN);
@@ -172,6 +181,7 @@ impl Row {
     }
 
     /// Makes it at most so wide.
+    #[inline]
     pub(crate) fn truncate(&mut self, width: u16) {
         if self.width > width {
             self.splice(width..self.width, Span::blanks(0), &PLAIN);
@@ -179,6 +189,7 @@ impl Row {
     }
 
     /// Blanks some columns.
+    #[inline]
     pub(crate) fn erase(&mut self, cols: Range<u16>, eraser: &Pen) {
         if *eraser == PLAIN && cols.end >= self.width {
             self.truncate(cols.start);
@@ -198,6 +209,7 @@ impl Row {
     }
 
     /// Notes that the program has named the column of the text that begins there.
+    #[inline]
     pub(crate) fn pin(&mut self, col: u16) {
         if self.disputed && col > 0 {
             let at = self.cut_runs(col);

@@ -24,6 +24,7 @@ pub(crate) struct Scrollback {
 
 impl Scrollback {
     /// Keeps a row, and returns an empty one: in a flood that is the oldest, so that nothing is allocated.
+    #[inline]
     pub(crate) fn push(&mut self, mut row: Row) -> Row {
         row.compact();
         self.bytes += row.bytes();
