@@ -1,0 +1,279 @@
+//! Runs git so that a repository's configuration starts no program and opens no connection.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::thread::{self, ScopedJoinHandle};
+use std::time::Duration;
+
+use crate::error::{At, Error, Result};
+
+const OVERRIDES: [(&str, &str); 9] = [
+    ("core.fsmonitor", "false"),
+    ("core.hooksPath", "/dev/null"),
+    ("core.untrackedCache", "false"),
+    ("core.splitIndex", "false"),
+    ("core.protectNTFS", "false"),
+    ("core.commitGraph", "false"),
+    ("safe.directory", "*"),
+    ("gc.auto", "0"),
+    ("maintenance.auto", "false"),
+];
+
+/// One call of git.
+pub(crate) struct Git {
+    command: Command,
+    name: String,
+    dir: PathBuf,
+    settings: usize,
+    limit: Duration,
+    /// An exit code besides 0 that is an answer.
+    accepted: i32,
+}
+
+impl Git {
+    /// `words` are separated by spaces.
+    pub(crate) fn new(dir: &Path, words: &str) -> Self {
+        let mut command = Command::new("git");
+        command.args(words.split(' ')).current_dir(dir).env_clear();
+        // Without a home git gives up on a configuration that has a path with `~`.
+        command.env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/nonexistent".into()));
+        command.envs(std::env::var_os("PATH").map(|path| ("PATH", path))).envs([
+            ("GIT_CONFIG_GLOBAL", "/dev/null"),
+            ("LC_ALL", "C"),
+            ("GIT_CONFIG_NOSYSTEM", "1"),
+            ("GIT_ATTR_NOSYSTEM", "1"),
+            ("GIT_OPTIONAL_LOCKS", "0"),
+            ("GIT_NO_LAZY_FETCH", "1"),
+            // For versions that do not know the one before.
+            ("GIT_ALLOW_PROTOCOL", ""),
+            ("GIT_NO_REPLACE_OBJECTS", "1"),
+            ("GIT_TERMINAL_PROMPT", "0"),
+            ("GIT_FLUSH", "0"),
+        ]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let name = words.split(' ').next().unwrap_or_default().to_owned();
+        let git =
+            Self { command, name, dir: dir.into(), settings: 0, limit: Duration::from_hours(2), accepted: 0 };
+        OVERRIDES.iter().fold(git, |git, (key, value)| git.set(key, value))
+    }
+
+    /// With the configuration of the person on this machine: their ignore rules, filters and name.
+    pub(crate) fn personal(mut self) -> Self {
+        const KEPT: [&str; 5] = [
+            "GIT_CONFIG_GLOBAL",
+            "GIT_CONFIG_SYSTEM",
+            "GIT_CONFIG_NOSYSTEM",
+            "GIT_AUTHOR_",
+            "GIT_COMMITTER_",
+        ];
+        let theirs = std::env::vars_os().filter(|(name, _)| {
+            let name = name.to_string_lossy();
+            name != "LC_ALL" && (!name.starts_with("GIT_") || KEPT.iter().any(|kept| name.starts_with(kept)))
+        });
+        self.command.env_remove("GIT_CONFIG_NOSYSTEM").env_remove("GIT_CONFIG_GLOBAL").envs(theirs);
+        self
+    }
+
+    pub(crate) fn set(mut self, key: &str, value: impl AsRef<OsStr>) -> Self {
+        let at = self.settings;
+        self.settings += 1;
+        self.env(&format!("GIT_CONFIG_KEY_{at}"), key)
+            .env(&format!("GIT_CONFIG_VALUE_{at}"), value)
+            .env("GIT_CONFIG_COUNT", (at + 1).to_string())
+    }
+
+    pub(crate) fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
+        self.command.env(name, value);
+        self
+    }
+
+    pub(crate) fn args(mut self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
+        self.command.args(args);
+        self
+    }
+
+    pub(crate) fn accept(self, accepted: i32) -> Self {
+        Self { accepted, ..self }
+    }
+
+    /// For calls that only look: a pipe in place of a file of the repository would hold them for ever.
+    pub(crate) fn brief(self) -> Self {
+        Self { limit: Duration::from_mins(2), ..self }
+    }
+
+    pub(crate) fn reading(mut self, file: &Path) -> Result<Self> {
+        self.command.stdin(File::open(file).at(file)?);
+        Ok(self)
+    }
+
+    pub(crate) fn appending(mut self, file: &Path) -> Result<Self> {
+        self.command.stdout(File::options().create(true).append(true).open(file).at(file)?);
+        Ok(self)
+    }
+
+    pub(crate) fn run(self) -> Result<Vec<u8>> {
+        self.feed(b"")
+    }
+
+    pub(crate) fn line(self) -> Result<String> {
+        Ok(text(self.run()?.trim_ascii_end()))
+    }
+
+    /// For questions that git denies with exit code 1.
+    pub(crate) fn answer(self) -> Result<Option<String>> {
+        Ok(Some(self.accept(1).line()?).filter(|line| !line.is_empty()))
+    }
+
+    pub(crate) fn feed(self, input: &[u8]) -> Result<Vec<u8>> {
+        let (dir, mut all) = (self.dir.clone(), Vec::new());
+        self.stream(input, |output| output.read_to_end(&mut all).at(&dir))?;
+        Ok(all)
+    }
+
+    pub(crate) fn stream<T>(
+        self,
+        input: &[u8],
+        read: impl FnOnce(&mut dyn BufRead) -> Result<T>,
+    ) -> Result<T> {
+        self.with_pipes(|stdin, stdout| {
+            thread::scope(|scope| {
+                if let Some(mut stdin) = stdin.filter(|_| !input.is_empty()) {
+                    // If git stops reading, its exit code says why.
+                    scope.spawn(move || stdin.write_all(input).ok());
+                }
+                match stdout {
+                    Some(stdout) => read(&mut BufReader::with_capacity(1 << 16, stdout)),
+                    None => read(&mut io::empty()),
+                }
+            })
+        })
+    }
+
+    /// For questions that depend on earlier answers.
+    pub(crate) fn talk<T>(
+        self,
+        talk: impl FnOnce(&mut dyn Write, &mut dyn BufRead) -> io::Result<T>,
+    ) -> Result<T> {
+        let dir = self.dir.clone();
+        self.with_pipes(|stdin, stdout| {
+            let (stdin, stdout) =
+                stdin.zip(stdout).ok_or_else(|| io::Error::other("no pipe to git")).at(&dir)?;
+            let mut stdin = BufWriter::with_capacity(1 << 16, stdin);
+            let result = talk(&mut stdin, &mut BufReader::new(stdout)).at(&dir)?;
+            stdin.flush().at(&dir).map(|()| result)
+        })
+    }
+
+    fn with_pipes<T>(
+        mut self,
+        work: impl FnOnce(Option<ChildStdin>, Option<ChildStdout>) -> Result<T>,
+    ) -> Result<T> {
+        let mut child = match self.command.spawn() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.dir.is_dir() => Err(Error::NoGit),
+            other => other.at(&self.dir),
+        }?;
+        let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let (alive, ended) = sync_channel::<()>(0);
+        let (result, said, (stuck, status)) = thread::scope(|scope| {
+            let said = scope.spawn(move || {
+                let _alive = alive;
+                stderr.map(last_words).unwrap_or_default()
+            });
+            let limit = self.limit;
+            let end = scope.spawn(move || {
+                let late = ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
+                (late && child.kill().is_ok(), child.wait())
+            });
+            (work(stdin, stdout), joined(said), joined(end))
+        });
+        let status = status.at(&self.dir)?;
+        let (command, path) = (self.name, self.dir);
+        let full = ["No space left", "Out of diskspace", "quota exceeded"];
+        if stuck {
+            Err(Error::Stuck { command, path })
+        } else if status.success()
+            || status.code() == Some(self.accepted)
+            || (result.is_err() && status.code().is_none())
+        {
+            result
+        } else if full.iter().any(|words| said.contains(words)) {
+            Err(Error::DiskFull { path })
+        } else {
+            Err(Error::Git { command, path, said: if said.is_empty() { status.to_string() } else { said } })
+        }
+    }
+}
+
+fn last_words(stderr: impl Read) -> String {
+    let mut lines = Vec::new();
+    for line in BufReader::new(stderr).split(b'\n').map_while(io::Result::ok) {
+        lines.push(shown(&line, 400));
+        lines.drain(..lines.len().saturating_sub(6));
+    }
+    lines.join(" ")
+}
+
+pub(crate) fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+pub(crate) fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Short, and harmless on a terminal.
+pub(crate) fn shown(bytes: &[u8], most: usize) -> String {
+    let all: Vec<char> = text(bytes).chars().map(|c| if c.is_control() { '?' } else { c }).collect();
+    let cut = all.len().saturating_sub(most);
+    (cut > 0).then_some(&'…').into_iter().chain(&all[cut..]).collect()
+}
+
+pub(crate) fn path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+pub(crate) fn bytes(path: &Path) -> &[u8] {
+    path.as_os_str().as_bytes()
+}
+
+/// The parts of an output of `-z`.
+pub(crate) fn records(output: &[u8]) -> impl Iterator<Item = &[u8]> {
+    output.split(|byte| *byte == 0).filter(|record| !record.is_empty())
+}
+
+pub(crate) fn cut(record: &[u8], at: u8) -> Option<(&[u8], &[u8])> {
+    record.iter().position(|byte| *byte == at).map(|at| (&record[..at], &record[at + 1..]))
+}
+
+/// An input in which `end` follows each item.
+pub(crate) fn list(items: impl IntoIterator<Item = impl AsRef<[u8]>>, end: u8) -> Vec<u8> {
+    let mut all = Vec::new();
+    for item in items {
+        all.extend_from_slice(item.as_ref());
+        all.push(end);
+    }
+    all
+}
+
+/// For where git reads lines; good for paths and for values of its configuration.
+pub(crate) fn quoted(name: &[u8]) -> Vec<u8> {
+    let mut all = vec![b'"'];
+    for byte in name {
+        match byte {
+            b'\n' => all.extend(b"\\n"),
+            b'"' | b'\\' => all.extend([b'\\', *byte]),
+            _ => all.push(*byte),
+        }
+    }
+    all.push(b'"');
+    all
+}
+
+pub(crate) fn is_id(word: &str) -> bool {
+    matches!(word.len(), 40 | 64) && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+}

@@ -1,0 +1,288 @@
+//! Turns files into blobs and trees, byte for byte: no filter or attribute is ever asked.
+
+use std::collections::{HashMap, HashSet};
+use std::fs::{self, File};
+use std::io::{self, BufRead, ErrorKind, Read, Write};
+use std::path::Path;
+
+use rustix::fs::{Mode, OFlags};
+
+use crate::error::{At, Result};
+use crate::git::{bytes, cut, list, path, quoted, text};
+use crate::manifest::{DIRECTORY, LINK};
+use crate::store::{Entry, Store};
+use crate::survey::{Found, Listing, Why, digest};
+use crate::{Progress, Step};
+
+/// The file in a store that remembers hashes.
+pub(crate) const MEMORY: &str = "hashes";
+
+/// Values that must not be stored.
+pub(crate) struct Secrets<'a>(Vec<&'a str>);
+
+impl<'a> Secrets<'a> {
+    /// A value like `1` or `true` stands in every other file.
+    pub(crate) fn new(values: &'a [String]) -> Self {
+        Self(values.iter().map(|value| value.trim()).filter(|value| value.len() >= 8).collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn are_in(&self, content: &[u8]) -> bool {
+        !self.is_empty() && {
+            let content = String::from_utf8_lossy(content);
+            self.0.iter().any(|secret| content.contains(secret))
+        }
+    }
+
+    pub(crate) fn blank(&self, content: &[u8]) -> Vec<u8> {
+        self.0.iter().fold(text(content), |content, secret| content.replace(secret, "[secret]")).into()
+    }
+
+    /// Copies as far as it can read; says how far that was, and whether a secret went by.
+    pub(crate) fn copy(&self, from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(u64, bool)> {
+        let overlap = self.0.iter().map(|secret| secret.len()).max().unwrap_or(0);
+        let (mut window, mut copied, mut seen) = (Vec::with_capacity(8192), 0, false);
+        while let Ok(count @ 1..) = from.take(1 << 16).read_to_end(&mut window) {
+            to.write_all(&window[window.len() - count..])?;
+            copied += count as u64;
+            seen = seen || self.are_in(&window);
+            window.drain(..window.len().saturating_sub(overlap));
+        }
+        Ok((copied, seen))
+    }
+}
+
+pub(crate) struct Hasher<'a> {
+    store: &'a Store,
+    secrets: &'a Secrets<'a>,
+    progress: Progress<'a>,
+    /// By the stamp of a file or the digest of a tree's listing.
+    remembered: HashMap<u64, String>,
+    next: Vec<u8>,
+    /// Blobs that the checkpoint has anyway, as objects of git-lfs.
+    pub(crate) lfs: HashSet<String>,
+}
+
+enum Sent {
+    Whole,
+    Shrunk,
+    Gone,
+    Refused(Why),
+}
+
+impl<'a> Hasher<'a> {
+    pub(crate) fn new(store: &'a Store, secrets: &'a Secrets<'a>, progress: Progress<'a>) -> Self {
+        let file = fs::read(store.dir.join(MEMORY)).unwrap_or_default();
+        let size = 8 + store.format.digits();
+        let mut remembered = HashMap::with_capacity(file.len() / size);
+        let records = file.chunks_exact(size).filter_map(<[u8]>::split_first_chunk);
+        remembered.extend(records.map(|(key, id)| (u64::from_le_bytes(*key), text(id))));
+        Self { store, secrets, progress, remembered, next: Vec::new(), lfs: HashSet::new() }
+    }
+
+    pub(crate) fn save(self) -> Result<()> {
+        // Renaming over a file makes ext4 write it out at once, and losing this one costs only time.
+        fs::remove_file(self.store.dir.join(MEMORY)).ok();
+        self.store.write(MEMORY, &self.next)
+    }
+
+    fn remember(&mut self, key: Option<u64>, id: &str) {
+        if let Some(key) = key.filter(|_| id.len() == self.store.format.digits()) {
+            self.next.extend_from_slice(&key.to_le_bytes());
+            self.next.extend_from_slice(id.as_bytes());
+        }
+    }
+
+    /// Gives each file its hash. One that is refused gets that of its committed content, or leaves the listing.
+    pub(crate) fn files(&mut self, listing: &mut Listing, limit: u64) -> Result<()> {
+        for file in &mut listing.files {
+            file.id = file.stamp.and_then(|stamp| self.remembered.remove(&stamp)).unwrap_or_default();
+        }
+        let unknown = listing.files.iter_mut().filter(|file| file.id.is_empty() && file.kind != LINK);
+        let mut tracked: Vec<_> = unknown.filter(|file| file.committed.is_some()).collect();
+        self.compare(&listing.root, &mut tracked)?;
+        for file in tracked.into_iter().filter(|file| file.size <= limit && !self.is_stored(file)) {
+            file.id.clear();
+        }
+        let (mut new, mut refused) = (Vec::new(), Vec::new());
+        for file in &mut listing.files {
+            self.remember(file.stamp, &file.id);
+            if file.size > limit && !self.is_stored(file) {
+                refused.push((Why::Large, file));
+            } else if file.id.is_empty() {
+                new.push(file);
+            }
+        }
+        let outcomes = self.import(&listing.root, &mut new, limit)?;
+        for (file, sent) in new.into_iter().zip(outcomes) {
+            match sent {
+                Sent::Whole => self.remember(file.stamp, &file.id),
+                Sent::Gone => file.id.clear(),
+                Sent::Shrunk => refused.push((Why::Unreadable, file)),
+                Sent::Refused(why) => refused.push((why, file)),
+            }
+        }
+        for (why, file) in refused {
+            listing.left_out.insert((why, file.path.clone()));
+            (file.kind, file.id) = file.committed.take().unwrap_or_default();
+        }
+        listing.files.retain(|file| !file.id.is_empty());
+        Ok(())
+    }
+
+    fn is_stored(&self, file: &Found) -> bool {
+        file.committed.as_ref().is_some_and(|(_, id)| *id == file.id) || self.lfs.contains(&file.id)
+    }
+
+    /// Hashes without storing: most files are as they were committed.
+    fn compare(&self, root: &Path, files: &mut [&mut Found]) -> Result<()> {
+        let (mut done, mut batch) = (0, files.len());
+        while done < files.len() {
+            let (start, end) = (done, files.len().min(done + batch));
+            let names = files[start..end].iter().map(|file| quoted(bytes(&root.join(path(&file.path)))));
+            let input = list(names, b'\n');
+            self.store.git("hash-object --no-filters --stdin-paths").accept(128).stream(
+                &input,
+                |output| {
+                    for line in output.lines().take(end - start) {
+                        files[done].id = line.at(root)?;
+                        done += 1;
+                        report(self.progress, "reading files", done, files.len());
+                    }
+                    Ok(())
+                },
+            )?;
+            if done < end {
+                // Git ends at a file that has vanished. Many may have: the rest of this batch is left to `import`.
+                (done, batch) = (end.min(done + 256), 256);
+            }
+        }
+        Ok(())
+    }
+
+    /// We read the files ourselves, so the bytes that are searched for secrets are those that are stored.
+    fn import(&self, root: &Path, files: &mut [&mut Found], limit: u64) -> Result<Vec<Sent>> {
+        if files.is_empty() {
+            return Ok(Vec::new());
+        }
+        let marks = self.store.temporary(b"")?;
+        let option = [b"--export-marks=", bytes(&marks)].concat();
+        // Git sets zlib up anew for each blob; without this, glibc gives the memory back to the kernel each time.
+        let git = self.store.git("fast-import --quiet --depth=0").env("MALLOC_TRIM_THRESHOLD_", "16777216");
+        let git = git.env("MALLOC_MMAP_THRESHOLD_", "4194304").set("core.fsync", "none");
+        let outcomes = git.args([path(&option)]).talk(|input, _| {
+            let mut outcomes = Vec::new();
+            for (file, mark) in files.iter().zip(1..) {
+                let mut tries = (0..3).map(|_| self.send(root, file, mark, limit, input));
+                outcomes
+                    .push(tries.find(|sent| !matches!(sent, Ok(Sent::Shrunk))).unwrap_or(Ok(Sent::Shrunk))?);
+                report(self.progress, "storing files", mark, files.len());
+            }
+            Ok(outcomes)
+        })?;
+        for (mark, id) in
+            fs::read_to_string(&marks).at(&marks)?.lines().filter_map(|line| line.split_once(' '))
+        {
+            let at = mark.trim_start_matches(':').parse::<usize>().ok().and_then(|mark| mark.checked_sub(1));
+            if let Some(file) = at.and_then(|at| files.get_mut(at)) {
+                file.id = id.into();
+            }
+        }
+        Ok(outcomes)
+    }
+
+    fn send(
+        &self,
+        root: &Path,
+        file: &Found,
+        mark: usize,
+        limit: u64,
+        to: &mut dyn Write,
+    ) -> io::Result<Sent> {
+        let (size, content) = match open(root, file) {
+            Ok((size, _)) if size > limit => return Ok(Sent::Refused(Why::Large)),
+            Ok(opened) => opened,
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                return Ok(Sent::Gone);
+            }
+            Err(_) => return Ok(Sent::Refused(Why::Unreadable)),
+        };
+        write!(to, "blob\nmark :{mark}\ndata {size}\n")?;
+        let (copied, secret) = self.secrets.copy(&mut content.take(size), to)?;
+        // Git was promised `size` bytes, and takes one line end after them.
+        io::copy(&mut io::repeat(b'\n').take(size - copied + 1), to)?;
+        Ok(match (secret, copied < size) {
+            (true, _) => Sent::Refused(Why::Secret),
+            (_, true) => Sent::Shrunk,
+            _ => Sent::Whole,
+        })
+    }
+
+    /// The tree of these entries, which are sorted by path.
+    pub(crate) fn tree(&mut self, entries: &[Entry]) -> Result<String> {
+        self.store
+            .git("mktree -z --batch --missing")
+            .talk(|input, output| self.subtree(entries, 0, input, output))
+    }
+
+    fn subtree(
+        &mut self,
+        mut entries: &[Entry],
+        skip: usize,
+        input: &mut dyn Write,
+        output: &mut dyn BufRead,
+    ) -> io::Result<String> {
+        let mut lines = Vec::new();
+        while let Some(first) = entries.first() {
+            let (name, count) = if let Some((name, _)) = cut(&first.path[skip..], b'/') {
+                let prefix = &first.path[..=skip + name.len()];
+                let count = entries.partition_point(|entry| entry.path.starts_with(prefix));
+                write!(
+                    lines,
+                    "40000 tree {}\t",
+                    self.subtree(&entries[..count], prefix.len(), input, output)?
+                )?;
+                (name, count)
+            } else {
+                let sort = if first.kind == DIRECTORY { "tree" } else { "blob" };
+                write!(lines, "{:o} {sort} {}\t", first.kind, first.id)?;
+                (&first.path[skip..], 1)
+            };
+            lines.extend_from_slice(name);
+            lines.push(0);
+            entries = &entries[count..];
+        }
+        let key = digest(&lines);
+        let mut id = self.remembered.get(&key).cloned().unwrap_or_default();
+        if id.is_empty() {
+            lines.push(0);
+            input.write_all(&lines)?;
+            input.flush()?;
+            output.read_line(&mut id)?;
+            id.pop().ok_or(ErrorKind::UnexpectedEof)?;
+        }
+        self.remember(Some(key), &id);
+        Ok(id)
+    }
+}
+
+/// Size and content; of a link its target. It may have become a link or a pipe since it was listed.
+pub(crate) fn open(root: &Path, file: &Found) -> io::Result<(u64, Box<dyn Read>)> {
+    let full = root.join(path(&file.path));
+    if file.kind == LINK {
+        let target = bytes(&fs::read_link(full)?).to_vec();
+        return Ok((target.len() as u64, Box::new(io::Cursor::new(target))));
+    }
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let opened = File::from(rustix::fs::open(full, flags, Mode::empty())?);
+    Ok((opened.metadata()?.len(), Box::new(opened)))
+}
+
+pub(crate) fn report(progress: Progress<'_>, what: &'static str, done: usize, total: usize) {
+    if done == total || done.is_multiple_of(total / 200 + 1) {
+        progress(Step { what, done: done as u64, total: total as u64 });
+    }
+}

@@ -1,0 +1,168 @@
+//! A repository's index as its difference from HEAD. The file itself is megabytes of inode numbers and times, which mean
+//! nothing elsewhere and differ in every clone.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io::ErrorKind;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{At, Result};
+use crate::git::{cut, list, records, text};
+use crate::manifest::{Raw, SUBMODULE};
+use crate::repository::Repository;
+use crate::store::{Entry, Store};
+
+/// Every path of an index, with kind and hash if HEAD has it.
+pub(crate) type Tracked = HashMap<Vec<u8>, Option<(u32, String)>>;
+
+/// Kind, hash and stage.
+type Version = (u32, String, u8);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Index {
+    /// No version: removed. Several: a conflict.
+    pub(crate) staged: BTreeMap<Raw, Vec<Version>>,
+    /// The conflicts that `git checkout -m` can bring back.
+    resolved: BTreeMap<Raw, Vec<Version>>,
+    intended: BTreeSet<Raw>,
+    assumed: BTreeSet<Raw>,
+    pub(crate) skipped: BTreeSet<Raw>,
+}
+
+fn version(record: &[u8]) -> Option<(&[u8], Version)> {
+    let (head, path) = cut(record, b'\t')?;
+    let mut words = str::from_utf8(head).ok()?.split(' ');
+    Some((
+        path,
+        (u32::from_str_radix(words.next()?, 8).ok()?, words.next()?.into(), words.next()?.parse().ok()?),
+    ))
+}
+
+/// The line of a raw diff for each path.
+fn differences(output: &[u8]) -> HashMap<&[u8], &[u8]> {
+    records(output).skip(1).step_by(2).zip(records(output).step_by(2)).collect()
+}
+
+fn before(line: &[u8]) -> Option<(u32, String)> {
+    let line = text(line.get(1..)?);
+    let mut words = line.split(' ');
+    Some((u32::from_str_radix(words.next()?, 8).ok().filter(|kind| *kind != 0)?, words.nth(1)?.into()))
+}
+
+impl Index {
+    pub(crate) fn read(
+        repository: &Repository,
+        head: Option<&str>,
+        store: &Store,
+    ) -> Result<(Self, Tracked)> {
+        // A copy, since all answers must be about one moment.
+        let (file, copy) = (repository.git_dir.join("index"), store.temporary(b"")?);
+        match if file.is_file() { std::fs::copy(&file, &copy) } else { Err(ErrorKind::NotFound.into()) } {
+            Err(error) if error.kind() == ErrorKind::NotFound => std::fs::remove_file(&copy).at(&copy)?,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error).at(&file)?,
+            other => other.map(drop).at(&store.scratch)?,
+        }
+        // Reading a sparse index can write trees; they must not land in the person's repository.
+        let ours = store.sibling(repository.format)?;
+        ours.borrow(&repository.objects())?;
+        let ask = |words| {
+            repository
+                .ask(words)
+                .env("GIT_INDEX_FILE", &copy)
+                .env("GIT_OBJECT_DIRECTORY", ours.dir.join("objects"))
+        };
+        let against =
+            head.map_or_else(|| ask("hash-object -t tree --stdin").line(), |head| Ok(head.into()))?;
+        let diff = |intended: &str| {
+            ask("diff-index --cached --raw -z --no-renames --ignore-submodules=none")
+                .args([intended, &against, "--"])
+                .run()
+        };
+        let output = diff("--ita-visible-in-index")?;
+        let changed = differences(&output);
+        let mut index = Self::default();
+        index.staged.extend(changed.keys().map(|path| (Raw(path.to_vec()), Vec::new())));
+        let listing = ask("ls-files -z --stage -v --resolve-undo").run()?;
+        let mut tracked = Tracked::with_capacity(listing.len() / 64);
+        for record in records(&listing) {
+            let Some((path, version)) = record.get(2..).and_then(version) else { continue };
+            if record[0] == b'U' {
+                index.resolved.entry(Raw(path.into())).or_default().push(version);
+                continue;
+            }
+            index.assumed.extend(matches!(record[0], b'h' | b's').then(|| Raw(path.into())));
+            index.skipped.extend(matches!(record[0], b'S' | b's').then(|| Raw(path.into())));
+            if let Some(versions) = index.staged.get_mut(path) {
+                versions.push(version);
+                tracked.insert(path.into(), changed.get(path).copied().and_then(before));
+            } else {
+                tracked.insert(path.into(), Some((version.0, version.1)));
+            }
+        }
+        // `git add -N` looks like an empty file, whose hash begins so in the two formats.
+        if index.blobs().any(|blob| blob.id.starts_with("e69de29b") || blob.id.starts_with("473a0f4c")) {
+            let output = diff("--ita-invisible-in-index")?;
+            let real = differences(&output);
+            let only_intended = changed.iter().filter(|(path, line)| real.get(*path) != Some(line));
+            index.intended = only_intended.map(|(path, _)| Raw(path.to_vec())).collect();
+            index.staged.extend(index.intended.iter().map(|path| (path.clone(), Vec::new())));
+        }
+        Ok((index, tracked))
+    }
+
+    /// The objects that it needs besides those of HEAD.
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = Entry> {
+        self.staged.iter().chain(&self.resolved).flat_map(|(path, versions)| {
+            let blobs = versions.iter().filter(|version| version.0 != SUBMODULE);
+            blobs.map(|(kind, id, _)| Entry { path: path.0.clone(), kind: *kind, id: id.clone() })
+        })
+    }
+
+    pub(crate) fn unstage(&mut self, path: &[u8]) {
+        self.staged.remove(path);
+        self.resolved.remove(path);
+        self.assumed.remove(path);
+        self.skipped.remove(path);
+    }
+
+    /// Into a repository that we have just made, whose files are in place.
+    pub(crate) fn write(&self, repository: &Repository, head: Option<&str>) -> Result<()> {
+        let git = |words| repository.git(words).set("core.sparseCheckout", "false");
+        let feed =
+            |words, input: Vec<u8>| if input.is_empty() { Ok(()) } else { git(words).feed(&input).map(drop) };
+        let set = |paths: &BTreeMap<Raw, Vec<Version>>| {
+            let mut lines: Vec<_> = paths.keys().map(|path| repository.format.removal(&path.0)).collect();
+            for (path, versions) in paths {
+                let line = |(kind, id, stage): &Version| {
+                    [format!("{kind:o} {id} {stage}\t").as_bytes(), &path.0].concat()
+                };
+                lines.extend(versions.iter().map(line));
+            }
+            feed("update-index -z --index-info", list(lines, 0))
+        };
+        if let Some(head) = head {
+            git("read-tree").args([head]).run()?;
+        }
+        if !self.resolved.is_empty() {
+            // Git remembers a conflict when it is replaced, so each is staged once more.
+            let mut back: BTreeMap<_, _> =
+                self.resolved.keys().map(|path| (path.clone(), Vec::new())).collect();
+            for (path, version) in records(&git("ls-files -z --stage").run()?).filter_map(version) {
+                if let Some(versions) = back.get_mut(path) {
+                    versions.push(version);
+                }
+            }
+            set(&self.resolved)?;
+            set(&back)?;
+        }
+        set(&self.staged)?;
+        let there = |path: &&Raw| repository.top.join(crate::git::path(&path.0)).symlink_metadata().is_ok();
+        let intended = self.intended.iter().filter(there).map(|path| [b":(literal)", &path.0[..]].concat());
+        feed("add -N -f --pathspec-from-file=- --pathspec-file-nul", list(intended, 0))?;
+        feed("update-index -z --assume-unchanged --stdin", list(&self.assumed, 0))?;
+        feed("update-index -z --skip-worktree --stdin", list(&self.skipped, 0))?;
+        // Else `git merge --abort` takes every file for changed. If it fails, the next `git status` does the same.
+        git("update-index -q --unmerged --ignore-submodules --refresh").run().ok();
+        Ok(())
+    }
+}

@@ -1,0 +1,194 @@
+//! The state of one repository, without its objects: how it is read, and how a new repository is made from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Reach;
+use crate::config::{self, Config};
+use crate::error::{At, Result, damaged};
+use crate::git::{Git, cut, is_id, list, text};
+use crate::index::{Index, Tracked};
+use crate::manifest::{FILE, Raw};
+use crate::place::Place;
+use crate::repository::{Repository, read_plain};
+use crate::store::{Format, Store};
+use crate::survey::Listing;
+
+/// Files and folders that each worktree has for itself, and those that all share.
+const OWN: &str = "ORIG_HEAD MERGE_HEAD MERGE_MSG MERGE_MODE MERGE_AUTOSTASH AUTO_MERGE SQUASH_MSG CHERRY_PICK_HEAD \
+    REVERT_HEAD REBASE_HEAD BISECT_LOG BISECT_START BISECT_TERMS BISECT_NAMES BISECT_EXPECTED_REV BISECT_ANCESTORS_OK \
+    BISECT_HEAD BISECT_FIRST_PARENT rebase-merge rebase-apply sequencer logs/HEAD info/sparse-checkout";
+const SHARED: &str = "logs/refs/heads logs/refs/stash info/exclude info/attributes";
+pub(crate) const STASH: &[u8] = b"refs/stash";
+const STASH_LOG: &[u8] = b"logs/refs/stash";
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct State {
+    /// In the tree: empty, or with a slash at its end.
+    pub(crate) prefix: Raw,
+    pub(crate) format: Format,
+    /// None before the first commit.
+    pub(crate) head: Option<String>,
+    pub(crate) refs: BTreeMap<Raw, String>,
+    /// Refs that name refs; HEAD is one unless it is detached.
+    pub(crate) symbolic: BTreeMap<Raw, Raw>,
+    pub(crate) files: BTreeMap<Raw, Raw>,
+    pub(crate) config: Config,
+    pub(crate) index: Index,
+    pub(crate) lfs: bool,
+    /// All objects that the above name.
+    pub(crate) reach: Reach,
+}
+
+impl State {
+    /// Leaves the tips to [`Self::find_tips`].
+    pub(crate) fn read(repository: &Repository, prefix: &[u8], store: &Store) -> Result<(Self, Tracked)> {
+        let head = repository.resolve("HEAD")?;
+        let (index, tracked) = Index::read(repository, head.as_deref(), store)?;
+        let mut state = Self {
+            prefix: Raw(prefix.into()),
+            format: repository.format,
+            head,
+            refs: BTreeMap::new(),
+            symbolic: BTreeMap::new(),
+            files: BTreeMap::new(),
+            config: config::travelling(&repository.config),
+            index,
+            lfs: repository.lfs_objects().is_dir()
+                || config::get(&repository.config, "filter.lfs.clean").is_some(),
+            reach: Reach {
+                tips: Vec::new(),
+                shallow: repository.shallow(),
+                partial: repository.is_partial(),
+            },
+        };
+        let refs = repository.ask("for-each-ref --format=%(objectname):%(refname):%(symref)").run()?;
+        for (id, rest) in refs.split(|byte| *byte == b'\n').filter_map(|line| cut(line, b':')) {
+            match cut(rest, b':').filter(|_| !rest.starts_with(crate::pull::PULLED.as_bytes())) {
+                Some((name, b"")) => drop(state.refs.insert(Raw(name.into()), text(id))),
+                Some((name, target)) => drop(state.symbolic.insert(Raw(name.into()), Raw(target.into()))),
+                None => {}
+            }
+        }
+        if let Some(branch) = repository.ask("symbolic-ref -q HEAD").accept(1).run()?.strip_suffix(b"\n") {
+            state.put_on(branch);
+        }
+        for (dir, names) in [(&repository.git_dir, OWN), (&repository.common_dir, SHARED)] {
+            for file in Listing::of(dir, names.split(' ').map(Path::new)).files {
+                let Some(mut content) = read_plain(&dir.join(crate::git::path(&file.path))) else { continue };
+                if file.path.starts_with(b"logs/") {
+                    // They quote command lines such as that of `git pull URL`.
+                    content = config::without_logins(&content);
+                }
+                state.files.insert(Raw(file.path), Raw(content));
+            }
+        }
+        if config::get(&repository.config, "extensions.refstorage") == Some("reftable") {
+            state.read_reftable(repository)?;
+        }
+        Ok((state, tracked))
+    }
+
+    /// The branch gets the commit against which the index was read, even if it has moved since.
+    pub(crate) fn put_on(&mut self, branch: &[u8]) {
+        self.symbolic.insert(Raw(b"HEAD".into()), Raw(branch.into()));
+        self.refs.remove(branch);
+        self.refs.extend(self.head.clone().map(|head| (Raw(branch.into()), head)));
+    }
+
+    /// There, these are no files.
+    fn read_reftable(&mut self, repository: &Repository) -> Result<()> {
+        for name in ["ORIG_HEAD", "CHERRY_PICK_HEAD", "REVERT_HEAD", "REBASE_HEAD", "MERGE_AUTOSTASH"] {
+            self.files.extend(repository.resolve(name)?.map(|id| (Raw(name.into()), Raw(list([id], b'\n')))));
+        }
+        if self.refs.contains_key(STASH) {
+            let format = "--format=%H %H %gn <%ge> %ct +0000%x09%gs";
+            let log =
+                repository.ask("log -g --no-show-signature").args([format, "refs/stash", "--"]).line()?;
+            self.files.insert(Raw(STASH_LOG.into()), Raw(list(log.lines().rev(), b'\n')));
+        }
+        Ok(())
+    }
+
+    /// Fills in the tips, and returns those that are history rather than uncommitted work.
+    pub(crate) fn find_tips(&mut self, repository: &Repository, store: &Store) -> Result<Reach> {
+        let mut history: BTreeSet<String> = self.head.iter().cloned().collect();
+        let mut work: BTreeSet<String> = self.index.blobs().map(|blob| blob.id).collect();
+        for (name, id) in &self.refs {
+            if name.0 == STASH { &mut work } else { &mut history }.insert(id.clone());
+        }
+        for (name, content) in &self.files {
+            let is_log = name.0.starts_with(b"logs/");
+            let content = text(&content.0);
+            // The steps of a rebase or cherry-pick may name commits in short.
+            let words = content.lines().flat_map(|line| line.split(' ').take(if is_log { 2 } else { 3 }));
+            let ids =
+                words.filter(|word| word.len() >= 7 && word.bytes().all(|byte| byte.is_ascii_hexdigit()));
+            if is_log && name.0 != STASH_LOG { &mut history } else { &mut work }
+                .extend(ids.map(str::to_owned));
+        }
+        let tips =
+            store.sibling(self.format)?.existing(history.iter().chain(&work), Some(&repository.objects()))?;
+        self.refs.retain(|_, id| tips.contains(id));
+        let history = Reach { tips: history.intersection(&tips).cloned().collect(), ..self.reach.clone() };
+        self.reach.tips = tips.into_iter().collect();
+        Ok(history)
+    }
+
+    /// Makes `top/.git`, without objects and index. Nothing in `self` is trusted; `settings` are.
+    pub(crate) fn create(&self, top: &Path, settings: &Config) -> Result<Repository> {
+        let dir = top.join(".git");
+        fs::create_dir(&dir).at(&dir)?;
+        let mut place = Place::fresh(&dir);
+        for name in ["objects/pack", "objects/info", "refs/heads", "refs/tags", "hooks", "info"] {
+            place.directory(name.as_bytes())?;
+        }
+        if self.lfs {
+            place.directory(b"lfs/objects")?;
+        }
+        let mut write = |name: &[u8], mut content: &[u8]| place.file(name, FILE, 0o644, &mut content);
+        let filters = self.lfs && Git::new(Path::new("/"), "lfs version").run().is_ok();
+        let entries = settings.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let rendered = config::render(entries.chain(config::LFS.into_iter().filter(|_| filters)));
+        write(b"config", [self.format.config(), "\tbare = false\n", &rendered].concat().as_bytes())?;
+        let refs = self
+            .refs
+            .iter()
+            .filter(|(_, id)| is_id(id))
+            .map(|(name, id)| [id.as_bytes(), b" ", &name.0].concat());
+        write(b"packed-refs", &list(refs, b'\n'))?;
+        if !self.reach.shallow.is_empty() {
+            write(b"shallow", &list(&self.reach.shallow, b'\n'))?;
+        }
+        if !self.symbolic.contains_key(&b"HEAD"[..]) {
+            write(b"HEAD", &list(&self.head, b'\n'))?;
+        }
+        let refused = || damaged("it has a file for .git that no checkpoint takes");
+        for (name, target) in &self.symbolic {
+            if name.0 != b"HEAD" && !name.0.starts_with(b"refs/") {
+                return Err(refused());
+            }
+            write(&name.0, &[b"ref: ", &target.0[..], b"\n"].concat())?;
+        }
+        for (name, content) in &self.files {
+            if !OWN
+                .split(' ')
+                .chain(SHARED.split(' '))
+                .any(|known| crate::git::path(&name.0).starts_with(known))
+            {
+                return Err(refused());
+            }
+            write(&name.0, &content.0)?;
+        }
+        Ok(Repository {
+            top: top.into(),
+            git_dir: dir.clone(),
+            common_dir: dir,
+            config: Config::new(),
+            format: self.format,
+        })
+    }
+}

@@ -1,0 +1,254 @@
+//! Takes a checkpoint.
+
+use std::collections::{BTreeSet, HashSet};
+use std::path::{Path, PathBuf};
+use std::{fs, io, thread};
+
+use crate::error::{At, Error, Result};
+use crate::git::{is_id, joined, shown, text};
+use crate::hash::{Hasher, MEMORY, Secrets};
+use crate::history::Held;
+use crate::manifest::{DIRECTORY, FILE, Manifest, Raw, Shape, VERSION};
+use crate::pack::{self, Ground};
+use crate::repository::Repository;
+use crate::state::State;
+use crate::store::{Entry, Format, Store, entries};
+use crate::survey::{Listing, Survey, Why};
+use crate::vault::{changes, sweep};
+use crate::{Checkpoint, FILE_BYTES_MAX, History, Progress, Reach, Take, Taken, Vault};
+
+const LEFT_OUT_MAX: usize = 20;
+
+impl Vault {
+    /// None if nothing differs from `take.last`. Writes nothing in the tree.
+    pub fn take(&self, take: &Take<'_>, progress: Progress<'_>) -> Result<Option<Taken>> {
+        let _lock = self.lock()?;
+        let tree = take.tree.canonicalize().at(take.tree)?;
+        let around = Repository::around(&tree)?;
+        let line = take.base.or(take.last).map(|earlier| Format::of(&earlier.commit));
+        let format = line.or_else(|| around.as_ref().map(|repository| repository.format));
+        let store = Store::open(&self.dir, format.unwrap_or(Format::Sha1))?;
+        let take = Take { tree: &tree, ..*take };
+        let once = || attempt(&store, &take, around.clone(), progress).inspect_err(|_| sweep(&store));
+        match once() {
+            // A `git gc` of the person's may have taken objects that we remember.
+            Err(Error::Git { .. } | Error::File { .. } | Error::Damaged { .. }) => {
+                fs::remove_file(store.dir.join(MEMORY)).ok();
+                fs::remove_file(store.dir.join("lenders")).ok();
+                once()
+            }
+            other => other,
+        }
+    }
+}
+
+fn attempt(
+    store: &Store,
+    take: &Take<'_>,
+    around: Option<Repository>,
+    progress: Progress<'_>,
+) -> Result<Option<Taken>> {
+    let line = take.base.or(take.last).map(|earlier| earlier.line.clone()).unwrap_or_default();
+    // Away from its repository, a part of one still has its tracked files, ignored or not.
+    let first =
+        (line.within.is_some() && is_id(&line.origin)).then(|| entries(store.git("ls-tree"), &line.origin));
+    let tracked = first.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
+    let mut survey = Survey::of(take.tree, around, tracked, store)?;
+    let ground = take.base.and_then(|base| Ground::of(store, base));
+    let secrets = Secrets::new(take.secrets);
+    let mut hasher = Hasher::new(store, &secrets, progress);
+    let (parts, wanted) = repositories(store, &mut survey, &mut hasher, &secrets, ground.as_ref())?;
+    let mut lfs: Vec<_> = hasher.lfs.iter().cloned().collect();
+    lfs.sort();
+    let share = || shared(store, take, ground.as_ref(), &wanted, &lfs);
+    let (snapshot, early) = thread::scope(|scope| {
+        // Reading all files and packing all history take about equally long.
+        let early = take.last.is_none().then(|| scope.spawn(share));
+        (snapshot(store, take, survey, parts, hasher), early.map(joined))
+    });
+    let (mut checkpoint, states) = snapshot?;
+    if take.last.is_some_and(|last| last.commit == checkpoint.commit) {
+        return Ok(None);
+    }
+    let (held, history) = early.unwrap_or_else(share)?;
+    checkpoint.line = crate::Line { within: checkpoint.line.within.or(line.within), ..line };
+    let mut new_packs: Vec<_> = history.iter().map(|history| history.pack.clone()).collect();
+    checkpoint.packs = ground.as_ref().map_or(&held.packs, |ground| &ground.packs).clone();
+    if ground.as_ref().is_none_or(|ground| ground.commit != checkpoint.commit) {
+        let own = pack::own(store, &checkpoint.commit, &states, ground.as_ref(), &held)?;
+        // A tree that goes back and forth makes the same pack again.
+        if !checkpoint.packs.contains(&own) {
+            checkpoint.packs.push(own.clone());
+            new_packs.push(own);
+        }
+    }
+    let line = &mut checkpoint.line;
+    if ground.is_none() {
+        (line.floor, line.floor_packs) = (checkpoint.commit.clone(), checkpoint.packs.len());
+        line.anchors = Some(Vec::new());
+    }
+    line.anchors = line
+        .anchors
+        .take()
+        .and_then(|earlier| pack::anchors(store, &states, ground.as_ref(), &held, &earlier));
+    let changed = changes(store, &line.origin, &checkpoint.tree).map(|all| all.len()).unwrap_or_else(|_| {
+        // The first of its line, or the first one's tree is not here: counting goes on from this one.
+        line.origin.clone_from(&checkpoint.tree);
+        line.changed_before = take.last.or(take.base).map_or(0, |earlier| earlier.files_changed);
+        0
+    });
+    checkpoint.files_changed = line.changed_before.saturating_add(changed as u32);
+    Ok(Some(Taken { checkpoint, new_packs, history }))
+}
+
+fn shared(
+    store: &Store,
+    take: &Take<'_>,
+    ground: Option<&Ground>,
+    wanted: &[Reach],
+    lfs: &[String],
+) -> Result<(Held, Option<History>)> {
+    if let Some(ground) = ground {
+        let mut held = Held::default();
+        let used = |history: &&History| {
+            history.needs.iter().chain([&history.pack]).all(|pack| ground.packs.contains(pack))
+        };
+        take.histories.iter().filter(used).for_each(|history| held.add(history));
+        return Ok((held, None));
+    }
+    let mut held = Held::choose(store, take.histories, wanted, lfs)?;
+    let history = if take.base.is_none() { held.complete(store, wanted, lfs)? } else { None };
+    Ok((held, history))
+}
+
+/// Finishes the states. Returns what they add to the commit, and their histories.
+fn repositories(
+    store: &Store,
+    survey: &mut Survey,
+    hasher: &mut Hasher<'_>,
+    secrets: &Secrets<'_>,
+    ground: Option<&Ground>,
+) -> Result<(Vec<Entry>, Vec<Reach>)> {
+    let (mut parts, mut wanted) = (Vec::new(), Vec::new());
+    let stored =
+        ground.iter().flat_map(|ground| &ground.states).flat_map(|state| &state.reach.tips).collect();
+    for (number, (repository, state)) in survey.repositories.iter_mut().enumerate() {
+        let theirs = store.sibling(state.format)?;
+        let left_out = &mut survey.listing.left_out;
+        left_out.extend(hide(&theirs, state, secrets, &stored)?.into_iter().map(|name| (Why::Secret, name)));
+        let history = state.find_tips(repository, store)?;
+        if state.format == store.format {
+            wanted.push(history);
+        } else {
+            // One pack cannot hold both formats, so these objects travel as a file.
+            let (listing, file) = (store.temporary(b"")?, store.temporary(b"")?);
+            theirs.enumerate(&state.reach, &[], &listing)?;
+            theirs.git("pack-objects -q --stdout --threads=1").reading(&listing)?.appending(&file)?.run()?;
+            let id = store.git("hash-object -w --no-filters").args([&file]).line()?;
+            parts.push(Entry { path: format!("foreign/{number}").into(), kind: FILE, id });
+        }
+        if state.lfs {
+            let mut objects = Listing::of(&repository.lfs_objects(), [Path::new("")]);
+            objects.files.retain(|file| crate::restore::is_lfs_object(&file.path, file.kind));
+            hasher.files(&mut objects, u64::MAX)?;
+            hasher.lfs.extend(objects.files.iter().map(|file| file.id.clone()));
+            objects.files.iter_mut().for_each(|file| file.kind = FILE);
+            parts.push(folder(hasher, &format!("lfs/{number}"), &mut objects)?);
+            left_out.extend(
+                objects
+                    .left_out
+                    .into_iter()
+                    .map(|(why, name)| (why, [b".git/lfs/objects/", &name[..]].concat())),
+            );
+        }
+    }
+    Ok((parts, wanted))
+}
+
+/// Takes secrets out of a repository's state. Returns the files that are no longer staged.
+fn hide(
+    store: &Store,
+    state: &mut State,
+    secrets: &Secrets<'_>,
+    stored: &HashSet<&String>,
+) -> Result<Vec<Vec<u8>>> {
+    let mut names = Vec::new();
+    if secrets.is_empty() {
+        return Ok(names);
+    }
+    state.config.retain(|(key, value)| !secrets.are_in(key.as_bytes()) && !secrets.are_in(value.as_bytes()));
+    for content in state.files.values_mut().filter(|content| secrets.are_in(&content.0)) {
+        content.0 = secrets.blank(&content.0);
+    }
+    let mut staged: Vec<_> = state.index.blobs().filter(|blob| !stored.contains(&blob.id)).collect();
+    let here = store.existing(staged.iter().map(|blob| &blob.id), None)?;
+    staged.retain(|blob| here.contains(&blob.id));
+    store.contents(&staged, |blob, content| {
+        if secrets.copy(content, &mut io::sink()).at(&store.dir)?.1 {
+            state.index.unstage(&blob.path);
+            names.push([&state.prefix.0[..], &blob.path, b", as staged"].concat());
+        }
+        Ok(())
+    })?;
+    Ok(names)
+}
+
+fn folder(hasher: &mut Hasher<'_>, name: &str, listing: &mut Listing) -> Result<Entry> {
+    let files = std::mem::take(&mut listing.files).into_iter();
+    let entries: Vec<_> = files.map(|file| Entry { path: file.path, kind: file.kind, id: file.id }).collect();
+    Ok(Entry { path: name.into(), kind: DIRECTORY, id: hasher.tree(&entries)? })
+}
+
+/// Makes the commit. Returns a checkpoint without packs, and the repositories whose objects belong into them.
+fn snapshot(
+    store: &Store,
+    take: &Take<'_>,
+    survey: Survey,
+    mut parts: Vec<Entry>,
+    mut hasher: Hasher<'_>,
+) -> Result<(Checkpoint, Vec<State>)> {
+    let mut work = survey.listing;
+    let names = take.agent_files.iter().filter(|_| take.agent_dir.is_some()).map(PathBuf::as_path);
+    let mut agent = Listing::of(take.agent_dir.unwrap_or(take.tree), names);
+    hasher.files(&mut work, FILE_BYTES_MAX)?;
+    hasher.files(&mut agent, FILE_BYTES_MAX)?;
+    let withheld = work.left_out.iter().filter(|(why, _)| *why <= Why::Broken);
+    let mut manifest = Manifest {
+        version: VERSION,
+        repositories: survey.repositories.into_iter().map(|(_, state)| state).collect(),
+        tree: Shape::of(&work.files, &work.directories),
+        agent: Shape::of(&agent.files, &agent.directories),
+        carried: survey.carried,
+        withheld: withheld.map(|(_, name)| Raw(name.strip_suffix(b"/").unwrap_or(name).into())).collect(),
+    };
+    let object = |sort: &str, content: &[u8]| {
+        store.git("hash-object -w --stdin -t").args([sort]).feed(content).map(|id| text(id.trim_ascii_end()))
+    };
+    let json = serde_json::to_vec(&manifest).map_err(io::Error::from).at(&store.dir)?;
+    let tree = folder(&mut hasher, "tree", &mut work)?;
+    parts.extend([tree.clone(), folder(&mut hasher, "agent", &mut agent)?]);
+    parts.push(Entry { path: "manifest".into(), kind: FILE, id: object("blob", &json)? });
+    parts.sort_by(|a, b| a.path.cmp(&b.path));
+    // No time in it: the same state is the same commit.
+    let who = "Stratavore <> 0 +0000";
+    let commit = format!("tree {}\nauthor {who}\ncommitter {who}\n\nCheckpoint\n", hasher.tree(&parts)?);
+    hasher.save()?;
+    work.left_out
+        .extend(agent.left_out.into_iter().map(|(why, name)| (why, [b"the agent's ", &name[..]].concat())));
+    manifest.repositories.retain(|state| state.format == store.format);
+    let checkpoint = Checkpoint {
+        commit: object("commit", commit.as_bytes())?,
+        tree: tree.id,
+        left_out: in_short(&work.left_out),
+        unsaved: manifest.withheld.len() as u32,
+        line: crate::Line { within: survey.within, ..crate::Line::default() },
+        ..Checkpoint::default()
+    };
+    Ok((checkpoint, manifest.repositories))
+}
+
+fn in_short(all: &BTreeSet<(Why, Vec<u8>)>) -> Vec<String> {
+    let named = if all.len() > LEFT_OUT_MAX { LEFT_OUT_MAX - 1 } else { all.len() };
+    let lines = all.iter().take(named).map(|(why, name)| format!("{} ({})", shown(name, 60), why.words()));
+    lines.chain((named < all.len()).then(|| format!("and {} more", all.len() - named))).collect()
+}

@@ -1,0 +1,11 @@
+//! Checkpoints against the real git and git-lfs.
+
+#![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
+
+mod bad_input;
+mod pull;
+mod speed;
+mod states;
+mod storage;
+mod worktree;
+mod world;

@@ -1,0 +1,97 @@
+//! From the farm back to the laptop.
+
+use stratavore_checkpoint::Error;
+
+use crate::world::{SMALL, World};
+
+/// The tree `from` goes to `b`, where `work` is done.
+fn away(script: &str, from: &str, work: &str) -> World {
+    let mut world = World::new(script);
+    world.take(from);
+    world.restore("b");
+    world.sh("b", work);
+    world.take("b");
+    world
+}
+
+#[test]
+fn the_branch_moves_until_the_person_uses_it() {
+    let script = format!(
+        "echo .env >.gitignore; touch .env; echo 'workspace: {{carry: [.env]}}' >.stratavore.yaml; {SMALL}"
+    );
+    let mut world = away(&script, "a", "echo 2 >f; save second; rm d/g; echo n >new");
+    let look = |world: &World| world.files("a") + &world.sh("a", "cksum .git/{index,HEAD,config}");
+    let before = look(&world);
+    let pulled = world.pull("a/d").unwrap();
+    assert_eq!(
+        world.sh("a", "git log --format=%s s; git diff --name-status s^ s"),
+        "Work\nsecond\nfirst\nD\td/g\nA\tnew"
+    );
+    assert_eq!((world.pull("a").unwrap(), look(&world)), (pulled, before));
+    world.sh("b", "save third");
+    world.take("b");
+    assert_eq!(world.pull("a").unwrap().commit, world.sh("b", "git rev-parse HEAD"));
+    world.sh("", "echo 3 >b/f; git -C a checkout s");
+    world.take("b");
+    assert!(world.pull("a").unwrap_err().to_string().contains("checked out"));
+    world.sh("a", "touch mine; save mine; git checkout main; git fsck");
+    assert!(world.pull("a").unwrap_err().to_string().contains("did not come from the session"));
+    assert!(matches!(world.pull("store"), Err(Error::NoRepository { .. })));
+}
+
+#[test]
+fn with_the_persons_filters() {
+    let script = "git init; git lfs install --local; git lfs track '*.bin'; echo 1 >x.bin
+        printf '*.txt text\\n*.up filter=up\\n' >>.gitattributes; echo 'tr a-z A-Z' >up; git config filter.up.clean 'sh up'
+        save first; rm -r .git/hooks";
+    let work = "echo 2 >x.bin; save second; echo 3 >x.bin; printf 'a\\r\\n' >t.txt; echo a >t.up; echo \"touch $HOME/ran\" >up";
+    let world = away(script, "a", work);
+    world.pull("a").unwrap();
+    assert!(!world.at("ran").exists() && !world.at("a/.git/hooks").exists());
+    assert_eq!(world.sh("a", "git show s:t.txt s:t.up"), "a\nA");
+    world.sh("", "git init fresh");
+    world.pull("fresh").unwrap();
+    for repository in ["a", "fresh"] {
+        let contents = "for c in s^^ s^ s; do git show $c:x.bin | grep -q sha256; git show $c:x.bin | git lfs smudge; done";
+        assert_eq!(world.sh(repository, contents), "1\n2\n3");
+    }
+}
+
+#[test]
+fn into_new_repositories() {
+    let world =
+        away("echo 1 >f; git init --object-format=sha256 ../fresh", "a", "echo 2 >f; git init n; touch n/x");
+    world.pull("fresh").unwrap();
+    assert_eq!(world.sh("fresh", "git show s:f s:n/x"), "2");
+    let script = format!(
+        "{SMALL}; touch x; save second; cd ..; git clone --depth 1 file://$HOME/a shallow
+        git init --bare fresh; git init --object-format=sha256 other"
+    );
+    let world = away(&script, "shallow", "echo 2 >f");
+    for (repository, commits) in [("fresh", "2"), ("shallow", "2"), ("a", "3")] {
+        world.pull(repository).unwrap();
+        assert_eq!(world.sh(repository, "git fsck --no-dangling; git rev-list --count s"), commits);
+    }
+    assert!(matches!(world.pull("other"), Err(Error::Format { .. })));
+}
+
+#[test]
+fn a_part_of_a_repository_returns_to_its_place() {
+    let script = format!(
+        "echo '*.log' >.gitignore; {SMALL}; touch d/a.log d/kept; git add d; echo kept >d/.gitignore; save second"
+    );
+    let world = away(&script, "a/d", "test ! -e a.log; echo 2 >g; touch b.log");
+    world.pull("a/d").unwrap();
+    assert_eq!(world.sh("a", "git diff --name-status main s; git rev-list --count s"), "M\td/g\n3");
+}
+
+#[test]
+fn work_in_a_submodule_arrives_there() {
+    let script = format!(
+        "{SMALL}; git clone . ../lib; git submodule add ../lib sub; save sub; git clone . ../without"
+    );
+    let world = away(&script, "a", "cd sub; echo 2 >f; save inner; echo 3 >f");
+    assert!(world.pull("a").unwrap().notes.is_empty());
+    assert_eq!(world.sh("a", "git -C sub show $(git rev-parse s:sub):f s^:f"), "3\n2");
+    assert!(world.pull("without").unwrap().notes[0].contains("submodule sub/"));
+}

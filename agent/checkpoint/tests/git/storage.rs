@@ -1,0 +1,124 @@
+//! What is sent and kept stays small, and is enough.
+
+use stratavore_checkpoint::Error;
+
+use crate::world::{SMALL, World, sent};
+
+const NOISE: &str = "head -c 200000 /dev/urandom";
+
+#[test]
+fn clones_share_one_history() {
+    let mut world = World::new(&format!(
+        "{NOISE} >noise; {SMALL}; git clone . ../behind; echo 2 >f; save second
+        git clone . ../same; git clone . ../ahead; rm -r .git/logs; cd ../ahead; echo 3 >f; save third"
+    ));
+    world.sh("a", "echo private-work >f; git stash; echo private-work >g; git add g");
+    assert!(sent(&world.take("a")) > 200_000);
+    for (clone, adds) in [("same", false), ("behind", false), ("ahead", true)] {
+        world.new_session();
+        let taken = world.travel(clone, &format!("{clone}2"));
+        assert!(sent(&taken) < 4000 && taken.history.is_some() == adds, "{taken:?}");
+        assert!(!world.has_stored("private-work"));
+    }
+    // A base whose objects this vault has never seen.
+    world.vault = world.new_vault();
+    world.sh("ahead", "echo 4 >f; save fourth");
+    let taken = world.travel("ahead", "ahead3");
+    assert!(
+        sent(&taken) < 4000 && taken.history.is_none() && taken.checkpoint.files_changed == 1,
+        "{taken:?}"
+    );
+}
+
+#[test]
+fn a_long_line_has_few_packs_and_misses_no_quick_edit() {
+    let mut world = World::new(&format!("{NOISE} >noise"));
+    world.take("a");
+    for turn in 10..44 {
+        std::fs::write(world.at("a/f"), turn.to_string()).unwrap();
+        let taken = world.take("a");
+        assert!(sent(&taken) < 1000 && taken.checkpoint.packs.len() <= 32, "{taken:?}");
+        world.vault.prune(&[world.last()]).unwrap();
+    }
+    world.restore("b");
+    assert_eq!(world.files("a"), world.files("b"));
+}
+
+#[test]
+fn superseded_objects_go() {
+    let mut world = World::new(SMALL);
+    let mut last = world.take("a").checkpoint;
+    // Few files become loose objects, many a pack.
+    for size in [100_000, 100_000, 100_000, 1500, 1500, 1500] {
+        world.sh("a", &format!("{NOISE} | split -b {size}"));
+        last = world.try_take("a", Some(&last)).unwrap().unwrap().checkpoint;
+        world.vault.prune(&[world.last(), &last]).unwrap();
+        assert!(world.sh("vault", "cat sha1/objects/*/* | wc -c").parse::<u32>().unwrap() < 450_000);
+    }
+    world.travel("a", "b");
+}
+
+#[test]
+fn a_gc_or_a_power_cut_takes_objects_away() {
+    let mut world = World::new(SMALL);
+    world.take("a");
+    world.sh("a", "echo new >d/new; save second; sleep 0.1");
+    let within = world.try_take("a", None).unwrap().unwrap().checkpoint;
+    world.sh(
+        "a",
+        "git reset HEAD^; rm .git/ORIG_HEAD; git reflog expire --expire=now --all; git gc --prune=now",
+    );
+    world.vault.prune(&[world.last(), &within]).unwrap();
+    world.take("a");
+    world.sh("a", "echo 2 >f; for f in ~/vault/sha1/objects/??/*; do rm -f $f; touch $f; done");
+    world.travel("a", "b");
+}
+
+#[test]
+fn files_come_and_go_meanwhile() {
+    let mut world = World::new(&format!("seq 50 | split -l 1; {SMALL}"));
+    let churn = "until [ -e ../stop ]; do rm -rf x* t; mkdir -p t/u; seq 50 | tee t/u/v | split -l 1; done";
+    let results: Vec<_> = std::thread::scope(|scope| {
+        scope.spawn(|| world.sh("a", churn));
+        let results = (0..4).map(|_| world.try_take("a", None)).collect();
+        world.sh("", "touch stop");
+        results
+    });
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+    world.travel("a", "b");
+}
+
+#[test]
+fn a_damaged_pack_is_asked_for_again() {
+    let mut world = World::new(SMALL);
+    let checkpoint = world.take("a").checkpoint;
+    let vault = world.fetch(world.new_vault());
+    let file = vault.pack_path(&checkpoint.packs[1]);
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[40] ^= 1;
+    std::fs::write(file, bytes).unwrap();
+    assert!(matches!(
+        vault.restore(&checkpoint, &world.at("new/b"), &|_| ()),
+        Err(Error::MissingPack { .. })
+    ));
+    assert_eq!(world.sh("new", "ls -A"), "");
+    assert_eq!(vault.missing(&checkpoint), checkpoint.packs[1..]);
+    let vault = world.fetch(vault);
+    vault.restore(&checkpoint, &world.at("new"), &|_| ()).unwrap();
+    assert!(matches!(vault.restore(&checkpoint, &world.at("new"), &|_| ()), Err(Error::Occupied { .. })));
+}
+
+#[test]
+fn a_lender_that_lacks_a_branch_serves_pull_but_not_restore() {
+    let mut world = World::new(&format!(
+        "{SMALL}; git clone . ../other; git checkout -b side; touch s; save side; git checkout main"
+    ));
+    let checkpoint = world.take("a").checkpoint;
+    let vault = world.new_vault();
+    vault.borrow_from(&world.at("other")).unwrap();
+    assert_eq!(vault.missing(&checkpoint), checkpoint.packs[1..]);
+    let vault = world.fetch(vault);
+    vault.pull(&checkpoint, &world.at("other"), "s", "Work", &|_| ()).unwrap();
+    assert!(matches!(vault.restore(&checkpoint, &world.at("b"), &|_| ()), Err(Error::MissingPack { .. })));
+    world.fetch(vault).restore(&checkpoint, &world.at("b"), &|_| ()).unwrap();
+}

@@ -1,0 +1,164 @@
+//! A directory with a session in `a`, and a stand-in for the store.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use stratavore_checkpoint::{Checkpoint, History, Pulled, Result, Take, Taken, Vault};
+
+pub(crate) const SECRET: &str = "made-up-key-0123456789";
+pub(crate) const SMALL: &str = "git init -q; mkdir d; echo 1 >f; echo 1 >d/g; save first";
+
+pub(crate) struct World {
+    dir: tempfile::TempDir,
+    pub(crate) vault: Vault,
+    pub(crate) histories: Vec<History>,
+    pub(crate) base: Option<Checkpoint>,
+}
+
+impl World {
+    /// Runs `script` in `a`.
+    pub(crate) fn new(script: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let vault = Vault::open(&dir.path().join("vault")).unwrap();
+        let world = Self { dir, vault, histories: Vec::new(), base: None };
+        let config = "[user]\nname=P\nemail=p@example.org\n[init]\ndefaultBranch=main\ntemplateDir=\n\
+            [protocol]\nallow=always\n[gc]\nauto=0\n[maintenance]\nauto=false\n[uploadpack]\nallowFilter=true\n";
+        fs::write(world.at(".gitconfig"), config).unwrap();
+        world.sh("", &format!("mkdir a store; cd a; {script}"));
+        world
+    }
+
+    pub(crate) fn at(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", self.dir.path());
+        command.envs([("GIT_CONFIG_NOSYSTEM", "1"), ("GIT_EDITOR", "true"), ("SECRET", SECRET)]);
+        command
+    }
+
+    #[track_caller]
+    pub(crate) fn sh(&self, dir: &str, script: &str) -> String {
+        let script = format!("save() {{ git add -A; git commit -qm \"$1\"; }}; {script}");
+        output(self.command(Path::new("bash")).args(["-ec", &script]).current_dir(self.at(dir)))
+    }
+
+    /// Runs the calling test again with this world as its home, where [`inner_home`] answers.
+    pub(crate) fn again(&self, variables: &[(&str, &str)]) {
+        let mut command = self.command(&std::env::current_exe().unwrap());
+        command.args(["--exact", std::thread::current().name().unwrap()]).env("INNER_HOME", self.dir.path());
+        assert!(output(command.envs(variables.iter().copied())).contains("1 passed"));
+    }
+
+    pub(crate) fn try_take(&self, tree: &str, last: Option<&Checkpoint>) -> Result<Option<Taken>> {
+        let take = Take {
+            tree: &self.at(tree),
+            agent_dir: Some(&self.at("agent")),
+            agent_files: &["plans".into(), "todo/s.json".into(), "absent".into()],
+            base: self.base.as_ref(),
+            last,
+            histories: &self.histories,
+            secrets: &[SECRET.into(), "1".into()],
+        };
+        self.vault.take(&take, &|_| ())
+    }
+
+    /// The end of a turn.
+    #[track_caller]
+    pub(crate) fn take(&mut self, tree: &str) -> Taken {
+        let taken = self.try_take(tree, self.base.as_ref()).unwrap().expect("a change");
+        for pack in &taken.new_packs {
+            let (from, to) = (self.vault.pack_path(pack), self.at("store").join(&pack.name));
+            fs::rename(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
+        }
+        self.histories.extend(taken.history.clone());
+        self.base = serde_json::from_str(&serde_json::to_string(&taken.checkpoint).unwrap()).unwrap();
+        taken
+    }
+
+    pub(crate) fn last(&self) -> &Checkpoint {
+        self.base.as_ref().unwrap()
+    }
+
+    pub(crate) fn new_vault(&self) -> Vault {
+        Vault::open(&tempfile::tempdir_in(&self.dir).unwrap().keep()).unwrap()
+    }
+
+    pub(crate) fn new_session(&mut self) {
+        (self.vault, self.base) = (self.new_vault(), None);
+    }
+
+    pub(crate) fn fetch(&self, vault: Vault) -> Vault {
+        for pack in vault.missing(self.last()) {
+            fs::copy(self.at("store").join(&pack.name), vault.pack_path(&pack)).unwrap();
+        }
+        vault
+    }
+
+    /// The session goes on in `tree`, with nothing but the store.
+    #[track_caller]
+    pub(crate) fn restore(&mut self, tree: &str) {
+        self.vault = self.fetch(self.new_vault());
+        self.vault.restore(self.last(), &self.at(tree), &|_| ()).unwrap();
+    }
+
+    #[track_caller]
+    pub(crate) fn travel(&mut self, from: &str, to: &str) -> Taken {
+        let taken = self.take(from);
+        self.restore(to);
+        assert_eq!(self.files(from), self.files(to));
+        if self.at(from).join(".git").exists() {
+            assert_eq!(self.git_state(from), self.git_state(to));
+        }
+        taken
+    }
+
+    /// To the branch `s`.
+    pub(crate) fn pull(&self, repository: &str) -> Result<Pulled> {
+        let vault = self.new_vault();
+        vault.borrow_from(&self.at(repository))?;
+        self.fetch(vault).pull(self.last(), &self.at(repository), "s", "Work", &|_| ())
+    }
+
+    pub(crate) fn files(&self, tree: &str) -> String {
+        self.sh(
+            tree,
+            "find . -mindepth 1 -name .git -prune -o -printf '%p %y %m %l\\n' | sort
+            find . -name .git -prune -o -type f -exec cksum {} + | sort",
+        )
+    }
+
+    #[track_caller]
+    pub(crate) fn git_state(&self, tree: &str) -> String {
+        self.sh(
+            tree,
+            "git status --porcelain=v2 -b; git ls-files -sv --resolve-undo; git for-each-ref; git stash list
+            git fsck --connectivity-only --no-dangling",
+        )
+    }
+
+    /// Whether any object that the session's vault has fetched holds `words`.
+    pub(crate) fn has_stored(&self, words: &str) -> bool {
+        let dir = self.vault.pack_path(&self.last().packs[0]).with_file_name("../sha1");
+        self.sh(dir.to_str().unwrap(), "git --git-dir=. cat-file --batch-all-objects --batch").contains(words)
+    }
+}
+
+#[track_caller]
+fn output(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
+    assert!(output.status.success(), "{command:?}\n{text}\n{}", String::from_utf8_lossy(&output.stderr));
+    text
+}
+
+pub(crate) fn inner_home() -> Option<PathBuf> {
+    std::env::var_os("INNER_HOME").map(PathBuf::from)
+}
+
+pub(crate) fn sent(taken: &Taken) -> u64 {
+    taken.new_packs.iter().map(|pack| pack.bytes).sum()
+}
