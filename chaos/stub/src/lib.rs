@@ -1,1 +1,180 @@
-//! x
+//! A model's API on loopback, for tests and demos with real agent programs. It speaks Messages, Responses and chat
+//! completions, plays the script that it finds in the conversation, keeps every request and counts tokens by itself.
+//! docs/agents.md has the steps of a script.
+
+mod conversation;
+mod http;
+mod script;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use conversation::Conversation;
+use wire::Api;
+
+/// A request, kept when it arrived: before any `wait`. One that is refused has no tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    pub at: SystemTime,
+    pub path: String,
+    /// Names are in lower case.
+    pub headers: BTreeMap<String, String>,
+    pub body: String,
+    pub input_tokens: u64,
+    pub output_tokens: u64,
+}
+
+/// Serves until it is dropped.
+#[derive(Debug)]
+pub struct Stub {
+    address: SocketAddr,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    requests: Mutex<Vec<Request>>,
+    log: Option<File>,
+    ended: AtomicBool,
+}
+
+/// The directory with `claude`, `codex` and `opencode`, as deploy/agents.sh installs them.
+pub fn programs() -> PathBuf {
+    let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
+    std::env::var_os("STRATAVORE_AGENTS_DIR")
+        .map_or_else(|| home().join(".cache/stratavore/agents/bin"), PathBuf::from)
+}
+
+impl Stub {
+    pub fn start() -> io::Result<Stub> {
+        Stub::with_log(None)
+    }
+
+    /// Also writes each request to `log` as a line of JSON.
+    pub fn with_log(log: Option<File>) -> io::Result<Stub> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let shared = Arc::new(Shared { log, ..Shared::default() });
+        let stub = Stub { address: listener.local_addr()?, shared: shared.clone() };
+        std::thread::Builder::new().spawn(move || {
+            for stream in listener.incoming().take_while(|_| !shared.ended.load(Ordering::SeqCst)).flatten() {
+                let shared = shared.clone();
+                // Tests kill clients all the time, so a broken connection is no news.
+                std::thread::spawn(move || shared.serve(&stream).ok());
+            }
+        })?;
+        Ok(stub)
+    }
+
+    pub fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+
+    pub fn requests(&self) -> Vec<Request> {
+        self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// What points all three programs at this stub and keeps them off the network. It has no keys.
+    pub fn environment(&self) -> Vec<(String, String)> {
+        let (url, v1) = (self.url(), format!("{}/v1", self.url()));
+        let provider = json!({
+            "npm": "@ai-sdk/openai-compatible",
+            "options": {"baseURL": v1},
+            "env": ["OPENAI_API_KEY"],
+            "models": {"stub": {}},
+        });
+        let opencode = json!({
+            "provider": {"stub": provider},
+            "enabled_providers": ["stub"],
+            "model": "stub/stub",
+            "share": "disabled",
+            "agent": {"title": {"disable": true}},
+        });
+        [
+            ("ANTHROPIC_BASE_URL", url.as_str()),
+            ("CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC", "1"),
+            ("DISABLE_AUTOUPDATER", "1"),
+            ("OPENAI_BASE_URL", &v1),
+            ("OPENCODE_CONFIG_CONTENT", &opencode.to_string()),
+            ("OPENCODE_DISABLE_AUTOUPDATE", "1"),
+            ("OPENCODE_DISABLE_DEFAULT_PLUGINS", "1"),
+            ("OPENCODE_DISABLE_LSP_DOWNLOAD", "1"),
+            ("OPENCODE_DISABLE_MODELS_FETCH", "1"),
+            ("npm_config_offline", "true"),
+            // What has no switch, like Codex's list of plugins, ends at the stub, which refuses tunnels.
+            ("HTTPS_PROXY", &url),
+            ("NO_PROXY", "127.0.0.1,localhost"),
+        ]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into()
+    }
+}
+
+impl Drop for Stub {
+    fn drop(&mut self) {
+        self.shared.ended.store(true, Ordering::SeqCst);
+        // Wakes the thread that accepts.
+        TcpStream::connect(self.address).ok();
+    }
+}
+
+impl Shared {
+    fn serve(&self, stream: &TcpStream) -> io::Result<()> {
+        let mut request = http::read(stream)?;
+        if !request.path.starts_with('/') {
+            return http::refuse(stream, 403, None);
+        }
+        // Codex's built-in provider tries a WebSocket first, and gives that up at once on this status.
+        if request.headers.contains_key("upgrade") {
+            return http::refuse(stream, 426, None);
+        }
+        let api = Api::of(&request.path);
+        let (Some(api), Ok(body)) = (api, serde_json::from_str::<Value>(&request.body)) else {
+            self.keep(request)?;
+            return http::refuse(stream, if api.is_some() { 400 } else { 404 }, None);
+        };
+        let answer = script::answer(&Conversation::of(&body));
+        if answer.refusal.is_none() {
+            let called = answer.call.as_ref().map_or(0, |call| call.input.to_string().len());
+            request.input_tokens = tokens(request.body.len());
+            request.output_tokens = tokens(answer.text.len() + called);
+        }
+        let (input, output) = (request.input_tokens, request.output_tokens);
+        // A conversation may meet several stubs, and its ids must not repeat.
+        let time = request.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        let id = format!("{time:x}{:x}", self.keep(request)?);
+        std::thread::sleep(answer.wait);
+        if let Some((status, after)) = answer.refusal {
+            return http::refuse(stream, status, after);
+        }
+        let (whole, events) = wire::Reply { id, request: &body, answer, input, output }.written_for(api);
+        if body["stream"] == true {
+            http::write(stream, 200, "content-type: text/event-stream", &events)
+        } else {
+            http::write(stream, 200, "content-type: application/json", &whole.to_string())
+        }
+    }
+
+    /// Gives the request's number.
+    fn keep(&self, request: Request) -> io::Result<usize> {
+        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(mut log) = self.log.as_ref() {
+            log.write_all((serde_json::to_string(&request)? + "\n").as_bytes())?;
+        }
+        requests.push(request);
+        Ok(requests.len())
+    }
+}
+
+fn tokens(bytes: usize) -> u64 {
+    bytes.div_ceil(4) as u64
+}

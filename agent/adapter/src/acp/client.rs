@@ -1,0 +1,203 @@
+//! The client's side of the Agent Client Protocol. It offers neither files nor terminals: the agent has its own.
+
+use std::collections::BTreeMap;
+
+use agent_client_protocol_schema::ProtocolVersion;
+use agent_client_protocol_schema::v1::{
+    InitializeRequest, LoadSessionRequest, NewSessionRequest, PermissionOption, PermissionOptionKind,
+    PromptRequest, RequestPermissionOutcome, RequestPermissionResponse, SelectedPermissionOutcome, Usage,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::TRANSCRIPT;
+use crate::dialogue::{Dialogue, Effect, Part, Question, Verdict};
+use crate::said::{self, Loose, Said};
+
+pub(super) const PROMPT: &str = "session/prompt";
+const AUTHENTICATION_REQUIRED: i64 = -32000;
+/// Of words that are neither shown nor recorded yet.
+const SPOKEN_MAX: usize = 64 << 10;
+
+#[derive(Default)]
+pub(super) struct Client {
+    session: String,
+    cwd: String,
+    pub(super) id: Option<String>,
+    pub(super) may_load: bool,
+    /// Before that, updates replay what the transcript has already.
+    pub(super) open: bool,
+    spoken: String,
+    /// Calls that are announced but not shown: their input comes later.
+    pending: BTreeMap<String, String>,
+    asked: Vec<Value>,
+}
+
+pub(super) fn record(line: Value) -> Effect {
+    Effect::Record(TRANSCRIPT, line)
+}
+
+pub(super) fn say(role: &str, text: &str) -> Vec<Effect> {
+    let said = Said::new(role, text);
+    if said.text.is_empty() {
+        Vec::new()
+    } else {
+        vec![record(json!({"type": role, "text": said.text})), Effect::Show(said)]
+    }
+}
+
+fn describe(call: &Value) -> Option<String> {
+    call["rawInput"]["command"]
+        .as_str()
+        .map(|command| format!("Shell: {command}"))
+        .or_else(|| call["title"].name())
+}
+
+impl Client {
+    pub(super) fn new(session: String, cwd: String, id: Option<String>) -> Client {
+        Client { session, cwd, id, ..Client::default() }
+    }
+
+    fn flush(&mut self) -> Vec<Effect> {
+        say("agent", &std::mem::take(&mut self.spoken))
+    }
+
+    fn anew(&mut self) -> Vec<Effect> {
+        let lost =
+            "This agent cannot load the earlier conversation here, so it begins anew, with the same files.";
+        let mut effects = self.id.take().map(|_| say("note", lost)).unwrap_or_default();
+        effects.push(Effect::call("session/new", &json!(NewSessionRequest::new(&self.cwd))));
+        effects
+    }
+
+    fn response(&mut self, line: &Value) -> Vec<Effect> {
+        let result = &line["result"];
+        let no_login = line["error"]["code"] == AUTHENTICATION_REQUIRED;
+        let next = if no_login { ". Give all hosts a login with `stratavore secrets set NAME`." } else { "" };
+        let error = line["error"]["message"].as_str().map(|message| format!("{message}{next}"));
+        match (line["id"].text(), error) {
+            ("initialize", None) if result["protocolVersion"] != 1 => {
+                vec![Effect::GiveUp(
+                    "The agent does not speak version 1 of ACP. Run it with `--agent command`.".into(),
+                )]
+            }
+            ("initialize", None) => match &self.id {
+                Some(id) if self.may_load && result["agentCapabilities"]["loadSession"] == true => {
+                    vec![Effect::call("session/load", &json!(LoadSessionRequest::new(id.clone(), &self.cwd)))]
+                }
+                _ => self.anew(),
+            },
+            ("session/load", Some(_)) if !no_login => self.anew(),
+            ("session/new" | "session/load", None) => {
+                let id = self.id.get_or_insert_with(|| result["sessionId"].text().to_owned()).clone();
+                let option =
+                    result["configOptions"].list().iter().find(|option| option["category"] == "model");
+                let model = option
+                    .map_or_else(|| &result["models"]["currentModelId"], |option| &option["currentValue"]);
+                self.open = true;
+                let line = json!({"type": "session", "id": id, "session": self.session, "model": model});
+                vec![record(line), Effect::Identify(id), Effect::Ready(None)]
+            }
+            (PROMPT, error) => self.end_turn(result, error),
+            (_, Some(error)) if !self.open => {
+                vec![Effect::GiveUp(format!("The agent cannot open a conversation: {error}"))]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn end_turn(&mut self, result: &Value, error: Option<String>) -> Vec<Effect> {
+        let mut effects = self.flush();
+        self.pending.clear();
+        effects.extend(self.asked.drain(..).map(Effect::Withdraw));
+        if let Ok(usage) = Usage::deserialize(&result["usage"]) {
+            let cache =
+                usage.cached_read_tokens.unwrap_or(0).saturating_add(usage.cached_write_tokens.unwrap_or(0));
+            effects.push(record(
+                json!({"type": "usage", "tokens": [usage.input_tokens, usage.output_tokens, cache]}),
+            ));
+        }
+        let early =
+            result["stopReason"].as_str().filter(|reason| !matches!(*reason, "end_turn" | "cancelled"));
+        let error = error.or_else(|| early.map(|reason| format!("The turn ended early: {reason}.")));
+        effects.extend([record(json!({"type": "end", "error": error})), Effect::Ready(error)]);
+        effects
+    }
+
+    fn update(&mut self, update: &Value) -> Vec<Effect> {
+        let kind = update["sessionUpdate"].text();
+        if kind == "agent_message_chunk" {
+            self.spoken.push_str(update["content"]["text"].text());
+            return if self.spoken.len() > SPOKEN_MAX { self.flush() } else { Vec::new() };
+        } else if !kind.starts_with("tool_call") {
+            return Vec::new();
+        }
+        let (mut effects, id, status) = (self.flush(), update["toolCallId"].text(), update["status"].text());
+        if let Some(earlier) = self.pending.remove(id).or_else(|| (kind == "tool_call").then(String::new)) {
+            let call = describe(update).unwrap_or(earlier);
+            if matches!(status, "" | "pending") {
+                self.pending.insert(id.to_owned(), call);
+            } else {
+                effects.extend(say("tool", &call));
+            }
+        }
+        if matches!(status, "completed" | "failed") {
+            effects.extend(say("result", &update["content"].prose()));
+        }
+        effects
+    }
+}
+
+impl Dialogue for Client {
+    fn begin(&mut self) -> Vec<Effect> {
+        vec![Effect::call("initialize", &json!(InitializeRequest::new(ProtocolVersion::V1)))]
+    }
+
+    fn tell(&mut self, message: &str) -> Vec<Effect> {
+        let request = PromptRequest::new(self.id.clone().unwrap_or_default(), vec![message.into()]);
+        vec![record(json!({"type": "person", "text": message})), Effect::call(PROMPT, &json!(request))]
+    }
+
+    fn hear(&mut self, line: &Value) -> Vec<Effect> {
+        match (line["method"].as_str(), line.get("id")) {
+            (None, _) => self.response(line),
+            (Some("session/update"), _) if self.open => self.update(&line["params"]["update"]),
+            (Some("session/request_permission"), Some(id)) => {
+                let call = &line["params"]["toolCall"];
+                let text = describe(call).or_else(|| self.pending.get(call["toolCallId"].text()).cloned());
+                let parts = vec![Part::permission(&text.unwrap_or_else(|| said::call("a tool", call)))];
+                self.asked.push(id.clone());
+                self.flush()
+                    .into_iter()
+                    .chain([Effect::Ask(Question { id: id.clone(), request: line.clone(), parts })])
+                    .collect()
+            }
+            (_, Some(_)) => vec![Effect::unknown_method(line)],
+            _ => Vec::new(),
+        }
+    }
+
+    fn answer(&mut self, request: &Value, answers: &[String]) -> Vec<Effect> {
+        use PermissionOptionKind::{AllowAlways, AllowOnce, RejectOnce};
+        let wanted: &[_] = match Verdict::of(answers) {
+            Verdict::Once => &[AllowOnce],
+            Verdict::Always => &[AllowAlways, AllowOnce],
+            Verdict::No => &[RejectOnce],
+        };
+        let options = || request["params"]["options"].list().iter().flat_map(PermissionOption::deserialize);
+        let outcome = match wanted.iter().find_map(|kind| options().find(|option| option.kind == *kind)) {
+            Some(option) => {
+                RequestPermissionOutcome::Selected(SelectedPermissionOutcome::new(option.option_id))
+            }
+            None => RequestPermissionOutcome::Cancelled,
+        };
+        self.asked.retain(|id| *id != request["id"]);
+        vec![Effect::reply(request, &json!(RequestPermissionResponse::new(outcome)))]
+    }
+
+    /// A long answer is shown by whole paragraphs.
+    fn tick(&mut self) -> Vec<Effect> {
+        let whole = self.spoken.rfind("\n\n").unwrap_or(0);
+        say("agent", self.spoken.drain(..whole).as_str())
+    }
+}

@@ -1,0 +1,81 @@
+//! Any agent that speaks the Agent Client Protocol. The protocol has no transcript, so we write one.
+
+mod client;
+mod opencode;
+
+use serde_json::Value;
+
+use crate::adapter::{Adapter, Facts, Host, Launch};
+use crate::reader::Thread;
+use crate::said::{Loose, Said};
+use crate::{Mode, Result, Start, command, files};
+use client::Client;
+
+/// docs/agents.md lists its lines.
+const TRANSCRIPT: &str = "acp/conversation.jsonl";
+
+pub(crate) struct Acp;
+
+impl Adapter for Acp {
+    fn facts(&self) -> Facts {
+        Facts { name: "acp", command: &["opencode", "acp"], transcripts: Some("acp"), ..Facts::default() }
+    }
+
+    fn recognises(&self, command: &[String]) -> bool {
+        let Some((program, arguments)) = command.split_first() else { return false };
+        let (program, has) = (files::base_name(program), |word| arguments.iter().any(|other| other == word));
+        // Not any `acp`: `mkdir acp` is no agent.
+        let known = ["opencode", "goose", "agy", "kiro-cli", "cursor-agent"].contains(&program);
+        program.ends_with("-acp")
+            || has("--acp")
+            || has("--experimental-acp")
+            || (known && has("acp") && !has("run"))
+    }
+
+    fn can_manage(&self, command: &[String]) -> bool {
+        !command.iter().any(|word| ["-h", "--help", "--version"].contains(&word.as_str()))
+    }
+
+    fn mode(&self, _: &[String], _: bool, _: bool) -> Mode {
+        Mode::Chat
+    }
+
+    fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {
+        Ok(Launch { message: start.message.clone(), ..command::Plain.plan(start, host)? })
+    }
+
+    fn prepare(&self, start: &Start, host: &Host, launch: &mut Launch) -> Result<()> {
+        let last =
+            files::records(&start.dir.join(TRANSCRIPT)).filter(|line| line["type"] == "session").last();
+        let last = last.unwrap_or_default();
+        let cwd = host.trusted.first().cloned().unwrap_or_default();
+        let mut client = Client::new(start.session.clone(), cwd, last["id"].name());
+        if start.command.first().is_some_and(|program| files::base_name(program) == "opencode") {
+            launch.dialogue = Some(Box::new(opencode::prepare(start, host, launch, client)?));
+        } else {
+            // Other agents keep conversations in the home of the host's user, where a fork would write into its parent's.
+            client.may_load = last["session"] == start.session;
+            launch.dialogue = Some(Box::new(client));
+        }
+        Ok(())
+    }
+
+    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<Said> {
+        match line["type"].text() {
+            "session" => (thread.id, thread.model) = (line["id"].name(), line["model"].name()),
+            "usage" => drop(thread.count("", [0, 1, 2].map(|at| line["tokens"][at].count()))),
+            "end" => {
+                thread.end_turn(line["error"].as_str());
+                return vec![Said::note(line["error"].text())];
+            }
+            role @ ("person" | "agent" | "tool" | "result" | "note") => {
+                if role == "person" {
+                    thread.begin_turn();
+                }
+                return vec![Said::new(role, line["text"].text())];
+            }
+            _ => {}
+        }
+        Vec::new()
+    }
+}

@@ -1,0 +1,107 @@
+//! Codex.
+
+mod exec;
+mod plan;
+mod provider;
+mod server;
+mod status;
+mod transcript;
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::adapter::{self, Adapter, Facts, Host, Launch, Read};
+use crate::arguments::Grammar;
+use crate::reader::Thread;
+use crate::{Activity, Mode, Result, Said, Start, Status, files};
+
+const GRAMMAR: Grammar = Grammar {
+    switches: "-h --help -V --version --approve-for-me --cloud --dangerously-bypass-approvals-and-sandbox --yolo
+        --dangerously-bypass-hook-trust --ephemeral --experimental-json --full-auto --ignore-rules --json --oss
+        --ignore-user-config --no-alt-screen --no-daemon --search --skip-git-repo-check --strict-config --trust
+        --worktree",
+    texts: "",
+    lists: "-i --image",
+};
+const UNMANAGED: &str = "-h --help -V --version --cloud --ephemeral --remote";
+const SUBCOMMANDS: &str = "a agents app app-server apply archive cloud completion debug delete doctor exec-server
+    features fork help login logout mcp mcp-server migrate-nfs-db migrate-rollouts plugin queue remote-control resume
+    review sandbox unarchive update";
+const EXEC: &str = "exec e";
+const LOGIN: &str = "auth.json";
+
+pub(crate) struct Codex;
+
+fn configuration(home: &Path, read: Read) -> String {
+    String::from_utf8_lossy(&read(&home.join("config.toml")).unwrap_or_default()).into_owned()
+}
+
+impl Adapter for Codex {
+    fn facts(&self) -> Facts {
+        Facts {
+            name: "codex",
+            command: &["codex"],
+            version: Some(("codex", [0, 177, 0])),
+            home: Some(("CODEX_HOME", ".codex")),
+            transcripts: Some("sessions"),
+            carried: &["rules", "session_index.jsonl"],
+            personal: &[
+                "AGENTS.md",
+                "AGENTS.override.md",
+                "config.toml",
+                "*.config.toml",
+                "rules",
+                "prompts",
+                "agents",
+                "skills",
+            ],
+            login: Some(LOGIN),
+            // Indexes of the transcripts, which may have gone another way since. Codex makes them again.
+            stale: &[("", "state_"), ("", "thread_history_"), ("", "turn_metadata_")],
+        }
+    }
+
+    fn recognises(&self, command: &[String]) -> bool {
+        command.first().is_some_and(|program| files::base_name(program) == "codex")
+    }
+
+    fn can_manage(&self, command: &[String]) -> bool {
+        let own = GRAMMAR.parse(command);
+        let exec = own.calls(0, EXEC);
+        let other = if exec { own.calls(1, "resume fork review help") } else { own.calls(0, SUBCOMMANDS) };
+        !other && !own.has(UNMANAGED) && own.words.len() <= 1 + usize::from(exec)
+    }
+
+    fn mode(&self, command: &[String], chat: bool, tty: bool) -> Mode {
+        let arguments = GRAMMAR.parse(command);
+        adapter::mode(arguments.calls(0, EXEC), !arguments.words.is_empty(), chat, tty)
+    }
+
+    fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {
+        Ok(plan::plan(start, host))
+    }
+
+    fn status(&self, dir: &Path, ours: Status) -> Status {
+        if ours.activity != Activity::Unknown {
+            return ours;
+        }
+        let log = files::tail(&dir.join(status::LOG), 16 << 10).unwrap_or_default();
+        Status { activity: status::activity(&log, crate::status::now_ms()), ..ours }
+    }
+
+    /// `sessions/YEAR/MONTH/DAY/rollout-TIME-ID.jsonl`.
+    fn thread_of<'a>(&self, file: &'a str) -> &'a str {
+        let name = files::base_name(file).trim_end_matches(".jsonl");
+        name.get("rollout-2000-01-01T00-00-00-".len()..).unwrap_or(name)
+    }
+
+    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<Said> {
+        transcript::read(thread, line)
+    }
+
+    fn local_resume(&self, id: &str, bound: Option<String>, home: &Path, read: Read) -> String {
+        let options = bound.map(|name| provider::local_options(&name, &configuration(home, read)));
+        format!("codex resume {id}{}", options.unwrap_or_default())
+    }
+}

@@ -1,0 +1,122 @@
+//! Codex's command lines. All that we set is a `-c`, so the person's `config.toml` stays as it is.
+
+use serde_json::{Value, json};
+
+use super::{EXEC, GRAMMAR, configuration, exec::Exec, provider, server::Server, status};
+use crate::adapter::{Host, Launch};
+use crate::arguments::Arguments;
+use crate::{Mode, Start, files};
+
+const EXEC_ONLY: &str = "--skip-git-repo-check --trust --color --json --experimental-json -o --output-last-message --output-schema";
+const TERMINAL_ONLY: &str = "--no-alt-screen --no-daemon";
+
+pub(super) fn plan(start: &Start, host: &Host) -> Launch {
+    let mut own = GRAMMAR.parse(&start.command);
+    let typed = own.words.get(usize::from(own.calls(0, EXEC))).filter(|prompt| *prompt != "-");
+    let mut launch = Launch { message: host.first_message(typed, start), ..Launch::default() };
+    if host.begun {
+        // They belong to the first prompt.
+        own.take("-i --image");
+    }
+    own.take(if start.mode == Mode::Terminal { EXEC_ONLY } else { TERMINAL_ONLY });
+    match start.mode {
+        Mode::Terminal => launch.add(host.resume.as_ref().map(|_| "resume")),
+        Mode::Task => {
+            launch.arguments = own.take("-a --ask-for-approval --search");
+            launch.add(["exec"]);
+        }
+        Mode::Chat => launch.add(["app-server"]),
+    }
+    configure(start, host, &own, &mut launch);
+    match start.mode {
+        Mode::Terminal => {
+            launch.add(own.typed().chain(["--"]).chain(host.resume.as_deref()));
+            launch.arguments.extend(launch.message.take());
+        }
+        Mode::Task => task(host, own, &mut launch),
+        Mode::Chat => chat(host, own, &mut launch),
+    }
+    launch
+}
+
+fn task(host: &Host, mut own: Arguments, launch: &mut Launch) {
+    let raw = !own.take("--json --experimental-json").is_empty();
+    own.take("--skip-git-repo-check");
+    // Else a resumed thread works in the directory that it had on its last host.
+    if !own.has("-C --cd") {
+        launch.add(["-C", "."]);
+    }
+    launch.add(own.typed().chain(["--skip-git-repo-check", "--json"]));
+    match &host.resume {
+        Some(id) => launch.add(["resume", "--", id]),
+        None => launch.add(["--"]),
+    }
+    let argument = launch.message.take_if(|_| raw);
+    launch.no_stdin = argument.is_some();
+    launch.add([argument.as_deref().unwrap_or("-")]);
+    if !raw {
+        launch.dialogue = Some(Box::new(Exec));
+    }
+}
+
+/// The server takes as parameters of a thread what the others take as options.
+fn chat(host: &Host, mut own: Arguments, launch: &mut Launch) {
+    let mut thread = json!({
+        "cwd": own.take_value("-C --cd").as_ref().or_else(|| host.trusted.first()),
+        "model": own.take_value("-m --model"),
+        "sandbox": own.take_value("-s --sandbox"),
+        "approvalPolicy": own.take_value("-a --ask-for-approval"),
+    });
+    if !own.take("--dangerously-bypass-approvals-and-sandbox --yolo").is_empty() {
+        thread["sandbox"] = "danger-full-access".into();
+        thread["approvalPolicy"] = "never".into();
+    }
+    if !own.take("--approve-for-me").is_empty() {
+        thread["approvalsReviewer"] = "auto_review".into();
+    }
+    if !own.take("--search").is_empty() {
+        launch.add(["-c", "web_search=live"]);
+    }
+    own.take("--skip-git-repo-check");
+    launch.arguments.extend(own.take("-c --config --enable --disable --strict-config"));
+    for option in own.options {
+        launch
+            .notes
+            .push(format!("a chat with Codex ignores {}. Use `-c KEY=VALUE`, or a terminal.", option.name));
+    }
+    launch.dialogue = Some(Box::new(Server::new(thread, host.resume.clone())));
+}
+
+/// A string of JSON is one of TOML too.
+pub(super) fn quoted(text: &str) -> Value {
+    text.into()
+}
+
+fn configure(start: &Start, host: &Host, own: &Arguments, launch: &mut Launch) {
+    let personal = configuration(&start.dir, host.read);
+    let trusted: Vec<_> =
+        host.trusted.iter().map(|it| format!("{}={{trust_level=\"trusted\"}}", quoted(it))).collect();
+    let mut settings = vec![
+        // The daemon would carry the session out of the runner.
+        "features.daemon_auto_start=false".to_owned(),
+        "check_for_update_on_startup=false".to_owned(),
+        "tui.resume_cwd=current".to_owned(),
+        format!("projects={{{}}}", trusted.join(",")),
+    ];
+    settings.extend(start.model.as_ref().map(|model| format!("model={}", quoted(model))));
+    let mentioned = |key| own.typed().any(|word| word.contains(key));
+    if start.mode == Mode::Terminal {
+        let filter = (host.env)("RUST_LOG");
+        settings.push(format!("log_dir={}", quoted(&files::shown(&start.dir, crate::status::FOLDER))));
+        launch.env.push(("RUST_LOG", format!("{},{}", filter.as_deref().unwrap_or("error"), status::FILTER)));
+        // Our filter is not meant for the programs that the agent runs.
+        if filter.is_none()
+            && !personal.contains("shell_environment_policy")
+            && !mentioned("shell_environment_policy")
+        {
+            settings.push("shell_environment_policy.exclude=[\"RUST_LOG\"]".to_owned());
+        }
+    }
+    settings.extend(provider::settings(start, host, own, &personal, launch));
+    launch.add(settings.iter().flat_map(|setting| ["-c", setting]));
+}

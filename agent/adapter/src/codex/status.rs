@@ -1,0 +1,52 @@
+//! What the log of Codex's terminal knows and its transcript does not: open questions and retries.
+
+use crate::Activity;
+use crate::reader::PERMISSION;
+use crate::status::parse_ms;
+
+pub(super) const LOG: &str = "run/codex-tui.log";
+/// These two write names of events and times, no content.
+pub(super) const FILTER: &str = "codex_app_server::outgoing_message=trace,codex_core::responses_retry=warn";
+
+/// Unknown leaves it to the transcript, also if a later version words its log differently.
+pub(super) fn activity(log: &str, now_ms: u64) -> Activity {
+    let (mut events, mut retry) = (Vec::new(), None);
+    for line in log.lines() {
+        if let Some(event) = word_after(line, "app-server event: ") {
+            events.push(event);
+        } else if line.contains("responses_retry") {
+            retry = retry_at(line).map(|until| (until, events.len()));
+        }
+    }
+    // A question is not logged itself. It shows as a change of status after the start of an item, and not at the edge
+    // of a turn.
+    let open = events.rsplit(|event| *event == "serverRequest/resolved").next().unwrap_or(&[]);
+    let is_edge =
+        |at: usize| open.get(at).is_some_and(|event| event.starts_with("turn/") || *event == "error");
+    if open
+        .windows(2)
+        .enumerate()
+        .any(|(at, pair)| pair == ["item/started", "thread/status/changed"] && !is_edge(at + 2))
+    {
+        return Activity::Waiting { what: PERMISSION.into() };
+    }
+    let count = |from: usize, name| events[from..].iter().filter(|event| **event == name).count();
+    match retry {
+        // The request for a title is a turn too, and ends with a new name.
+        Some((until, from))
+            if until > now_ms && count(from, "turn/completed") <= count(from, "thread/name/updated") =>
+        {
+            Activity::Throttled { until_ms: Some(until) }
+        }
+        _ => Activity::Unknown,
+    }
+}
+
+fn word_after<'a>(line: &'a str, mark: &str) -> Option<&'a str> {
+    line.split_once(mark)?.1.split(' ').next()
+}
+
+fn retry_at(line: &str) -> Option<u64> {
+    let delay: jiff::SignedDuration = word_after(line, " delay=")?.parse().ok()?;
+    parse_ms(line.split(' ').next()?)?.checked_add(delay.as_millis().try_into().ok()?)
+}

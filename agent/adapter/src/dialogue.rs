@@ -1,0 +1,139 @@
+//! A program's side of a task or chat, as a state machine: lines of JSON in, effects out. `drive` carries them out.
+
+use serde_json::{Value, json};
+
+use crate::said::{self, Loose};
+use crate::{Activity, Said};
+
+pub(crate) trait Dialogue {
+    fn begin(&mut self) -> Vec<Effect>;
+
+    fn hear(&mut self, line: &Value) -> Vec<Effect>;
+
+    /// Begins a turn. Only after [`Effect::Ready`].
+    fn tell(&mut self, message: &str) -> Vec<Effect>;
+
+    /// `answers` has one for each part of the question, or is empty if nobody can answer.
+    fn answer(&mut self, _request: &Value, _answers: &[String]) -> Vec<Effect> {
+        Vec::new()
+    }
+
+    /// About twice a second during a turn.
+    fn tick(&mut self) -> Vec<Effect> {
+        Vec::new()
+    }
+
+    /// The program takes one message. It is started again for the next.
+    fn is_single(&self) -> bool {
+        false
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// A line for the program.
+    Send(String),
+    Show(Said),
+    /// A line for a transcript that we write ourselves.
+    Record(&'static str, Value),
+    Identify(String),
+    /// Working or throttled.
+    Busy(Activity),
+    Ask(Question),
+    /// The question with this id needs no answer any more.
+    Withdraw(Value),
+    /// For the next message; with the error that ended the last turn.
+    Ready(Option<String>),
+    /// There is no way on.
+    GiveUp(String),
+}
+
+impl Effect {
+    pub(crate) fn send(line: &Value) -> Effect {
+        Effect::Send(line.to_string())
+    }
+
+    pub(crate) fn note(text: &str) -> Effect {
+        Effect::Show(Said::note(text))
+    }
+
+    /// A request of JSON-RPC. No method is called twice at a time, so its name serves as the id.
+    pub(crate) fn call(method: &str, params: &Value) -> Effect {
+        Effect::send(&json!({"jsonrpc": "2.0", "id": method, "method": method, "params": params}))
+    }
+
+    pub(crate) fn reply(request: &Value, result: &Value) -> Effect {
+        Effect::send(&json!({"jsonrpc": "2.0", "id": request["id"], "result": result}))
+    }
+
+    /// A request without a reply would make the program wait for ever.
+    pub(crate) fn unknown_method(request: &Value) -> Effect {
+        let error = json!({"code": -32601, "message": "Method not found"});
+        Effect::send(&json!({"jsonrpc": "2.0", "id": request["id"], "error": error}))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Question {
+    pub(crate) id: Value,
+    /// The line that asked.
+    pub(crate) request: Value,
+    /// Each is answered by one typed line.
+    pub(crate) parts: Vec<Part>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Part {
+    /// What the session waits for.
+    pub(crate) what: String,
+    /// Uncut: people must see all that they allow.
+    pub(crate) shown: String,
+    options: Vec<String>,
+}
+
+impl Part {
+    pub(crate) fn permission(call: &str) -> Part {
+        let shown = format!("? Allow {}\n  Type yes, always or no.", said::cut(call, usize::MAX));
+        Part { what: said::one_line(&format!("permission for {call}")), shown, options: Vec::new() }
+    }
+
+    /// From `{question, options: [{label}]}`.
+    pub(crate) fn choice(question: &Value) -> Part {
+        let text = question["question"].text();
+        let options: Vec<_> =
+            question["options"].list().iter().map(|it| it["label"].text().to_owned()).collect();
+        let listed: String =
+            (1..).zip(&options).map(|(number, label)| format!("  {number}. {label}\n")).collect();
+        let shown = said::cut(&format!("? {text}\n{listed}  Type a number or your own answer."), usize::MAX);
+        Part { what: said::one_line(&format!("an answer to: {text}")), shown, options }
+    }
+
+    /// Numbers stand for their options.
+    pub(crate) fn resolve(&self, typed: &str) -> String {
+        let option =
+            |number: &str| self.options.get(number.trim().parse::<usize>().ok()?.checked_sub(1)?).cloned();
+        typed
+            .split(',')
+            .map(option)
+            .collect::<Option<Vec<_>>>()
+            .map_or_else(|| typed.to_owned(), |all| all.join(", "))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Verdict {
+    Once,
+    Always,
+    No,
+}
+
+impl Verdict {
+    /// Only a clear yes allows.
+    pub(crate) fn of(answers: &[String]) -> Verdict {
+        match answers.concat().trim().to_lowercase().as_str() {
+            "y" | "yes" | "allow" => Verdict::Once,
+            "always" => Verdict::Always,
+            _ => Verdict::No,
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! What a person brings along to every host: instructions, settings, skills and the name for git. Never a login.
+
+pub(crate) mod json;
+mod secret;
+pub(crate) mod toml;
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Env, Error, Kind, Result, files, git};
+
+const BYTES_MAX: usize = 16 << 20;
+/// Links can make a small folder look endless.
+const VISITS_MAX: usize = 20_000;
+/// Then for each file a line `LENGTH x|- PATH` and its bytes.
+const MAGIC: &[u8] = b"stratavore home 1\n";
+/// Of such a line, without the path.
+const HEAD_MAX: usize = 12;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Home {
+    /// By their paths in the program's private home.
+    pub files: BTreeMap<String, HomeFile>,
+    /// What does not travel, each with the reason. No part of [`Home::to_bytes`].
+    pub left_out: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct HomeFile {
+    pub executable: bool,
+    pub bytes: Vec<u8>,
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    pattern.strip_prefix('*').map_or(pattern == name, |end| name.ends_with(end))
+}
+
+fn check(path: &str) -> Result<()> {
+    let root = path.split('/').next().unwrap_or(path);
+    let personal =
+        Kind::ALL.iter().flat_map(|kind| kind.adapter().facts().personal).any(|it| matches(it, root));
+    if files::is_safe(path) && (personal || path == git::IDENTITY) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "{path:?} is no place for personal settings. Launch with the cluster's version of stratavore"
+    )))
+}
+
+impl Home {
+    pub fn collect(kind: Kind, env: Env, cwd: &Path) -> Result<Home> {
+        let mut packer =
+            Packer { home: Home::default(), room: BYTES_MAX - MAGIC.len(), visits: 0, above: Vec::new() };
+        let identity = git::identity(env, cwd);
+        if !identity.is_empty() {
+            packer.add(git::IDENTITY, serde_json::json!(identity).to_string().into_bytes(), false).ok();
+        }
+        let facts = kind.adapter().facts();
+        if let Some(home) = facts.usual_home(env).map(|home| cwd.join(home)) {
+            let names = files::names(&home);
+            for name in facts.personal.iter().flat_map(|it| names.iter().filter(|name| matches(it, name))) {
+                packer.visit(&home.join(name), name);
+            }
+        }
+        // Codex also takes skills from the folder that several agents share.
+        let shared = env("HOME").map(|home| Path::new(&home).join(".agents/skills"));
+        if let Some(shared) = shared.filter(|path| kind == Kind::Codex && path.exists()) {
+            packer.visit(&shared, "skills");
+        }
+        Ok(packer.home)
+    }
+
+    /// The same files give the same bytes.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut all = MAGIC.to_vec();
+        for (path, HomeFile { executable, bytes }) in &self.files {
+            all.extend(
+                format!("{} {} {path}\n", bytes.len(), if *executable { 'x' } else { '-' }).as_bytes(),
+            );
+            all.extend(bytes);
+        }
+        all
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Result<Home> {
+        let damaged =
+            || Error::Invalid("the personal settings are damaged or of a newer version. Launch again".into());
+        let mut rest = bytes.strip_prefix(MAGIC).filter(|_| bytes.len() <= BYTES_MAX).ok_or_else(damaged)?;
+        let mut home = Home::default();
+        while !rest.is_empty() {
+            let (path, file) = next_file(&mut rest).ok_or_else(damaged)?;
+            check(path)?;
+            home.files.insert(path.to_owned(), file);
+        }
+        Ok(home)
+    }
+
+    /// Replaces files of the same names and leaves all others.
+    pub fn install(&self, dir: &Path) -> Result<()> {
+        self.files.keys().try_for_each(|path| check(path))?;
+        self.files.iter().try_for_each(|(path, file)| {
+            files::write(dir, path, &file.bytes, if file.executable { 0o700 } else { 0o600 })
+        })
+    }
+}
+
+fn next_file<'a>(rest: &mut &'a [u8]) -> Option<(&'a str, HomeFile)> {
+    let head = rest.split_off(..=rest.iter().position(|byte| *byte == b'\n')?)?;
+    let mut words = str::from_utf8(head).ok()?.trim_end_matches('\n').splitn(3, ' ');
+    let bytes = rest.split_off(..words.next()?.parse().ok()?)?.to_vec();
+    let executable = words.next()? == "x";
+    Some((words.next()?, HomeFile { executable, bytes }))
+}
+
+struct Packer {
+    home: Home,
+    room: usize,
+    visits: usize,
+    /// The real paths of the folders that are being walked.
+    above: Vec<PathBuf>,
+}
+
+const TOO_MUCH: &str = "beyond 16 MiB or 20,000 files";
+const UNREADABLE: &str = "cannot be read";
+
+impl Packer {
+    fn visit(&mut self, source: &Path, path: &str) {
+        self.visits += 1;
+        if let Err(why) = self.pack(source, path) {
+            self.home.left_out.push(format!("{} ({why})", path.escape_debug()));
+        }
+    }
+
+    fn pack(&mut self, source: &Path, path: &str) -> Result<(), &'static str> {
+        let real = source.canonicalize().map_err(|_| UNREADABLE)?;
+        let about = real.metadata().map_err(|_| UNREADABLE)?;
+        if !files::is_safe(path) {
+            return Err("a control character in its name");
+        } else if secret::is_file(path) || secret::is_file(&real.to_string_lossy()) {
+            return Err("may hold a login");
+        } else if self.above.iter().any(|folder| folder.starts_with(&real)) {
+            return Err("a link to a folder above it");
+        } else if self.visits > VISITS_MAX || about.len() > self.room as u64 {
+            return Err(TOO_MUCH);
+        } else if about.is_dir() {
+            real.read_dir().map_err(|_| UNREADABLE)?;
+            self.above.push(real.clone());
+            // `.system` has the skills that Codex brings itself.
+            for name in
+                files::names(&real).iter().filter(|name| ![".git", ".system"].contains(&name.as_str()))
+            {
+                self.visit(&real.join(name), &format!("{path}/{name}"));
+            }
+            self.above.pop();
+            return Ok(());
+        }
+        let mut bytes = files::read(&real).ok_or(UNREADABLE)?;
+        let mut removed = Vec::new();
+        if path == "settings.json" {
+            bytes = json::without_logins(&bytes, &mut removed).ok_or("not a JSON object")?.into_bytes();
+        } else if path.ends_with(".toml") && !path.starts_with("skills/") {
+            bytes = toml::without_logins(&decode(&bytes), &mut removed).ok_or("not TOML")?.into_bytes();
+        }
+        self.home.left_out.extend(removed.iter().map(|key| format!("{path}: {key} (may hold a login)")));
+        self.add(path, bytes, about.permissions().mode() & 0o100 != 0)
+    }
+
+    fn add(&mut self, path: &str, bytes: Vec<u8>, executable: bool) -> Result<(), &'static str> {
+        self.room = self.room.checked_sub(HEAD_MAX + path.len() + bytes.len()).ok_or(TOO_MUCH)?;
+        self.home.files.entry(path.to_owned()).or_insert(HomeFile { executable, bytes });
+        Ok(())
+    }
+}
+
+/// Text as editors save it.
+fn decode(bytes: &[u8]) -> String {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    }
+}
+
+/// The length of the string that `text` begins with, quotes included.
+fn string_length(text: &str, quote: &str) -> Option<usize> {
+    let mut at = quote.len();
+    while !text.as_bytes().get(at..)?.starts_with(quote.as_bytes()) {
+        at += if quote.starts_with('"') && text.as_bytes().get(at) == Some(&b'\\') { 2 } else { 1 };
+    }
+    Some(at + quote.len())
+}

@@ -1,0 +1,57 @@
+//! What a request says about its conversation, in whichever of the three APIs.
+
+use serde_json::Value;
+
+#[derive(Debug, Default)]
+pub(crate) struct Conversation<'a> {
+    /// The newest thing that the person wrote.
+    pub(crate) message: &'a str,
+    /// Tools called since then.
+    pub(crate) calls: usize,
+    /// Tools on offer, each with its namespace.
+    pub(crate) tools: Vec<(&'a str, Option<&'a str>)>,
+    pub(crate) wants_json: bool,
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+impl<'a> Conversation<'a> {
+    pub(crate) fn of(body: &'a Value) -> Self {
+        let mut found = Conversation { message: body["input"].as_str().unwrap_or(""), ..Self::default() };
+        found.offer(&body["tools"], None);
+        found.wants_json =
+            ["text", "output_config"].iter().any(|key| body[key]["format"]["type"] == "json_schema");
+        for item in list(&body["messages"]).iter().chain(list(&body["input"])) {
+            found.offer(&item["tools"], None);
+            let blocks = list(&item["content"]);
+            found.calls += list(&item["tool_calls"]).len()
+                + blocks.iter().filter(|block| block["type"] == "tool_use").count()
+                + usize::from(item["type"] == "function_call" || item["type"] == "custom_tool_call");
+            let texts = blocks.iter().map(|block| &block["text"]).chain([&item["content"]]);
+            // The programs put what they add themselves between tags.
+            let added = |text: &str| text.starts_with('<') && text.ends_with('>');
+            if item["role"] == "user"
+                && let Some(text) = texts.filter_map(Value::as_str).map(str::trim).rfind(|text| !added(text))
+            {
+                (found.message, found.calls) = (text, 0);
+            }
+            // How Codex hands a sub-agent its task.
+            if let [head, task] = blocks
+                && head["text"].as_str().is_some_and(|text| text.starts_with("Message Type: NEW_TASK"))
+            {
+                (found.message, found.calls) = (task["encrypted_content"].as_str().unwrap_or(""), 0);
+            }
+        }
+        found
+    }
+
+    fn offer(&mut self, tools: &'a Value, namespace: Option<&'a str>) {
+        for tool in list(tools) {
+            let name = tool.get("function").unwrap_or(tool)["name"].as_str();
+            self.tools.extend(name.map(|name| (name, namespace)));
+            self.offer(&tool["tools"], name);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! As much of HTTP/1.1 as the programs need: one request a connection.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::time::SystemTime;
+
+use serde_json::json;
+
+use crate::Request;
+
+const REQUEST_MAX: u64 = 256 << 20;
+
+pub(crate) fn read(stream: &TcpStream) -> io::Result<Request> {
+    let mut input = BufReader::new(stream.take(REQUEST_MAX));
+    let path = line(&mut input)?.split(' ').nth(1).ok_or(io::ErrorKind::InvalidData)?.to_owned();
+    let mut headers = BTreeMap::new();
+    while let Some((name, value)) = line(&mut input)?.split_once(':') {
+        headers.insert(name.to_ascii_lowercase(), value.trim().to_owned());
+    }
+    let mut body = Vec::new();
+    if headers.contains_key("transfer-encoding") {
+        while let length @ 1.. = u64::from_str_radix(&line(&mut input)?, 16).map_err(io::Error::other)? {
+            input.by_ref().take(length).read_to_end(&mut body)?;
+            line(&mut input)?;
+        }
+        line(&mut input)?;
+    } else if let Some(length) = headers.get("content-length") {
+        input.take(length.parse().map_err(io::Error::other)?).read_to_end(&mut body)?;
+    }
+    let body = String::from_utf8_lossy(&body).into_owned();
+    Ok(Request { at: SystemTime::now(), path, headers, body, input_tokens: 0, output_tokens: 0 })
+}
+
+fn line(input: &mut impl BufRead) -> io::Result<String> {
+    input.lines().next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
+}
+
+pub(crate) fn write(mut stream: &TcpStream, status: u16, headers: &str, body: &str) -> io::Result<()> {
+    let head =
+        format!("HTTP/1.1 {status} Stub\r\n{headers}\r\nconnection: close\r\ncontent-length: {}", body.len());
+    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+}
+
+pub(crate) fn refuse(stream: &TcpStream, status: u16, after: Option<u64>) -> io::Result<()> {
+    let kind = match status {
+        401 => "authentication_error",
+        429 => "rate_limit_error",
+        529 => "overloaded_error",
+        500.. => "api_error",
+        _ => "invalid_request_error",
+    };
+    let body =
+        json!({"type": "error", "error": {"type": kind, "message": format!("The stub answers {status}.")}});
+    let after = after.map(|seconds| format!("\r\nretry-after: {seconds}")).unwrap_or_default();
+    write(stream, status, &format!("content-type: application/json{after}"), &body.to_string())
+}

@@ -1,0 +1,118 @@
+//! Scripts. The number of tool calls since the message tells where one stands, so the stub needs no state.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::conversation::Conversation;
+
+#[derive(Debug, Default)]
+pub(crate) struct Answer {
+    pub(crate) wait: Duration,
+    /// Status and `retry-after`.
+    pub(crate) refusal: Option<(u16, Option<u64>)>,
+    pub(crate) text: String,
+    pub(crate) call: Option<Call>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(crate) name: &'static str,
+    pub(crate) namespace: Option<String>,
+    /// A string for tools that take free text.
+    pub(crate) input: Value,
+}
+
+const CALLS: [&str; 3] = ["run", "agent", "ask"];
+
+pub(crate) fn answer(conversation: &Conversation) -> Answer {
+    // A request for a title quotes the script.
+    if conversation.wants_json {
+        return Answer { text: json!({"title": "A title"}).to_string(), ..Answer::default() };
+    }
+    // A typed prompt and a first message arrive as two paragraphs.
+    let mut scripts = conversation.message.rsplit("\n\n").map(steps);
+    let steps = scripts.find(|steps| !steps.is_empty()).unwrap_or_default();
+    if steps.is_empty() {
+        return Answer { text: format!("Heard: {}", conversation.message), ..Answer::default() };
+    }
+    let due = steps.split_inclusive(|(verb, _)| CALLS.contains(verb)).nth(conversation.calls).unwrap_or(&[]);
+    let (mut answer, mut lines) = (Answer::default(), Vec::new());
+    for &(verb, text) in due {
+        if play(verb, text, conversation, &mut answer, &mut lines).is_none() {
+            return Answer { text: format!("The stub cannot play `{verb}: {text}` here."), ..answer };
+        }
+    }
+    if answer.call.is_none() && due.last().is_none_or(|(verb, _)| *verb != "say") {
+        lines.push("Done.");
+    }
+    Answer { text: lines.join("\n"), ..answer }
+}
+
+fn steps(script: &str) -> Vec<(&str, &str)> {
+    script
+        .split(" ;; ")
+        .filter_map(|step| step.trim().split_once(": "))
+        .filter(|(verb, _)| CALLS.contains(verb) || ["say", "wait", "status"].contains(verb))
+        .collect()
+}
+
+fn play<'a>(
+    verb: &str,
+    text: &'a str,
+    conversation: &Conversation,
+    answer: &mut Answer,
+    lines: &mut Vec<&'a str>,
+) -> Option<()> {
+    match verb {
+        "say" => lines.push(text),
+        "wait" => {
+            answer.wait = answer.wait.checked_add(Duration::try_from_secs_f64(text.parse().ok()?).ok()?)?
+        }
+        "status" => {
+            let mut words = text.split_whitespace();
+            answer.refusal =
+                Some((words.next()?.parse().ok()?, words.next().map(str::parse).transpose().ok()?));
+        }
+        _ => {
+            let offered = |(name, input)| {
+                let (_, namespace) = conversation.tools.iter().find(|(tool, _)| *tool == name)?;
+                Some(Call { name, namespace: namespace.map(str::to_owned), input })
+            };
+            answer.call = Some(tools_for(verb, text).into_iter().find_map(offered)?);
+        }
+    }
+    Some(())
+}
+
+/// The tools of all programs that do what a step asks for.
+fn tools_for(verb: &str, text: &str) -> Vec<(&'static str, Value)> {
+    match verb {
+        "run" => {
+            let shell = json!({"command": text, "description": "A step of the script"});
+            let command = json!({"cmd": text, "login": false, "yield_time_ms": 30_000});
+            let code = format!(
+                "// @exec: {{\"yield_time_ms\": 60000}}\ntext((await tools.exec_command({command})).output)"
+            );
+            vec![("Bash", shell.clone()), ("bash", shell), ("exec_command", command), ("exec", code.into())]
+        }
+        "agent" => {
+            let task = |kind| json!({"description": "A part", "prompt": text, "subagent_type": kind});
+            let spawn = json!({"task_name": "part", "message": text});
+            vec![("Agent", task("general-purpose")), ("task", task("general")), ("spawn_agent", spawn)]
+        }
+        _ => {
+            let options = ["Yes", "No"].map(|label| json!({"label": label, "description": label}));
+            let with = |key: &str, value: Value| json!({"questions": [{"question": text, "header": "Question", "options": options, key: value}]});
+            vec![
+                ("AskUserQuestion", with("multiSelect", false.into())),
+                ("question", with("multiple", false.into())),
+                ("request_user_input", with("id", "question".into())),
+                (
+                    "request_user_input_async",
+                    json!({"questions": [{"title": text, "options": ["Yes", "No"]}]}),
+                ),
+            ]
+        }
+    }
+}

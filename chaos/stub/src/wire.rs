@@ -1,0 +1,127 @@
+//! An answer in the words of each API.
+
+use serde_json::{Value, json};
+
+use crate::script::Answer;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Api {
+    Messages,
+    Responses,
+    Completions,
+}
+
+impl Api {
+    pub(crate) fn of(path: &str) -> Option<Api> {
+        match path.split('?').next()?.rsplit('/').next()? {
+            "messages" => Some(Api::Messages),
+            "responses" => Some(Api::Responses),
+            "completions" => Some(Api::Completions),
+            _ => None,
+        }
+    }
+}
+
+pub(crate) struct Reply<'a> {
+    pub(crate) id: String,
+    pub(crate) request: &'a Value,
+    pub(crate) answer: Answer,
+    pub(crate) input: u64,
+    pub(crate) output: u64,
+}
+
+fn event(name: &str, mut data: Value) -> String {
+    data["type"] = name.into();
+    format!("event: {name}\ndata: {data}\n\n")
+}
+
+impl Reply<'_> {
+    /// In one piece, and as a stream of events.
+    pub(crate) fn written_for(&self, api: Api) -> (Value, String) {
+        match api {
+            Api::Messages => self.messages(),
+            Api::Responses => self.responses(),
+            Api::Completions => self.completions(),
+        }
+    }
+
+    fn messages(&self) -> (Value, String) {
+        let Reply { id, answer: Answer { text, call, .. }, .. } = self;
+        let mut message = json!({
+            "id": format!("msg_{id}"), "type": "message", "role": "assistant", "model": self.request["model"],
+            "content": [], "stop_reason": null, "usage": {"input_tokens": self.input, "output_tokens": 1},
+        });
+        // Each block as it starts, its delta, and whole.
+        let mut blocks = Vec::new();
+        if !text.is_empty() {
+            let block = |kind, text| json!({"type": kind, "text": text});
+            blocks.push([block("text", ""), block("text_delta", text), block("text", text)]);
+        }
+        if let Some(call) = call {
+            let block = |input: &Value| json!({"type": "tool_use", "id": format!("toolu_{id}"), "name": call.name, "input": input});
+            let delta = json!({"type": "input_json_delta", "partial_json": call.input.to_string()});
+            blocks.push([block(&json!({})), delta, block(&call.input)]);
+        }
+        let mut events = event("message_start", json!({"message": message}));
+        for (index, [start, delta, _]) in blocks.iter().enumerate() {
+            events += &event("content_block_start", json!({"index": index, "content_block": start}));
+            events += &event("content_block_delta", json!({"index": index, "delta": delta}));
+            events += &event("content_block_stop", json!({"index": index}));
+        }
+        message["content"] = blocks.into_iter().map(|[_, _, whole]| whole).collect();
+        message["stop_reason"] = if call.is_some() { "tool_use" } else { "end_turn" }.into();
+        message["usage"]["output_tokens"] = self.output.into();
+        let delta = json!({"stop_reason": message["stop_reason"], "stop_sequence": null});
+        events += &event("message_delta", json!({"delta": delta, "usage": message["usage"]}));
+        (message, events + &event("message_stop", json!({})))
+    }
+
+    fn responses(&self) -> (Value, String) {
+        let Reply { id, answer: Answer { text, call, .. }, input, output, .. } = self;
+        let mut items = Vec::new();
+        if !text.is_empty() {
+            let content = json!([{"type": "output_text", "text": text, "annotations": []}]);
+            items.push(json!({"type": "message", "id": format!("msg_{id}"), "role": "assistant", "content": content}));
+        }
+        if let Some(call) = call {
+            let mut item = match &call.input {
+                Value::String(code) => json!({"type": "custom_tool_call", "input": code}),
+                input => json!({"type": "function_call", "arguments": input.to_string()}),
+            };
+            item["call_id"] = format!("call_{id}").into();
+            item["name"] = call.name.into();
+            item["namespace"] = call.namespace.clone().into();
+            items.push(item);
+        }
+        let response = json!({
+            "id": format!("resp_{id}"), "object": "response", "status": "completed", "output": items,
+            "usage": {"input_tokens": input, "output_tokens": output, "total_tokens": input + output},
+        });
+        let mut events = event("response.created", json!({"response": {"id": response["id"]}}));
+        for (index, item) in items.iter().enumerate() {
+            events += &event("response.output_item.done", json!({"output_index": index, "item": item}));
+        }
+        events += &event("response.completed", json!({"response": response}));
+        (response, events)
+    }
+
+    fn completions(&self) -> (Value, String) {
+        let Reply { id, answer: Answer { text, call, .. }, input, output, .. } = self;
+        let mut message = json!({"role": "assistant", "content": text});
+        if let Some(call) = call {
+            let function = json!({"name": call.name, "arguments": call.input.to_string()});
+            message["tool_calls"] =
+                json!([{"index": 0, "id": format!("call_{id}"), "type": "function", "function": function}]);
+        }
+        let reason = if call.is_some() { "tool_calls" } else { "stop" };
+        let completion = |object: &str, key: &str| {
+            json!({
+                "id": format!("chatcmpl-{id}"), "object": object, "created": 0, "model": self.request["model"],
+                "choices": [{"index": 0, key: message, "finish_reason": reason}],
+                "usage": {"prompt_tokens": input, "completion_tokens": output, "total_tokens": input + output},
+            })
+        };
+        let events = format!("data: {}\n\ndata: [DONE]\n\n", completion("chat.completion.chunk", "delta"));
+        (completion("chat.completion", "message"), events)
+    }
+}

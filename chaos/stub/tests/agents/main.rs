@@ -1,0 +1,23 @@
+//! The adapters with the real programs, which deploy/agents.sh installs, against the stub.
+
+#![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
+
+mod acp;
+mod claude;
+mod codex;
+mod host;
+mod plain;
+
+use std::process::ExitCode;
+
+/// `run` needs a process of its own, so the tests start this binary again.
+#[test]
+#[ignore = "not a test: the process inside of a runner"]
+fn runner() {
+    let Ok(start) = std::env::var("TEST_START") else { return };
+    let code = stratavore_adapter::run(&serde_json::from_str(&start).unwrap()).unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        ExitCode::from(126)
+    });
+    std::process::exit((0..=255).find(|number| ExitCode::from(*number) == code).unwrap().into());
+}
