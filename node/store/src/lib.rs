@@ -1,1 +1,203 @@
-//! x
+//! The nodes' store of transcripts and checkpoints: streams of bytes that only grow, each with one writer.
+//! Every node holds a prefix of each. `docs/store.md` has the rules and formats.
+
+mod answer;
+mod archive;
+mod disk;
+mod majority;
+mod node;
+mod repair;
+mod search;
+mod store;
+mod streams;
+mod upkeep;
+mod wire;
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+pub use archive::ArchiveConfig;
+pub use store::Store;
+
+/// The most that one append takes and one read gives.
+pub const CHUNK_MAX: usize = 1 << 20;
+/// No request or answer between nodes is longer.
+pub const MESSAGE_MAX: usize = 3 << 20;
+/// Files of this name are searched, and are refused last when room runs out.
+pub const JOURNAL: &str = "journal";
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    Conflict(String),
+    #[error("this was deleted from the store, and its name cannot be used again")]
+    Deleted,
+    #[error("{0}")]
+    Full(String),
+    /// A write that ends so may still take effect. Every operation can be repeated.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    Io(String),
+}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        match error.kind() {
+            StorageFull | QuotaExceeded => Self::Full(format!("the store cannot write: {error}; make room")),
+            _ => Self::Io(format!("the store cannot use its files: {error}; check the node's disk")),
+        }
+    }
+}
+
+/// Names a stream. Scope and file have 1 to 128 characters of `A-Za-z0-9._-`.
+#[derive(
+    Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message, serde::Serialize, serde::Deserialize,
+)]
+pub struct Key {
+    #[prost(string, tag = "1")]
+    pub scope: String,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(string, tag = "3")]
+    pub file: String,
+}
+
+impl Key {
+    pub fn new(scope: impl Into<String>, epoch: u64, file: impl Into<String>) -> Self {
+        Self { scope: scope.into(), epoch, file: file.into() }
+    }
+
+    pub fn check(&self) -> Result<()> {
+        check_name(&self.scope).and_then(|()| check_name(&self.file))
+    }
+
+    /// Where it lies below `streams/`, on a node and in the archive.
+    pub fn path(&self) -> String {
+        // With something in front, `..` is a name like any other.
+        match self.is_scope() {
+            true => format!("s-{}", self.scope),
+            false => format!("s-{}/{}-{}", self.scope, self.epoch, self.file),
+        }
+    }
+
+    fn from_path(path: &str) -> Option<Self> {
+        let rest = path.strip_prefix("s-")?;
+        let key = match rest.split_once('/') {
+            None => Self::of_scope(rest),
+            Some((scope, name)) => {
+                let (epoch, file) = name.split_once('-')?;
+                Self::new(scope, epoch.parse().ok()?, file)
+            }
+        };
+        (key.check_stream_or_scope().is_ok() && key.path() == path).then_some(key)
+    }
+
+    /// Stands for a whole scope, and sorts before its streams.
+    fn of_scope(scope: &str) -> Self {
+        Self::new(scope, 0, "")
+    }
+
+    fn is_scope(&self) -> bool {
+        self.epoch == 0 && self.file.is_empty()
+    }
+
+    fn check_stream_or_scope(&self) -> Result<()> {
+        if self.is_scope() { check_name(&self.scope) } else { self.check() }
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}/{}/{}", self.scope, self.epoch, self.file)
+    }
+}
+
+fn check_name(name: &str) -> Result<()> {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if (1..=128).contains(&name.len()) && name.bytes().all(allowed) {
+        return Ok(());
+    }
+    let shown: String = name.chars().take(140).collect();
+    Err(Error::Invalid(format!(
+        "{shown:?} is no name for the store; use 1 to 128 characters of A-Za-z0-9._-"
+    )))
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Stream {
+    pub key: Key,
+    pub length: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Hit {
+    pub scope: String,
+    pub excerpt: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Status {
+    /// This node counts for majorities (S4).
+    pub whole: bool,
+    /// What the streams take on this node's disk.
+    pub bytes: u64,
+    pub bytes_max: u64,
+    /// Before compression; 0 without an archive.
+    pub unarchived_bytes: u64,
+    /// This node's trouble with the archive, or else the leader's.
+    pub archive_error: Option<String>,
+}
+
+/// What the store needs to know of the cluster. All but `call` are asked often and must not wait.
+pub trait Cluster: Send + Sync + 'static {
+    fn me(&self) -> u64;
+    /// Two sets during a joint change, none while unknown.
+    fn voters(&self) -> Vec<Vec<u64>>;
+    fn is_leader(&self) -> bool;
+    /// The replicated state says that nothing was ever stored. No peer is called meanwhile.
+    fn is_unused(&self) -> bool;
+    /// The newest last.
+    fn archive_keys(&self) -> Vec<[u8; 32]>;
+    /// Carries `request` to [`Store::answer`] of another node.
+    fn call(&self, node: u64, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+}
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    pub dir: PathBuf,
+    pub bytes_max: u64,
+    pub archive: Option<ArchiveConfig>,
+    /// The searchable text of one line of a journal, which comes without its line end.
+    pub text_of: fn(&[u8]) -> Option<String>,
+}
+
+/// The store's times. Only tests need others than the default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Pace {
+    /// Between two rounds of repair. The other loops count in these.
+    pub round: Duration,
+    /// How long an operation goes on trying after failures.
+    pub patience: Duration,
+    /// How long a node may take to answer.
+    pub call: Duration,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self {
+            round: Duration::from_secs(1),
+            patience: Duration::from_secs(5),
+            call: Duration::from_secs(10),
+        }
+    }
+}

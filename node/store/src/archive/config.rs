@@ -1,0 +1,147 @@
+//! From the archive's address and options to a client.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStore, RetryConfig};
+
+use crate::{Error, Result};
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct ArchiveConfig {
+    /// `s3://bucket/prefix`, `gs://…`, `az://…` or `file:///directory`.
+    pub url: String,
+    /// As the crate `object_store` names them: `endpoint`, `region`, `access_key_id` and so on.
+    pub options: Vec<(String, String)>,
+}
+
+/// Without the values of options, which may be secrets.
+impl fmt::Debug for ArchiveConfig {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<_> = self.options.iter().map(|(name, _)| name).collect();
+        formatter.debug_struct("ArchiveConfig").field("url", &self.url).field("options", &names).finish()
+    }
+}
+
+enum Service {
+    Amazon(Vec<(AmazonS3ConfigKey, String)>),
+    Google(Vec<(GoogleConfigKey, String)>),
+    Azure(Vec<(AzureConfigKey, String)>),
+}
+
+impl ArchiveConfig {
+    /// Checks the address and the names of the options, without network or disk.
+    pub fn check(&self) -> Result<()> {
+        match (self.directory(), self.options.first()) {
+            (None, _) => self.parse().map(drop),
+            (Some(_), Some((name, _))) => Err(unknown_option(name)),
+            (Some(_), None) => Ok(()),
+        }
+    }
+
+    pub(super) fn directory(&self) -> Option<PathBuf> {
+        self.url.strip_prefix("file://").filter(|path| path.starts_with('/')).map(PathBuf::from)
+    }
+
+    fn parse(&self) -> Result<(Service, &str, Path)> {
+        // The address is not repeated: somebody may have put a password into it.
+        let invalid = || {
+            Error::Invalid(
+                "the archive's address is not understood; write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
+                 az://CONTAINER/PREFIX or file:///DIRECTORY"
+                    .into(),
+            )
+        };
+        let (scheme, rest) = self.url.split_once("://").ok_or_else(invalid)?;
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        if crate::check_name(bucket).is_err() || prefix.contains(['?', '#']) {
+            return Err(invalid());
+        }
+        let service = match scheme {
+            "s3" => Service::Amazon(self.typed_options()?),
+            "gs" => Service::Google(self.typed_options()?),
+            "az" => Service::Azure(self.typed_options()?),
+            _ => return Err(invalid()),
+        };
+        Ok((service, bucket, Path::parse(prefix).map_err(|_| invalid())?))
+    }
+
+    fn typed_options<K: FromStr>(&self) -> Result<Vec<(K, String)>> {
+        let mut typed = Vec::new();
+        for (name, value) in &self.options {
+            let name = name.to_ascii_lowercase();
+            if name.trim_end_matches("_url").ends_with("endpoint") && !name.contains("use_") {
+                if !value.starts_with("http://") && !value.starts_with("https://") || value.contains(' ') {
+                    return Err(Error::Invalid(format!(
+                        "the archive's {name} is no address; write https://HOST"
+                    )));
+                }
+                // Who writes `http://` means it.
+                let plain = "allow_http".parse().ok().filter(|_| value.starts_with("http://"));
+                typed.splice(..0, plain.map(|key| (key, "true".to_owned())));
+            }
+            typed.push((name.parse().map_err(|_| unknown_option(&name))?, value.clone()));
+        }
+        Ok(typed)
+    }
+
+    /// Blocks: it reads the system's certificates.
+    pub(super) fn connect(&self) -> Result<Arc<dyn ObjectStore>> {
+        if let Some(dir) = self.directory() {
+            let files = LocalFileSystem::new_with_prefix(dir).map_err(|error| self.trouble(&error))?;
+            return Ok(Arc::new(files.with_fsync(true).with_automatic_cleanup(true)));
+        }
+        let (service, bucket, prefix) = self.parse()?;
+        // The loops try again by themselves, and say meanwhile what is wrong.
+        let retry =
+            RetryConfig { max_retries: 1, retry_timeout: Duration::from_secs(5), ..Default::default() };
+        // A login in the options must not be mixed with parts of another from the environment.
+        let has_login = self.options.iter().any(|(name, _)| name.to_ascii_lowercase().ends_with("_key"));
+        macro_rules! build {
+            ($builder:ty, $named:ident, $options:expr) => {{
+                let mut builder = if has_login { <$builder>::new() } else { <$builder>::from_env() };
+                for (key, value) in $options {
+                    builder = builder.with_config(key, value);
+                }
+                let client = builder.$named(bucket).with_retry(retry).build();
+                Arc::new(PrefixStore::new(client.map_err(|error| self.trouble(&error))?, prefix))
+            }};
+        }
+        Ok(match service {
+            Service::Amazon(options) => build!(AmazonS3Builder, with_bucket_name, options),
+            Service::Google(options) => build!(GoogleCloudStorageBuilder, with_bucket_name, options),
+            Service::Azure(options) => build!(MicrosoftAzureBuilder, with_container_name, options),
+        })
+    }
+
+    pub(super) fn trouble(&self, cause: &dyn fmt::Display) -> Error {
+        let cause = cause.to_string();
+        // Past its message, a server's refusal repeats the request with its token.
+        let mut cause = cause.split("</Message>").next().unwrap_or_default().replace(char::is_control, " ");
+        for (name, value) in &self.options {
+            let name = name.to_ascii_lowercase();
+            if value.len() >= 8 && ["key", "secret", "token"].iter().any(|word| name.contains(word)) {
+                cause = cause.replace(value, "…");
+            }
+        }
+        let refused = cause.contains("403 Forbidden") || cause.contains("401 Unauthorized");
+        let (what, next) = match refused {
+            true => ("refuses the login", "check its access key and that key's rights"),
+            false => ("cannot be used", "check that it exists and can be reached"),
+        };
+        Error::Unavailable(format!("the archive {} {what}: {cause:.500}; {next}", self.url))
+    }
+}
+
+fn unknown_option(name: &str) -> Error {
+    Error::Invalid(format!("this kind of archive has no option {name:?}; remove it or check its spelling"))
+}

@@ -1,0 +1,88 @@
+//! Makes room on this node by leaving streams to the archive, after reading them back from there.
+
+use std::sync::Arc;
+
+use super::object::{BLOCK, best};
+use super::{Archive, note};
+use crate::disk::unless_deleted;
+use crate::node::{Node, lock};
+use crate::wire::{Entry, State};
+use crate::{Error, JOURNAL, Key, Result};
+
+/// Percent of the bound at which eviction begins, well before the alarm at 80, and at which it ends.
+pub(super) const TIGHT: u64 = 70;
+const RELIEVED: u64 = 60;
+
+impl Node {
+    pub(super) async fn evict(self: &Arc<Self>, archive: &Archive) {
+        loop {
+            let outcome = self.make_room(archive).await;
+            note(&mut lock(&archive.notes).evict_error, &outcome);
+            lock(&archive.recent).retain(|reading| reading.at.elapsed() < self.pace.round * 10);
+            // A hurry lasts a little, since the leader may be the last to get the end of a turn.
+            lock(&archive.notes).hurried.retain(|_, at| at.elapsed() < self.pace.round * 2);
+            self.rest(if outcome.is_ok() { 1.0 } else { 5.0 }).await;
+        }
+    }
+
+    async fn make_room(self: &Arc<Self>, archive: &Archive) -> Result<()> {
+        let mut outcome = Ok(());
+        for Entry { key, state } in self.work(|node| Ok(node.spare())).await? {
+            match self.confirm(archive, &key, state).await {
+                Ok(()) => unless_deleted(self.work(move |node| node.disk.leave(&key, state.end)).await)?,
+                Err(Error::Deleted) => {}
+                Err(away @ Error::Unavailable(_)) => return Err(away),
+                Err(error) => outcome = Err(error),
+            }
+            if !self.work(|node| Ok(node.disk.is_tight(RELIEVED))).await? {
+                break;
+            }
+        }
+        outcome
+    }
+
+    /// What could go if room is needed: blobs before journals, and the oldest first.
+    fn spare(&self) -> Vec<Entry> {
+        if !self.disk.is_tight(TIGHT) {
+            return Vec::new();
+        }
+        let archived =
+            |entry: &Entry| entry.state.held() > 0 && entry.state.archived >= entry.state.end.offset;
+        let mut spare: Vec<_> = self.disk.changes(&mut 0).filter(archived).collect();
+        spare.sort_by_key(|entry| entry.key.file == JOURNAL);
+        spare
+    }
+
+    /// Reads from the archive all that this node holds of a stream. What is missing or damaged is put there again.
+    pub(super) async fn confirm(self: &Arc<Self>, archive: &Archive, key: &Key, own: State) -> Result<()> {
+        let (objects, mut point) = (archive.objects(key).await?, own.base);
+        while point.offset < own.end.offset {
+            let chunk = match best(&objects, point.offset) {
+                Some(object) => match archive.get(key, object).await {
+                    Err(Error::Io(why)) => {
+                        tracing::warn!(why, "uploading it again");
+                        let sound = self.fetch_all(key, object.start.offset, object.end.offset).await?;
+                        let new = archive.put(key, sound).await?;
+                        archive.remove(Vec::from_iter((new != object).then(|| object.path(key)))).await?;
+                        archive.get(key, new).await?
+                    }
+                    other => other?,
+                },
+                None => {
+                    // It may be missing because of a deletion that this node has not heard of.
+                    self.look(key).await?;
+                    let to = own.end.offset.min((point.offset / BLOCK + 1) * BLOCK);
+                    let new = archive.put(key, self.fetch_all(key, point.offset, to).await?).await?;
+                    archive.get(key, new).await?
+                }
+            };
+            point = point.after(&chunk.part(point.offset, own.end.offset - point.offset).bytes);
+        }
+        if point == own.end {
+            return Ok(());
+        }
+        Err(Error::Conflict(format!(
+            "the archive has other bytes of {key}; give each cluster a prefix of its own"
+        )))
+    }
+}

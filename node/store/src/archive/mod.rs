@@ -1,0 +1,231 @@
+//! The archive as one node sees it: the requests to it, and what the loops know of its health.
+
+mod config;
+mod evict;
+mod object;
+mod upload;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+pub use self::config::ArchiveConfig;
+use self::object::{Object, best};
+use crate::disk::unless_missing;
+use crate::node::{blocking, lock};
+use crate::wire::Chunk;
+use crate::{Cluster, Error, Key, Pace, Result};
+
+/// So many streams can be read side by side without fetching an object twice.
+const READERS: usize = 8;
+
+pub(crate) struct Archive {
+    config: ArchiveConfig,
+    cluster: Arc<dyn Cluster>,
+    client: OnceCell<Arc<dyn ObjectStore>>,
+    notes: Mutex<Notes>,
+    recent: Mutex<VecDeque<Reading>>,
+}
+
+#[derive(Default)]
+struct Notes {
+    /// Since when this node waits for the archive in order to become whole.
+    needed: Option<Instant>,
+    answered: bool,
+    /// This node has taken over all that the archive had.
+    adopted: bool,
+    hurried: BTreeMap<String, Instant>,
+    upload_error: Option<String>,
+    evict_error: Option<String>,
+    leader_error: Option<String>,
+}
+
+#[derive(Clone)]
+struct Reading {
+    key: Key,
+    objects: Arc<[Object]>,
+    chunk: Chunk,
+    at: Instant,
+}
+
+/// All that the archive has.
+#[derive(Default)]
+struct Contents {
+    streams: BTreeMap<Key, Vec<Object>>,
+    tombstones: BTreeSet<Key>,
+}
+
+impl Archive {
+    pub(crate) fn new(config: ArchiveConfig, cluster: Arc<dyn Cluster>) -> Self {
+        Self { config, cluster, client: OnceCell::new(), notes: Mutex::default(), recent: Mutex::default() }
+    }
+
+    /// Asks the loop to take over what the archive has, and says whether that is done.
+    pub(crate) fn need(&self) -> bool {
+        let mut notes = lock(&self.notes);
+        notes.needed.get_or_insert_with(Instant::now);
+        notes.adopted
+    }
+
+    /// Whether it has failed, or kept silent for half as long as operations wait.
+    pub(crate) fn is_away(&self, pace: Pace) -> bool {
+        let notes = lock(&self.notes);
+        let overdue = notes.needed.is_some_and(|since| since.elapsed() > pace.patience / 2);
+        notes.upload_error.is_some() || (overdue && !notes.answered)
+    }
+
+    pub(crate) fn hurry(&self, scope: &str) {
+        lock(&self.notes).hurried.insert(scope.to_owned(), Instant::now());
+    }
+
+    pub(crate) fn hear(&self, leader_error: Option<String>) {
+        lock(&self.notes).leader_error = leader_error;
+    }
+
+    pub(crate) fn own_error(&self) -> Option<String> {
+        let notes = lock(&self.notes);
+        notes.upload_error.as_ref().or(notes.evict_error.as_ref()).cloned()
+    }
+
+    pub(crate) fn error(&self) -> Option<String> {
+        let follows = !self.cluster.is_leader();
+        self.own_error().or_else(|| lock(&self.notes).leader_error.clone().filter(|_| follows))
+    }
+
+    async fn client(&self) -> Result<&Arc<dyn ObjectStore>> {
+        // A directory that is not mounted must not pass for an empty archive.
+        if let Some(dir) = self.config.directory() {
+            tokio::fs::metadata(dir).await.map_err(|error| self.config.trouble(&error))?;
+        }
+        let config = self.config.clone();
+        self.client.get_or_try_init(|| blocking(move || config.connect())).await
+    }
+
+    async fn list(&self, prefix: &str, mut each: impl FnMut(ObjectMeta)) -> Result<()> {
+        let mut listing = self.client().await?.list(Some(&prefix.into()));
+        while let Some(meta) = listing.try_next().await.map_err(|error| self.config.trouble(&error))? {
+            lock(&self.notes).answered = true;
+            each(meta);
+        }
+        Ok(())
+    }
+
+    async fn contents(&self) -> Result<Contents> {
+        let mut contents = Contents::default();
+        self.list("streams", |meta| {
+            if let Some((key, object)) = Object::listed(&meta) {
+                contents.streams.entry(key).or_default().push(object);
+            }
+        })
+        .await?;
+        // Second, since they are written first: what was half removed is seen with its tombstone.
+        self.list("deleted", |meta| {
+            let name =
+                meta.location.as_ref().strip_prefix("deleted/").and_then(|name| name.strip_suffix("/gone"));
+            contents.tombstones.extend(name.and_then(Key::from_path));
+        })
+        .await?;
+        Ok(contents)
+    }
+
+    async fn objects(&self, key: &Key) -> Result<Vec<Object>> {
+        let mut objects = Vec::new();
+        let each = |meta| objects.extend(Object::listed(&meta).map(|(_, object)| object));
+        self.list(&format!("streams/{}", key.path()), each).await?;
+        Ok(objects)
+    }
+
+    fn newest_key(&self) -> Result<[u8; 32]> {
+        let missing = || Error::Unavailable("the cluster has no key for its archive yet; try again".into());
+        self.cluster.archive_keys().pop().ok_or_else(missing)
+    }
+
+    async fn get(&self, key: &Key, object: Object) -> Result<Chunk> {
+        self.newest_key()?;
+        let client = self.client().await?;
+        let bytes = async { client.get(&object.path(key)).await?.bytes().await }.await;
+        let bytes = bytes.map_err(|error| self.config.trouble(&error))?;
+        let (key, secrets) = (key.clone(), self.cluster.archive_keys());
+        blocking(move || object.open(&key, &bytes, &secrets)).await
+    }
+
+    async fn put(&self, key: &Key, chunk: Chunk) -> Result<Object> {
+        let (name, secret) = (key.clone(), self.newest_key()?);
+        let (object, bytes) = blocking(move || Object::seal(&name, &chunk, &secret)).await?;
+        let put = self.client().await?.put(&object.path(key), bytes.into()).await;
+        put.map(|_| object).map_err(|error| self.config.trouble(&error))
+    }
+
+    async fn remove(&self, paths: Vec<Path>) -> Result<()> {
+        let mut removals = self.client().await?.delete_stream(stream::iter(paths).map(Ok).boxed());
+        while let Some(removal) = removals.next().await {
+            match removal {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(self.config.trouble(&error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the tombstone of a stream or scope, then removes all that it stands for.
+    async fn bury(&self, key: &Key) -> Result<()> {
+        let (objects, tombstones) = (format!("streams/{}", key.path()), format!("deleted/{}", key.path()));
+        let tombstone = Path::from(format!("{tombstones}/gone"));
+        let put = self.client().await?.put(&tombstone, "deleted\n".into()).await;
+        put.map_err(|error| self.config.trouble(&error))?;
+        let mut paths = Vec::new();
+        self.list(&objects, |meta| paths.push(meta.location)).await?;
+        if key.is_scope() {
+            self.list(&tombstones, |meta| paths.push(meta.location)).await?;
+            paths.retain(|path| *path != tombstone);
+        }
+        self.remove(paths).await?;
+        // No list shows the files that a killed node had half written.
+        if let Some(dir) = self.config.directory() {
+            unless_missing(tokio::fs::remove_dir_all(dir.join(objects)).await)?;
+        }
+        Ok(())
+    }
+
+    /// The bytes of an object that has `offset`; empty if there is none.
+    pub(crate) async fn read(&self, key: &Key, offset: u64) -> Result<Chunk> {
+        let known = lock(&self.recent).iter().find(|reading| reading.key == *key).cloned();
+        if let Some(known) = known {
+            if (known.chunk.start.offset..known.chunk.end_offset()).contains(&offset) {
+                return Ok(known.chunk);
+            }
+            // Fails if objects were joined or added since they were listed.
+            if let Ok(Some(chunk)) = self.read_among(key, offset, known.objects).await {
+                return Ok(chunk);
+            }
+        }
+        Ok(self.read_among(key, offset, self.objects(key).await?.into()).await?.unwrap_or_default())
+    }
+
+    async fn read_among(&self, key: &Key, offset: u64, objects: Arc<[Object]>) -> Result<Option<Chunk>> {
+        let Some(object) = best(&objects, offset) else { return Ok(None) };
+        let chunk = self.get(key, object).await?;
+        let mut recent = lock(&self.recent);
+        recent.retain(|reading| reading.key != *key);
+        recent.push_front(Reading { key: key.clone(), objects, chunk: chunk.clone(), at: Instant::now() });
+        recent.truncate(READERS);
+        Ok(Some(chunk))
+    }
+}
+
+/// Keeps the outcome for `status`, and logs a trouble once.
+fn note(slot: &mut Option<String>, outcome: &Result<()>) {
+    match (&slot, outcome) {
+        (None, Err(error)) => {
+            tracing::warn!(%error, "trouble with the archive; the nodes keep what they have")
+        }
+        (Some(_), Ok(())) => tracing::info!("the trouble with the archive is over"),
+        _ => {}
+    }
+    *slot = outcome.as_ref().err().map(Error::to_string);
+}

@@ -1,0 +1,252 @@
+//! Keeps nodes and archive in step: takes over what only the archive has, and on the leader uploads and deletes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, stream};
+use tokio::time::Instant;
+
+use super::evict::TIGHT;
+use super::object::{BLOCK, Object, reach};
+use super::{Archive, Contents, note};
+use crate::disk::{make_dir, unless_deleted};
+use crate::node::{Node, blocking, lock};
+use crate::wire::{Entry, Point};
+use crate::{Error, Key, Result};
+
+/// Rounds that bytes wait for more, unless somebody hurries them.
+const GATHER: u32 = 45;
+/// Rounds until the archive is listed again, to find what it has lost or a former leader has added.
+const RELIST: u32 = 6 * 3600;
+/// A block that has so many objects is joined.
+const OBJECTS_MAX: usize = 16;
+
+/// What the leader knows from one listing to the next.
+struct Plan {
+    contents: Contents,
+    listed: Instant,
+    cursor: u64,
+    /// What is to be uploaded or deleted, and when.
+    due: BTreeMap<Key, Instant>,
+    failed: BTreeMap<Key, Error>,
+}
+
+impl Node {
+    pub(crate) async fn keep_archive(self: &Arc<Self>) {
+        let Some(archive) = &self.archive else { return std::future::pending().await };
+        tokio::join!(self.exchange(archive).boxed(), self.evict(archive).boxed());
+    }
+
+    async fn exchange(self: &Arc<Self>, archive: &Archive) {
+        let (mut plan, mut pause) = (None::<Plan>, 0.25);
+        loop {
+            let leads = self.cluster.is_leader() && self.disk.is_whole();
+            plan.take_if(|plan| !leads || plan.listed.elapsed() > self.pace.round * RELIST);
+            let needed = {
+                let notes = lock(&archive.notes);
+                notes.needed.is_some() && !notes.adopted
+            };
+            let outcome = match &mut plan {
+                Some(plan) => self.carry_out(archive, plan).await,
+                None if leads || needed => self.adopt(archive).await.map(|new| plan = Some(new)),
+                None => Ok(()),
+            };
+            pause = if outcome.is_ok() { 0.25 } else { f64::min(pause * 2.0, 5.0) };
+            let failed = plan.as_ref().and_then(|plan| plan.failed.values().next().cloned());
+            note(&mut lock(&archive.notes).upload_error, &outcome.and_then(|()| failed.map_or(Ok(()), Err)));
+            self.rest(pause).await;
+        }
+    }
+
+    /// Lists the archive, and enters its tombstones and what no node has into this node's catalog.
+    async fn adopt(self: &Arc<Self>, archive: &Archive) -> Result<Plan> {
+        let is_first_use = self.disk.is_whole() && !self.disk.catalog().any(|state| state.archived > 0);
+        if let (Some(dir), true) = (archive.config.directory(), is_first_use) {
+            blocking(move || Ok(make_dir(&dir))).await?.map_err(|error| archive.config.trouble(&error))?;
+        }
+        let mut contents = archive.contents().await?;
+        let tombstones = contents.tombstones.clone();
+        self.work(move |node| tombstones.iter().try_for_each(|key| node.disk.bury(key))).await?;
+        for (key, objects) in &mut contents.streams {
+            let end = reach(objects, Point::default());
+            unless_deleted(self.adopt_stream(archive, key, end).await)?;
+            tokio::task::consume_budget().await;
+        }
+        self.work(|node| node.disk.sync()).await?;
+        lock(&archive.notes).adopted = true;
+        Ok(Plan {
+            contents,
+            listed: Instant::now(),
+            cursor: 0,
+            due: BTreeMap::new(),
+            failed: BTreeMap::new(),
+        })
+    }
+
+    async fn adopt_stream(self: &Arc<Self>, archive: &Archive, key: &Key, end: Point) -> Result<()> {
+        let own = self.disk.state(key)?;
+        // A node that only lags gets the bytes themselves by repair.
+        if own.end.offset >= end.offset
+            || (self.disk.is_whole() && self.look(key).await?.longest().end.offset >= end.offset)
+        {
+            return Ok(());
+        }
+        if own.held() > 0 {
+            match self.confirm(archive, key, own).await {
+                Err(Error::Conflict(why)) => {
+                    tracing::error!(why, "the nodes' copy is kept");
+                    return Ok(());
+                }
+                other => other?,
+            }
+        }
+        let key = key.clone();
+        self.work(move |node| node.disk.leave(&key, end)).await
+    }
+
+    /// Enters what has changed into the plan, and gives the lengths in the archive that the catalog has wrong.
+    fn revise(&self, plan: &mut Plan) -> Vec<(Key, u64)> {
+        let (now, mut corrections) = (Instant::now(), Vec::new());
+        for Entry { key, state } in self.disk.changes(&mut plan.cursor) {
+            let streams = &mut plan.contents.streams;
+            if state.deleted {
+                let last = if key.is_scope() { Key::new(&key.scope, u64::MAX, "~") } else { key.clone() };
+                let remains = streams.extract_if(key.clone()..=last, |_, _| true).count();
+                if !plan.contents.tombstones.remove(&key) || remains > 0 {
+                    plan.due.insert(key, now);
+                }
+                continue;
+            }
+            let archived = streams.get_mut(&key).map_or(0, |objects| reach(objects, Point::default()).offset);
+            if archived != state.archived {
+                corrections.push((key.clone(), archived));
+            }
+            if archived < state.end.offset {
+                plan.due.entry(key).or_insert_with(|| now + self.pace.round * GATHER);
+            }
+        }
+        corrections
+    }
+
+    /// Does what is due. Fails if nothing of that could be done.
+    async fn carry_out(self: &Arc<Self>, archive: &Archive, plan: &mut Plan) -> Result<()> {
+        loop {
+            let corrections = self.revise(plan);
+            if !corrections.is_empty() {
+                self.work(move |node| {
+                    corrections.iter().try_for_each(|(key, to)| node.disk.set_archived(key, *to))
+                })
+                .await?;
+            }
+            if plan.due.is_empty() || !self.cluster.is_leader() || archive.newest_key().is_err() {
+                return Ok(());
+            }
+            let tight = self.work(|node| Ok(node.disk.is_tight(TIGHT))).await?;
+            let jobs = choose(archive, plan, tight);
+            let run = |(key, mut objects): (Key, Vec<Object>)| async move {
+                (self.bring_up(archive, &key, &mut objects).await, key, objects)
+            };
+            let done: Vec<_> = stream::iter(jobs).map(run).buffer_unordered(8).collect().boxed().await;
+            let hopeless = done.iter().all(|(result, ..)| result.is_err());
+            let (mut outcome, mut more) = (Ok(()), done.len() == JOBS_MAX);
+            for (result, key, objects) in done {
+                plan.failed.remove(&key);
+                match result {
+                    Ok(true) => drop(plan.due.remove(&key)),
+                    Ok(false) => more |= plan.due.insert(key.clone(), Instant::now()).is_some(),
+                    Err(error) => {
+                        plan.due.insert(key.clone(), Instant::now() + self.pace.round * 5);
+                        plan.failed.insert(key.clone(), error.clone());
+                        outcome = Err(error);
+                    }
+                }
+                if !objects.is_empty() {
+                    plan.contents.streams.insert(key, objects);
+                }
+            }
+            if hopeless || !more {
+                return if hopeless { outcome } else { Ok(()) };
+            }
+        }
+    }
+
+    /// Uploads one object, so that a large stream holds up no other, or deletes. True if that was all.
+    async fn bring_up(
+        self: &Arc<Self>,
+        archive: &Archive,
+        key: &Key,
+        objects: &mut Vec<Object>,
+    ) -> Result<bool> {
+        if self.disk.state(key).is_ok() {
+            let uploaded = self.upload(archive, key, objects).await;
+            // A deletion may have overtaken the upload, and this node may no longer lead.
+            if self.disk.state(key).is_ok() && uploaded != Err(Error::Deleted) {
+                return uploaded;
+            }
+        }
+        objects.clear();
+        let scope = Key::of_scope(&key.scope);
+        archive.bury(if self.disk.state(&scope).is_err() { &scope } else { key }).await.map(|()| true)
+    }
+
+    async fn upload(
+        self: &Arc<Self>,
+        archive: &Archive,
+        key: &Key,
+        objects: &mut Vec<Object>,
+    ) -> Result<bool> {
+        // Only what a majority has: other bytes may yet be contradicted.
+        let length = self.append(key, 0, Bytes::new()).await?;
+        let base = self.disk.state(key)?.base;
+        let from = match reach(objects, Point::default()).offset {
+            // What is lost already must not keep the rest out of the archive.
+            from if from < base.offset && reach(objects, base).offset < length => reach(objects, base).offset,
+            from => from,
+        };
+        if from >= length {
+            return Ok(true);
+        }
+        let block = from - from % BLOCK;
+        let to = length.min(block + BLOCK);
+        let inside = |object: &Object| object.start.offset >= block && object.end.offset <= to;
+        let small: Vec<_> = objects.iter().copied().filter(inside).collect();
+        let joins = small.len() >= OBJECTS_MAX && small.iter().any(|object| object.start.offset == block);
+        let joined = if joins { self.fetch_all(key, block, to).await.ok() } else { None };
+        if let Some(joined) = joined {
+            let object = archive.put(key, joined).await?;
+            archive.get(key, object).await?;
+            objects.retain(|other| !inside(other));
+            objects.push(object);
+            archive
+                .remove(small.iter().filter(|old| **old != object).map(|old| old.path(key)).collect())
+                .await?;
+        } else {
+            objects.push(archive.put(key, self.fetch_all(key, from, to).await?).await?);
+        }
+        let (key, archived) = (key.clone(), reach(objects, Point::default()).offset);
+        self.work(move |node| node.disk.set_archived(&key, archived)).await?;
+        Ok(archived >= length)
+    }
+}
+
+/// Streams between two looks at what has changed.
+const JOBS_MAX: usize = 64;
+
+/// Those that have waited longest, with their objects.
+fn choose(archive: &Archive, plan: &mut Plan, tight: bool) -> Vec<(Key, Vec<Object>)> {
+    let (now, hurried) = (Instant::now(), lock(&archive.notes).hurried.clone());
+    let mut first = BTreeSet::new();
+    for (key, at) in &mut plan.due {
+        if (tight || hurried.contains_key(&key.scope)) && !plan.failed.contains_key(key) {
+            *at = now.min(*at);
+        }
+        if *at <= now && first.insert((*at, key)) && first.len() > JOBS_MAX {
+            first.pop_last();
+        }
+    }
+    first
+        .into_iter()
+        .map(|(_, key)| (key.clone(), plan.contents.streams.remove(key).unwrap_or_default()))
+        .collect()
+}

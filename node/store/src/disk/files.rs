@@ -1,0 +1,223 @@
+//! Reads, extends and removes the files of streams. Bytes are synced before the ledger names them, and the
+//! ledger before a file goes.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::catalog::Catalog;
+use super::pieces::{Table, damage, is_damage};
+use super::{Disk, make_dir, sync_parent, unless_missing};
+use crate::node::lock;
+use crate::wire::{Chunk, Point, State};
+use crate::{CHUNK_MAX, Error, Key, Result};
+
+impl Disk {
+    /// Empty if this node has no sound bytes at `offset`.
+    pub(crate) fn read(&self, key: &Key, offset: u64, max: u64) -> Result<Chunk> {
+        let slot = self.slot(key);
+        let mut table = lock(&slot);
+        let state = self.state(key)?;
+        if !state.holds(offset) {
+            return Ok(Chunk::default());
+        }
+        let max = max.min(CHUNK_MAX as u64);
+        let read = self.load(key, state, &mut table).and_then(|(file, table)| table.read(&file, offset, max));
+        match read.map_err(|error| self.blame(key, error)) {
+            Err(Error::Unavailable(_)) => Ok(Chunk::default()),
+            other => other,
+        }
+    }
+
+    /// Takes what is new in `chunk`, or nothing if that would leave a gap. The archive has all before `base`.
+    pub(crate) fn write(&self, key: &Key, base: Point, chunk: &Chunk) -> Result<State> {
+        let slot = self.slot(key);
+        let mut table = lock(&slot);
+        let mut state = self.state(key)?;
+        if state.end.offset < base.offset {
+            state = self.begin_at(key, base, &mut table)?;
+        }
+        if self.catalog().damaged.contains(key) {
+            return Err(self.blame(key, damage()));
+        }
+        if chunk.start.offset > state.end.offset {
+            return Ok(state);
+        }
+        let new = chunk.part(state.end.offset, u64::MAX);
+        if !self.passes(key, state, &mut table, new.start).map_err(|error| self.blame(key, error))? {
+            return Err(conflict(key));
+        }
+        if new.bytes.is_empty() {
+            return Ok(state);
+        }
+        self.check_room(key, new.bytes.len() as u64)?;
+        let added = self.add(key, state, &mut table, &new).map_err(|error| self.blame(key, error));
+        let result =
+            added.and_then(|(end, size, pieces)| self.update(key, |old| State { end, size, pieces, ..old }));
+        if result.is_err() {
+            *table = None;
+            // A deletion may have swept before the file was made.
+            self.remove_unused(key)?;
+        }
+        result
+    }
+
+    /// Whether this copy has the same bytes before `point`.
+    fn passes(&self, key: &Key, state: State, table: &mut Option<Table>, point: Point) -> io::Result<bool> {
+        if state.held() == 0 || point.offset < state.base.offset {
+            return Ok(point.offset < state.base.offset || point == state.end);
+        }
+        let (file, table) = self.load(key, state, table)?;
+        if table.end() != Some(state.end) || file.metadata()?.len() < table.size() {
+            return Err(damage());
+        }
+        if point.offset == state.end.offset {
+            return Ok(point == state.end);
+        }
+        Ok(table.from(point.offset)?.0.start == point || table.read(&file, point.offset, 0)?.start == point)
+    }
+
+    fn add(
+        &self,
+        key: &Key,
+        state: State,
+        table: &mut Option<Table>,
+        chunk: &Chunk,
+    ) -> io::Result<(Point, u64, u64)> {
+        let path = self.path(key);
+        let (file, table) = if state.held() == 0 {
+            path.parent().map_or(Ok(()), make_dir)?;
+            (File::create(&path)?, table.insert(Table::default()))
+        } else {
+            self.load(key, state, table)?
+        };
+        if file.metadata()?.len() > table.size() {
+            file.set_len(table.size())?;
+        }
+        table.add(&file, chunk)?;
+        file.sync_data()?;
+        if state.held() == 0 {
+            sync_parent(&path)?;
+        }
+        Ok((table.end().unwrap_or(state.end), table.size(), table.0.len() as u64))
+    }
+
+    pub(super) fn load<'a>(
+        &self,
+        key: &Key,
+        state: State,
+        table: &'a mut Option<Table>,
+    ) -> io::Result<(File, &'a mut Table)> {
+        let file = File::options().read(true).write(true).open(self.path(key))?;
+        let known = table.take().map_or_else(|| Table::scan(&file, state.end.offset), Ok)?;
+        Ok((file, table.insert(known)))
+    }
+
+    /// Notes damage for the loop that mends it. The length stays known, so the node still counts for reading.
+    pub(super) fn blame(&self, key: &Key, error: io::Error) -> Error {
+        let mut catalog = self.catalog();
+        match catalog.state(key) {
+            Err(deleted) => deleted,
+            Ok(state) if state.held() > 0 && is_damage(&error) => {
+                if catalog.damaged.insert(key.clone()) {
+                    tracing::warn!(%key, %error, "this node's copy is damaged and will be fetched again");
+                }
+                Error::Unavailable(format!("the copy of {key} is damaged and being mended; try again"))
+            }
+            Ok(_) => error.into(),
+        }
+    }
+
+    fn begin_at(&self, key: &Key, base: Point, table: &mut Option<Table>) -> Result<State> {
+        *table = None;
+        let had_file = self.state(key)?.held() > 0;
+        let state = self.update(key, |old| State {
+            base,
+            end: base,
+            archived: old.archived.max(base.offset),
+            ..State::default()
+        })?;
+        if had_file {
+            self.sync()?;
+            self.remove_unused(key)?;
+        }
+        Ok(state)
+    }
+
+    /// Leaves a stream to the archive, which has it up to `end`, unless it has grown beyond that.
+    pub(crate) fn leave(&self, key: &Key, end: Point) -> Result<()> {
+        let slot = self.slot(key);
+        let mut table = lock(&slot);
+        if self.state(key)?.end.offset <= end.offset {
+            self.begin_at(key, end, &mut table)?;
+        }
+        Ok(())
+    }
+
+    /// Gives up bytes that a majority contradicts. Theirs are then fetched as for any damage.
+    pub(crate) fn yield_to(&self, key: &Key, theirs: State) -> Result<()> {
+        let slot = self.slot(key);
+        let mut table = lock(&slot);
+        *table = None;
+        unless_missing(fs::remove_file(self.path(key)))?;
+        self.update(key, |_| theirs)?;
+        self.blame(key, damage());
+        Ok(())
+    }
+
+    /// Removes the files of what is deleted or left to the archive.
+    pub(crate) fn sweep(&self, key: &Key) -> Result<()> {
+        if self.path(key).exists() || self.path_aside(key).exists() {
+            let slot = self.slot(key);
+            let _table = lock(&slot);
+            self.sync()?;
+            self.remove_unused(key)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove_unused(&self, key: &Key) -> io::Result<()> {
+        let scope = Key::of_scope(&key.scope);
+        if self.state(&scope).is_err() {
+            return unless_missing(fs::remove_dir_all(self.path(&scope)));
+        }
+        match self.state(key) {
+            Ok(state) if state.held() > 0 => return Ok(()),
+            Ok(_) => {}
+            Err(_) => unless_missing(fs::remove_file(self.path_aside(key)))?,
+        }
+        unless_missing(fs::remove_file(self.path(key)))
+    }
+
+    /// Where a file is kept that could not be mended.
+    pub(super) fn path_aside(&self, key: &Key) -> PathBuf {
+        self.dir.join(format!("streams/{}~damaged", key.path()))
+    }
+}
+
+pub(crate) fn conflict(key: &Key) -> Error {
+    Error::Conflict(format!("{key} already has other bytes at this place; write these under a new name"))
+}
+
+/// Takes from the files what a missing or damaged ledger does not tell.
+pub(super) fn recover(streams: &Path, catalog: &mut Catalog) -> io::Result<()> {
+    let inside = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    for path in inside(streams).flat_map(|scope| inside(&scope)) {
+        let key = path.strip_prefix(streams).ok().and_then(Path::to_str).and_then(Key::from_path);
+        let Some((known, key)) = key.and_then(|key| Some((catalog.state(&key).ok()?, key))) else { continue };
+        if path.metadata()?.len() == known.size {
+            continue;
+        }
+        let file = File::open(&path)?;
+        let mut table = Table::scan(&file, u64::MAX)?;
+        table.0.pop_if(|last| last.read(&file).is_err());
+        if let (Some(first), Some(end)) = (table.0.first(), table.end())
+            && end.offset > known.end.offset
+        {
+            file.sync_data()?;
+            let (size, pieces) = (table.size(), table.0.len() as u64);
+            catalog.set(&key, State { base: first.start, end, size, pieces, ..known });
+        }
+    }
+    Ok(())
+}

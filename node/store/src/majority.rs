@@ -1,0 +1,122 @@
+//! Asking one node, and asking all voters until a majority has answered (S4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::node::{Node, broke_off, lock};
+use crate::wire::{Reply, Request, decode, encode};
+use crate::{Error, Result};
+
+/// A frozen node ties up this many messages at most.
+const CALLS_MAX: usize = 32;
+
+pub(crate) fn is_majority(set: &[u64], counts: impl Fn(&u64) -> bool) -> bool {
+    set.iter().filter(|node| counts(node)).count() > set.len() / 2
+}
+
+impl Node {
+    /// Once sent, a request goes on when its future is dropped: the slowest node gets its copy too.
+    pub(crate) fn ask(self: &Arc<Self>, peer: u64, request: Request) -> BoxFuture<'static, Result<Reply>> {
+        let node = self.clone();
+        let calls =
+            lock(&self.calls).entry(peer).or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX))).clone();
+        let silent = move |_| Error::Unavailable(format!("node {peer} does not answer in time"));
+        async move {
+            let deadline = Instant::now() + node.pace.call;
+            let permit = timeout_at(deadline, calls.acquire_owned()).await.map_err(silent)?;
+            let call = tokio::spawn(async move {
+                let _permit = permit;
+                timeout_at(deadline, node.send(peer, request)).await.map_err(silent)?
+            });
+            call.await.map_err(broke_off)??.checked(peer)
+        }
+        .boxed()
+    }
+
+    async fn send(self: &Arc<Self>, peer: u64, request: Request) -> Result<Reply> {
+        if self.cluster.is_unused() {
+            return Err(Error::Unavailable("this node has not yet learnt that the store is in use".into()));
+        }
+        if peer == self.cluster.me() {
+            return Ok(self.answer(request).await.unwrap_or_else(Reply::refusal));
+        }
+        let answer = self.cluster.call(peer, encode(&request)).await;
+        decode(&answer.map_err(|why| Error::Unavailable(format!("node {peer} cannot be reached: {why}")))?)
+    }
+
+    /// For answers that count towards a majority.
+    pub(crate) async fn ask_whole(self: &Arc<Self>, peer: u64, request: Request) -> Result<Reply> {
+        let reply = self.ask(peer, request).await?;
+        if reply.whole {
+            return Ok(reply);
+        }
+        let cause = reply.archive_error.map(|why| format!(": {why}")).unwrap_or_default();
+        Err(Error::Unavailable(format!("node {peer} is new or lost its files, and has not caught up{cause}")))
+    }
+
+    /// Repeats `attempt` for a while as long as it is unavailable.
+    pub(crate) async fn patiently<T, F>(&self, attempt: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let (deadline, mut pause) = (Instant::now() + self.pace.patience, 0.02);
+        loop {
+            match Box::pin(attempt()).await {
+                Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
+                other => return other,
+            }
+            self.rest(pause).await;
+            pause = f64::min(pause * 2.0, 0.25);
+        }
+    }
+
+    /// Runs `each` for all voters, and ends as soon as it has succeeded for a majority or no longer can.
+    pub(crate) async fn majority<T, F>(&self, each: impl Fn(u64) -> F) -> Result<BTreeMap<u64, T>>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let (began, each) = (Instant::now(), &each);
+        let (mut asked, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+        let (mut answers, mut errors) = (BTreeMap::new(), BTreeMap::new());
+        loop {
+            // Anew each time: a majority of former voters promises nothing.
+            let sets = self.cluster.voters();
+            if sets.iter().all(Vec::is_empty) {
+                return Err(Error::Unavailable("this node does not know the voters yet; try again".into()));
+            }
+            if sets.iter().all(|set| is_majority(set, |node| answers.contains_key(node))) {
+                return Ok(answers);
+            }
+            let hopeless = sets.iter().any(|set| !is_majority(set, |node| !errors.contains_key(node)));
+            if hopeless || began.elapsed() > self.pace.patience + self.pace.call {
+                return Err(verdict(errors));
+            }
+            for node in sets.concat() {
+                if asked.insert(node) {
+                    running.push(async move { (node, self.patiently(|| each(node)).await) });
+                }
+            }
+            match timeout(self.pace.round, running.next()).await {
+                Ok(Some((_, Err(Error::Deleted)))) => return Err(Error::Deleted),
+                Ok(Some((node, Err(error)))) => drop(errors.insert(node, error)),
+                Ok(Some((node, Ok(answer)))) => drop(answers.insert(node, answer)),
+                Ok(None) | Err(_) => {}
+            }
+        }
+    }
+}
+
+/// A refusal says more than a silence.
+fn verdict(errors: BTreeMap<u64, Error>) -> Error {
+    if let Some(refusal) = errors.values().find(|error| !matches!(error, Error::Unavailable(_))) {
+        return refusal.clone();
+    }
+    let causes: String = errors.values().map(|error| format!(" ({error})")).collect();
+    Error::Unavailable(format!("the store has no majority{causes}; bring back what is missing and try again"))
+}

@@ -1,0 +1,100 @@
+//! One life of this node's store: from an opening of its directory until that is closed or found emptied.
+
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use tokio::sync::Semaphore;
+
+use crate::archive::Archive;
+use crate::disk::Disk;
+use crate::search::Search;
+use crate::{Cluster, Config, Error, Pace, Result};
+
+pub(crate) struct Node {
+    pub config: Config,
+    pub cluster: Arc<dyn Cluster>,
+    pub pace: Pace,
+    pub life: u64,
+    pub disk: Disk,
+    pub archive: Option<Archive>,
+    pub search: Search,
+    /// Bounds the calls under way to each node.
+    pub calls: Mutex<HashMap<u64, Arc<Semaphore>>>,
+    /// Chosen by a stream's name, so that it is not fetched from two peers at once.
+    pub pulls: [tokio::sync::Mutex<()>; 64],
+    /// All work on files holds it, so that none reaches into the next life.
+    ended: RwLock<bool>,
+}
+
+impl Node {
+    pub(crate) fn open(config: Config, cluster: Arc<dyn Cluster>, pace: Pace) -> Result<Arc<Self>> {
+        let disk = Disk::open(&config.dir, config.bytes_max).map_err(|error| {
+            let dir = config.dir.display();
+            Error::Io(format!("cannot open the store in {dir}: {error}; check that directory and its disk"))
+        })?;
+        Ok(Arc::new(Self {
+            archive: config.archive.clone().map(|archive| Archive::new(archive, cluster.clone())),
+            life: RandomState::new().hash_one(()),
+            search: Search::default(),
+            calls: Mutex::default(),
+            pulls: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
+            ended: RwLock::new(false),
+            config,
+            cluster,
+            pace,
+            disk,
+        }))
+    }
+
+    /// Runs `job` off the async threads. Its result counts only if the directory is still there afterwards.
+    pub(crate) async fn work<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let node = self.clone();
+        blocking(move || {
+            let ended = node.ended.read().unwrap_or_else(PoisonError::into_inner);
+            let result = (!*ended && !node.disk.is_gone()).then(|| job(&node));
+            result.filter(|_| !node.disk.is_gone()).unwrap_or_else(|| {
+                Err(Error::Unavailable("the store was closed or its directory emptied; try again".into()))
+            })
+        })
+        .await
+    }
+
+    /// Blocks until no file is worked on.
+    pub(crate) fn end(&self) {
+        *self.ended.write().unwrap_or_else(PoisonError::into_inner) = true;
+        self.search.close();
+    }
+
+    /// Whether "nothing" is the answer to every question. The disk may know better than a log in replay.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.cluster.is_unused() && !self.disk.is_whole() && !self.disk.catalog().any(|state| !state.deleted)
+    }
+
+    /// The other voters.
+    pub(crate) fn peers(&self) -> BTreeSet<u64> {
+        let me = self.cluster.me();
+        self.cluster.voters().into_iter().flatten().filter(|node| *node != me).collect()
+    }
+
+    pub(crate) async fn rest(&self, rounds: f64) {
+        tokio::time::sleep(self.pace.round.mul_f64(rounds)).await;
+    }
+}
+
+pub(crate) async fn blocking<T: Send + 'static>(
+    job: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    tokio::task::spawn_blocking(job).await.map_err(broke_off)?
+}
+
+pub(crate) fn broke_off(error: tokio::task::JoinError) -> Error {
+    Error::Io(format!("the store's work broke off: {error}; see the node's log"))
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,212 @@
+//! Follows the changes of the other voters, fetches what this node lacks, and decides when it is whole (S4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::disk::unless_deleted;
+use crate::majority::is_majority;
+use crate::node::Node;
+use crate::wire::{Chunk, Cursor, Entry, PAGE, Request, State, Verb};
+use crate::{CHUNK_MAX, Error, Key, Result};
+
+/// How far one peer has been followed.
+#[derive(Default)]
+struct Trail {
+    cursor: Cursor,
+    /// What it has told and this node has not yet taken.
+    wanted: BTreeMap<Key, State>,
+    leads: bool,
+}
+
+impl Node {
+    /// Each peer has rounds of its own, so that a frozen one holds up no other.
+    pub(crate) async fn repair(self: &Arc<Self>) {
+        let (mut rounds, mut busy) = (JoinSet::new(), BTreeSet::new());
+        let mut trails = BTreeMap::<u64, Trail>::new();
+        // The peers that this node has caught up with under these voters, and whether they were whole.
+        let (mut voters, mut reached) = (Vec::new(), BTreeMap::new());
+        let mut haste = 0.02;
+        loop {
+            let (now, peers) = (self.cluster.voters(), self.peers());
+            if now != voters {
+                (voters, reached, haste) = (now, BTreeMap::new(), 0.02);
+            }
+            while let Some(Ok((peer, trail, voters_then, outcome))) = rounds.try_join_next() {
+                busy.remove(&peer);
+                trails.insert(peer, trail);
+                match outcome {
+                    Ok(whole) if voters_then == voters => drop(reached.insert(peer, whole)),
+                    Ok(_) => {}
+                    Err::<_, Error>(error) => tracing::debug!(peer, %error, "the store's repair is not done"),
+                }
+            }
+            trails.retain(|peer, _| peers.contains(peer));
+            for peer in peers.into_iter().filter(|peer| busy.insert(*peer)) {
+                let (node, voters) = (self.clone(), voters.clone());
+                let mut trail = trails.remove(&peer).unwrap_or_default();
+                rounds.spawn(async move {
+                    let outcome = node.round(peer, &mut trail).await;
+                    (peer, trail, voters, outcome)
+                });
+            }
+            if !self.disk.is_whole() && self.has_all(&voters, &reached) {
+                match self.work(|node| node.disk.make_whole()).await {
+                    Ok(()) => tracing::info!("the store has caught up and counts for majorities"),
+                    Err(error) => tracing::warn!(%error, "the store has caught up but cannot note that"),
+                }
+            }
+            haste = f64::min(haste * 1.5, 0.5);
+            self.rest(if self.disk.is_whole() { 1.0 } else { haste }).await;
+        }
+    }
+
+    fn has_all(&self, voters: &[Vec<u64>], reached: &BTreeMap<u64, bool>) -> bool {
+        let me = self.cluster.me();
+        // Majorities are formed without a learner, so what it has today says nothing of the day when it votes.
+        if !voters.iter().any(|set| set.contains(&me)) {
+            return false;
+        }
+        let vouched = |set: &Vec<u64>| is_majority(set, |node| reached.get(node) == Some(&true));
+        let exhausted = |set: &Vec<u64>| set.iter().all(|node| *node == me || reached.contains_key(node));
+        if voters.iter().all(vouched) {
+            return true;
+        }
+        // No node has more, but the archive may. Only a whole peer can stand in for one that is away.
+        voters.iter().all(|set| vouched(set) || exhausted(set))
+            && self.archive.as_ref().is_none_or(|archive| {
+                archive.need() || (archive.is_away(self.pace) && reached.values().any(|whole| *whole))
+            })
+    }
+
+    /// Takes all that was acknowledged before now.
+    pub(crate) fn catch_up(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
+        let each = move |peer| async move {
+            let own = peer == self.cluster.me();
+            match if own { self.disk.is_whole() } else { self.round(peer, &mut Trail::default()).await? } {
+                true => Ok(()),
+                false => Err(Error::Unavailable(format!("node {peer} has not caught up"))),
+            }
+        };
+        async move { self.majority(each).await.map(drop) }.boxed()
+    }
+
+    /// Takes all that `peer` has now, and says whether it was whole. One message if nothing has changed.
+    async fn round(self: &Arc<Self>, peer: u64, trail: &mut Trail) -> Result<bool> {
+        let (whole, mut outcome) = (self.follow(peer, trail).await?, Ok(()));
+        let (wanted, leads) = (std::mem::take(&mut trail.wanted), trail.leads);
+        if wanted.is_empty() {
+            return Ok(whole);
+        }
+        trail.wanted.clone_from(&wanted);
+        let take = |(key, state): (Key, State)| async move {
+            (Instant::now(), self.pull(peer, &key, state, leads).await, key)
+        };
+        let mut pulls = stream::iter(wanted).map(take).buffer_unordered(4);
+        while let Some((began, result, key)) = pulls.next().await {
+            match unless_deleted(result) {
+                Ok(()) => drop(trail.wanted.remove(&key)),
+                // A frozen peer would keep stream after stream from being fetched elsewhere.
+                Err(silent @ Error::Unavailable(_)) if began.elapsed() >= self.pace.call => {
+                    return Err(silent);
+                }
+                Err(error) => outcome = Err(error),
+            }
+        }
+        self.work(|node| node.disk.sync()).await?;
+        outcome.map(|()| whole)
+    }
+
+    async fn follow(self: &Arc<Self>, peer: u64, trail: &mut Trail) -> Result<bool> {
+        loop {
+            let request = Request { cursor: trail.cursor, ..Request::new(Verb::Changes, &Key::default()) };
+            let reply = self.ask(peer, request).await?;
+            if reply.cursor.life != trail.cursor.life {
+                trail.wanted.clear();
+            }
+            let led = std::mem::replace(&mut trail.leads, reply.leads);
+            if let (Some(archive), true) = (&self.archive, reply.leads) {
+                archive.hear(reply.archive_error);
+                // What it said of the archive did not count before it led.
+                if !led {
+                    trail.cursor = Cursor::default();
+                    continue;
+                }
+            }
+            trail.cursor = reply.cursor;
+            let is_last = reply.entries.len() < PAGE;
+            for Entry { key, state } in reply.entries {
+                let differs =
+                    |own: State| own.end != state.end || (reply.leads && own.archived != state.archived);
+                if self.disk.state(&key).is_ok_and(|own| state.deleted || (!key.is_scope() && differs(own))) {
+                    trail.wanted.insert(key, state);
+                } else {
+                    trail.wanted.remove(&key);
+                }
+            }
+            if is_last {
+                return Ok(reply.whole);
+            }
+        }
+    }
+
+    async fn pull(self: &Arc<Self>, peer: u64, key: &Key, theirs: State, leads: bool) -> Result<()> {
+        let name = key.clone();
+        if theirs.deleted {
+            return self.work(move |node| node.disk.bury(&name)).await;
+        }
+        if leads && self.disk.state(key)?.archived != theirs.archived {
+            self.work(move |node| node.disk.set_archived(&name, theirs.archived)).await?;
+        }
+        match self.copy(peer, key, theirs).await {
+            Err(Error::Conflict(_)) => self.settle(key, theirs).await,
+            other => other,
+        }
+    }
+
+    /// Asks for bytes, not for pieces: the peer may have cut them otherwise (S5).
+    async fn copy(self: &Arc<Self>, peer: u64, key: &Key, theirs: State) -> Result<()> {
+        let _turn =
+            self.pulls[crc32fast::hash(key.path().as_bytes()) as usize % self.pulls.len()].lock().await;
+        let mut chunk = Chunk::empty(theirs.end);
+        loop {
+            let name = key.clone();
+            let write = self.work(move |node| {
+                let has = node.disk.write(&name, theirs.base, &chunk)?.end.offset;
+                let next = theirs.end.offset.saturating_sub(has).min(CHUNK_MAX as u64);
+                if next > 0 {
+                    node.disk.check_room(&name, next)?;
+                }
+                Ok((has, next))
+            });
+            let (has, next @ 1..) = write.await? else { return Ok(()) };
+            chunk = self.ask(peer, Request::read(key, has, next)).await?.chunk;
+            if chunk.bytes.is_empty() {
+                return Err(Error::Unavailable(format!("node {peer} no longer has {key} at {has}")));
+            }
+        }
+    }
+
+    /// Copies differ if a writer sent other bytes after an append that reached a minority. The majority wins.
+    async fn settle(self: &Arc<Self>, key: &Key, theirs: State) -> Result<()> {
+        let agrees = |peer| async move {
+            let reply =
+                self.ask_whole(peer, Request::write(key, theirs.base, Chunk::empty(theirs.end))).await?;
+            match reply.state.end.offset >= theirs.end.offset {
+                true => Ok(()),
+                false => Err(Error::Unavailable(format!("node {peer} has less of {key}"))),
+            }
+        };
+        let key = key.clone();
+        match self.majority(agrees).await {
+            Ok(_) => self.work(move |node| node.disk.yield_to(&key, theirs)).await,
+            // Not worth holding up a new node. A whole one asks again until one of the two has yielded.
+            Err(Error::Conflict(_)) if !self.disk.is_whole() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The tantivy index: a document for each line. Each knows where its line ends, so how far a journal is
+//! indexed is committed with the lines themselves. Everything here blocks.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+
+use tantivy::directory::MmapDirectory;
+use tantivy::indexer::{IndexWriterOptions, LogMergePolicy};
+use tantivy::query::{BooleanQuery, EnableScoring, Query, TermQuery};
+use tantivy::schema::{
+    FAST, Field, INDEXED, IndexRecordOption, STORED, Schema, TextFieldIndexing, TextOptions, Value,
+};
+use tantivy::{
+    DocAddress, DocSet, IndexReader, IndexWriter, ReloadPolicy, Result, Searcher, TERMINATED,
+    TantivyDocument, TantivyError, Term,
+};
+
+use super::words::{excerpt, words};
+use crate::Hit;
+
+const STREAM: Field = Field::from_field_id(0);
+const END: Field = Field::from_field_id(1);
+const WORDS: Field = Field::from_field_id(2);
+const TEXT: Field = Field::from_field_id(3);
+
+fn schema() -> Schema {
+    let mut schema = Schema::builder();
+    let indexing = TextFieldIndexing::default().set_tokenizer("whitespace").set_fieldnorms(false);
+    schema.add_u64_field("stream", INDEXED | FAST);
+    schema.add_u64_field("end", FAST);
+    schema.add_text_field("words", TextOptions::default().set_indexing_options(indexing));
+    schema.add_text_field("text", STORED);
+    schema.build()
+}
+
+pub(super) struct Index {
+    index: tantivy::Index,
+    reader: IndexReader,
+    /// It has threads and memory, so it lives only while there is work.
+    writer: Option<IndexWriter>,
+    changed: bool,
+    idle_commits: u32,
+}
+
+impl Index {
+    pub(super) fn open(dir: &Path) -> Result<Self> {
+        crate::disk::make_dir(dir)?;
+        let index = tantivy::Index::open_or_create(MmapDirectory::open(dir)?, schema())?;
+        if !index.validate_checksum()?.is_empty() {
+            return Err(TantivyError::InternalError("a file does not have its checksum".into()));
+        }
+        let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
+        // A first commit takes up the removals that a stop has interrupted.
+        Ok(Self { index, reader, writer: None, changed: true, idle_commits: 0 })
+    }
+
+    /// How far each stream is indexed.
+    pub(super) fn ends(&self) -> Result<HashMap<u64, u64>> {
+        let mut found = HashMap::new();
+        for segment in self.searcher().segment_readers() {
+            let (streams, ends) = (segment.fast_fields().u64("stream")?, segment.fast_fields().u64("end")?);
+            for (stream, end) in
+                segment.doc_ids_alive().filter_map(|doc| streams.first(doc).zip(ends.first(doc)))
+            {
+                let known = found.entry(stream).or_default();
+                *known = end.max(*known);
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) fn searcher(&self) -> Searcher {
+        self.reader.searcher()
+    }
+
+    fn writer(&mut self) -> Result<&mut IndexWriter> {
+        let writer = match self.writer.take() {
+            Some(writer) => writer,
+            None => {
+                let options =
+                    IndexWriterOptions::builder().num_worker_threads(1).num_merge_threads(2).build();
+                let writer = self.index.writer_with_options(options)?;
+                // Only a merge takes deleted lines out of the files, so one of them is reason enough.
+                let mut policy = LogMergePolicy::default();
+                policy.set_del_docs_ratio_before_merge(f32::MIN_POSITIVE);
+                policy.set_max_docs_before_merge(u32::MAX as usize);
+                policy.set_min_layer_size(200);
+                writer.set_merge_policy(Box::new(policy));
+                writer
+            }
+        };
+        Ok(self.writer.insert(writer))
+    }
+
+    pub(super) fn add(&mut self, stream: u64, end: u64, text: &str) -> Result<()> {
+        let mut document = TantivyDocument::default();
+        document.add_u64(STREAM, stream);
+        document.add_u64(END, end);
+        document.add_text(WORDS, words(text).fold(String::new(), |all, (_, word)| all + &word + " "));
+        document.add_text(TEXT, text);
+        self.changed = true;
+        self.writer()?.add_document(document).map(drop)
+    }
+
+    pub(super) fn remove(&mut self, stream: u64) -> Result<()> {
+        self.changed = true;
+        self.writer()?.delete_term(Term::from_field_u64(STREAM, stream));
+        Ok(())
+    }
+
+    /// Makes changes searchable, follows merges, and lets the writer go after a quiet time.
+    pub(super) fn commit(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.changed) {
+            self.idle_commits = 0;
+            self.writer()?.commit()?;
+            return self.reader.reload();
+        }
+        let Some(writer) = &self.writer else { return Ok(()) };
+        self.idle_commits += 1;
+        if self.idle_commits.is_multiple_of(4) {
+            self.reader.reload()?;
+            writer.garbage_collect_files().wait()?;
+        }
+        if self.idle_commits >= 60 {
+            self.changed = self.searcher().segment_readers().iter().any(|segment| segment.has_deletes());
+            self.writer.take_if(|_| !self.changed);
+        }
+        Ok(())
+    }
+
+    pub(super) fn close(self) {
+        // Whatever has failed here is found when the index is opened again.
+        self.writer.map(IndexWriter::wait_merging_threads);
+    }
+}
+
+/// The first line with all of `wanted` for each scope. `scope_of` knows the streams that may be shown.
+pub(super) fn find(
+    searcher: &Searcher,
+    wanted: &[String],
+    limit: usize,
+    scope_of: impl Fn(u64) -> Option<String>,
+) -> Result<Vec<Hit>> {
+    let term = |word: &String| -> Box<dyn Query> {
+        Box::new(TermQuery::new(Term::from_field_text(WORDS, word), IndexRecordOption::Basic))
+    };
+    let query = BooleanQuery::intersection(wanted.iter().map(term).collect());
+    let weight = query.weight(EnableScoring::disabled_from_searcher(searcher))?;
+    let (mut hits, mut streams, mut scopes, mut last) = (Vec::new(), HashSet::new(), HashSet::new(), None);
+    for (number, segment) in searcher.segment_readers().iter().enumerate().rev() {
+        let (column, mut lines) = (segment.fast_fields().u64("stream")?, weight.scorer(segment, 1.0)?);
+        while lines.doc() != TERMINATED && hits.len() < limit {
+            let line = lines.doc();
+            if !segment.is_deleted(line)
+                && let Some(stream) = column.first(line)
+                && last.replace(stream) != Some(stream)
+                && streams.insert(stream)
+                && let Some(scope) = scope_of(stream)
+                && scopes.insert(scope.clone())
+            {
+                let document: TantivyDocument = searcher.doc(DocAddress::new(number as u32, line))?;
+                let text = document.get_first(TEXT).and_then(|text| text.as_str()).unwrap_or_default();
+                hits.push(Hit { scope, excerpt: excerpt(text, wanted) });
+            }
+            lines.advance();
+        }
+    }
+    Ok(hits)
+}

@@ -1,0 +1,137 @@
+//! Twenty writers while links fail, nodes restart and disks are torn, flipped and wiped: all that was
+//! acknowledged stays. The seed chooses the faults; the order of tasks is the machine's.
+
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use stratavore_store::{Error, Key};
+
+use crate::archive::in_directory;
+use crate::farm::{Dice, Farm, World, blob, edit, files, is_long, journal, noise};
+
+/// Gives what was acknowledged, or `None` after an acknowledged deletion.
+async fn write(world: Arc<Mutex<World>>, key: Key, seed: u64, done: Arc<AtomicBool>) -> Option<Bytes> {
+    let (bytes, mut dice, mut acknowledged) = (Bytes::from(noise(seed, 200_000)), Dice(seed), 0_usize);
+    let doomed = seed.is_multiple_of(7);
+    while doomed || acknowledged == 0 || !done.load(SeqCst) {
+        tokio::time::sleep(Duration::from_millis(dice.below(150))).await;
+        let Some(store) = world.lock().unwrap().stores.get(&(1 + dice.below(3))).cloned() else { continue };
+        if doomed && acknowledged > 3000 {
+            match store.delete(&key.scope).await {
+                Ok(()) => return None,
+                Err(_) => continue,
+            }
+        }
+        let from = acknowledged.saturating_sub((dice.below(2) * dice.below(2000)) as usize);
+        let to = bytes.len().min(acknowledged + dice.below(1000) as usize);
+        let outcome = match dice.below(6) {
+            0 => store.secure(&key).await,
+            1 => store.read(&key, from as u64, 5000).await.map(|read| {
+                assert!(
+                    bytes[from..].starts_with(&read) && (from == acknowledged || !read.is_empty()),
+                    "{key}"
+                );
+                acknowledged as u64
+            }),
+            _ => store.append(&key, from as u64, bytes.slice(from..to)).await,
+        };
+        match outcome {
+            Ok(length) => {
+                assert!(length as usize >= acknowledged, "{key} has {length} of {acknowledged}");
+                acknowledged = length as usize;
+            }
+            Err(error) => assert!(
+                matches!(error, Error::Unavailable(_) | Error::Full(_) | Error::Io(_)),
+                "{key}: {error}"
+            ),
+        }
+    }
+    Some(bytes.slice(..acknowledged))
+}
+
+/// One disk at a time is damaged: two copies promise no more.
+async fn strike(farm: &mut Farm, dice: &mut Dice, keys: &[Key], kind: u64) {
+    let node = 1 + dice.below(3);
+    let key = &keys[dice.below(keys.len() as u64) as usize];
+    let (file, ledger) = (farm.file(node, key), farm.dir(node).join("ledger"));
+    farm.world().loss = dice.below(15);
+    farm.world().leader = 1 + dice.below(3);
+    if kind == 0 {
+        farm.wipe(node);
+        until!(std::fs::read_to_string(&ledger).is_ok_and(|text| text.contains("whole")));
+        return farm.whole().await;
+    }
+    farm.stop(node).await;
+    farm.rounds(dice.below(6) as u32).await;
+    let flip = |bytes: &mut Vec<u8>| {
+        let place = dice.below(bytes.len().max(1) as u64) as usize;
+        bytes.iter_mut().skip(place).take(1).for_each(|byte| *byte ^= 0x40);
+    };
+    match kind {
+        1 => farm.wipe(node),
+        2 => edit(&ledger, flip),
+        3 if file.exists() => edit(&file, flip),
+        4 => {
+            for file in files(&farm.dir(node).join("streams")).iter().chain([&ledger]) {
+                edit(file, |bytes| bytes.extend_from_slice(b"torn"));
+            }
+        }
+        _ => {
+            farm.stop(node % 3 + 1).await;
+            farm.start(node % 3 + 1);
+        }
+    }
+    farm.start(node);
+    if kind == 3 {
+        // The sums of a file that begins in the archive cannot be checked from outside.
+        let flipped = std::fs::read(&file).unwrap_or_default();
+        until!(
+            farm.held(node, key).is_some()
+                || !std::fs::read(&file).is_ok_and(|now| now.starts_with(&flipped))
+        );
+    }
+    farm.whole().await;
+}
+
+async fn storm(seed: u64, strikes: u64) {
+    println!("STRATAVORE_SEED={seed}");
+    let (archive, mut farm, mut dice) = (tempfile::tempdir().unwrap(), Farm::plan(3).in_memory(), Dice(seed));
+    if seed.is_multiple_of(2) {
+        (farm.archive, farm.bytes_max) = (Some(in_directory(archive.path())), 150_000);
+    }
+    farm.world().dice = Dice(seed);
+    let (mut farm, done) = (farm.running().await, Arc::new(AtomicBool::new(false)));
+    let keys: Vec<_> = (0..20).map(|number| [blob, journal][number % 2](&format!("s{number}"))).collect();
+    let spawn =
+        |(key, seed): (&Key, u64)| tokio::spawn(write(farm.world.clone(), key.clone(), seed, done.clone()));
+    let writers: Vec<_> = keys.iter().zip(seed * 100..).map(spawn).collect();
+    for number in 0..strikes {
+        farm.rounds(4).await;
+        let kind = if number < 6 { (seed + number) % 6 } else { dice.below(6) };
+        strike(&mut farm, &mut dice, &keys, kind).await;
+    }
+    done.store(true, SeqCst);
+    farm.world().loss = 0;
+    until!(writers.iter().all(|writer| writer.is_finished()));
+    farm.stop(3).await;
+    for (key, writer) in keys.iter().zip(writers) {
+        let promised = writer.await.unwrap();
+        for node in 1..=2 {
+            match &promised {
+                Some(bytes) => assert!(farm.get(node, key).await.starts_with(bytes), "{key} at node {node}"),
+                None => until!(farm.store(node).is_deleted(&key.scope) && !farm.file(node, key).exists()),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn nothing_acknowledged_is_lost() {
+    let (seeds, strikes) = if is_long() { (1..=6, 24) } else { (2..=2, 6) };
+    let chosen = std::env::var("STRATAVORE_SEED").ok().map(|seed| seed.parse().unwrap());
+    for seed in chosen.map_or(seeds, |seed| seed..=seed) {
+        storm(seed, strikes).await;
+    }
+}

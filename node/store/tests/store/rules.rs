@@ -1,0 +1,203 @@
+//! S3, S4 and S5, each with the events that break the obvious way.
+
+use stratavore_store::{Error, Stream};
+
+use crate::farm::{Farm, blob, files, journal, noise};
+
+/// Nodes 1 and 2 have a line; 3 is whole and has not heard of it.
+async fn with_a_laggard() -> Farm {
+    let mut farm = Farm::plan(3).still().await;
+    farm.stop(3).await;
+    farm.put(1, &journal("a"), 0, "line\n").await;
+    farm.open(3);
+    farm
+}
+
+#[tokio::test]
+async fn s3_who_was_away_brings_nothing_back() {
+    let mut farm = Farm::plan(3).running().await;
+    for key in [journal("a"), journal("b"), blob("b")] {
+        farm.put(1, &key, 0, "#line\n").await;
+        farm.holds(3, &key, "#line\n").await;
+    }
+    farm.stop(3).await;
+    settled!(farm.store(1).delete("a")).unwrap();
+    settled!(farm.store(1).discard(&blob("b"))).unwrap();
+    farm.stop(1).await;
+    farm.stop(2).await;
+    farm.start(2);
+    farm.open(3);
+    let store = farm.store(3);
+    assert!(!store.is_deleted("a"));
+    assert_eq!(settled!(store.scopes()).unwrap(), ["b"]);
+    assert_eq!(settled!(store.list("a")), Err(Error::Deleted));
+    assert_eq!(settled!(store.list("b")).unwrap(), [Stream { key: journal("b"), length: 6 }]);
+    for key in [journal("a"), blob("a"), blob("b")] {
+        assert_eq!(settled!(store.read(&key, 0, 9)), Err(Error::Deleted));
+        assert_eq!(settled!(store.secure(&key)), Err(Error::Deleted));
+        assert_eq!(settled!(store.append(&key, 0, "#".into())), Err(Error::Deleted));
+    }
+    for node in 1..=3 {
+        farm.start(node);
+        until!(files(&farm.dir(node).join("streams")) == [farm.file(node, &journal("b"))]);
+        assert!(farm.store(node).is_deleted("a") && !farm.store(node).is_deleted("b"));
+    }
+    settled!(store.delete("a")).unwrap();
+}
+
+#[tokio::test]
+async fn s3_what_all_others_lack_is_not_deleted() {
+    let mut farm = with_a_laggard().await;
+    for node in [2, 3] {
+        farm.stop(node).await;
+        farm.wipe(node);
+    }
+    (1..=3).for_each(|node| farm.start(node));
+    assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
+}
+
+#[tokio::test]
+async fn s4_a_minority_acknowledges_nothing() {
+    let mut farm = Farm::plan(3).still().await;
+    farm.stop(2).await;
+    farm.stop(3).await;
+    assert_unavailable!(farm.store(1).append(&journal("a"), 0, "line\n".into()));
+    assert_unavailable!(farm.store(1).list("a"));
+    assert_unavailable!(farm.store(1).delete("a"));
+}
+
+#[tokio::test]
+async fn s4_reading_asks_a_majority_and_secure_writes_back() {
+    let mut farm = with_a_laggard().await;
+    farm.stop(1).await;
+    assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
+    assert_eq!(settled!(farm.store(3).list("a")).unwrap()[0].length, 5);
+    assert_eq!(farm.held(3, &journal("a")), None);
+    assert_eq!(settled!(farm.store(3).secure(&journal("a"))), Ok(5));
+    assert_eq!(farm.held(3, &journal("a")).unwrap(), b"line\n");
+}
+
+#[tokio::test]
+async fn s4_an_emptied_node_counts_only_after_catching_up() {
+    for while_running in [false, true] {
+        let mut farm = with_a_laggard().await;
+        farm.stop(2).await;
+        if !while_running {
+            farm.stop(1).await;
+        }
+        farm.wipe(1);
+        // As while it replays its log.
+        farm.world().unused = true;
+        farm.start(1);
+        farm.rounds(3).await;
+        farm.world().unused = false;
+        assert_unavailable!(farm.store(3).list("a"));
+        assert_unavailable!(farm.store(3).secure(&journal("a")));
+        assert_unavailable!(farm.store(1).append(&journal("b"), 0, "x".into()));
+        until!(!farm.store(1).status().whole);
+        farm.open(2);
+        farm.whole().await;
+        farm.stop(2).await;
+        assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
+    }
+}
+
+#[tokio::test]
+async fn s4_one_voter_grows_to_three_and_learners_are_not_whole() {
+    let mut farm = Farm::plan(1);
+    (1..=3).for_each(|node| farm.start(node));
+    farm.put(2, &blob("a"), 0, "one").await;
+    farm.holds(3, &blob("a"), "one").await;
+    farm.rounds(5).await;
+    assert!(!farm.store(3).status().whole);
+    farm.stop(2).await;
+    farm.stop(3).await;
+    farm.put(1, &blob("a"), 3, "two").await;
+    farm.world().voters = vec![vec![1], vec![1, 2, 3]];
+    assert_unavailable!(farm.store(1).append(&blob("a"), 6, "three".into()));
+    (2..=3).for_each(|node| farm.start(node));
+    farm.whole().await;
+    farm.world().voters.remove(0);
+    farm.stop(1).await;
+    assert_eq!(farm.get(3, &blob("a")).await, b"onetwo");
+}
+
+#[tokio::test]
+async fn s4_those_who_stay_get_everything_first() {
+    let farm = with_a_laggard().await;
+    settled!(farm.store(1).hand_over(&[3])).unwrap();
+    farm.world().voters = vec![vec![3]];
+    assert_eq!(farm.get(3, &journal("a")).await, b"line\n");
+}
+
+#[tokio::test]
+async fn s4_a_first_use_with_a_node_down_needs_founding() {
+    let mut farm = Farm::plan(3);
+    (1..=2).for_each(|node| farm.start(node));
+    assert_unavailable!(farm.store(1).scopes());
+    settled!(farm.store(2).found()).unwrap();
+    farm.put(1, &blob("a"), 0, "x").await;
+    farm.start(3);
+    farm.whole().await;
+}
+
+#[tokio::test]
+async fn s5_a_piece_sent_again_may_be_longer_but_not_other() {
+    let mut farm = with_a_laggard().await;
+    let (store, key) = (farm.store(3), journal("a"));
+    assert!(matches!(settled!(store.append(&key, 0, "lime\nmore".into())), Err(Error::Conflict(_))));
+    assert_eq!(farm.held(3, &key), None);
+    farm.stop(1).await;
+    assert_eq!(settled!(store.append(&key, 0, "line\nmo".into())), Ok(7));
+    assert_eq!(settled!(store.append(&key, 1, "in".into())), Ok(7));
+    assert_eq!(settled!(store.append(&key, 6, "ore".into())), Ok(9));
+    assert_eq!(settled!(store.append(&key, 10, "gap".into())), Ok(9));
+    assert_eq!(farm.get(2, &key).await, b"line\nmore");
+}
+
+#[tokio::test]
+async fn s5_joined_pieces_are_neither_missed_nor_fetched_for_ever() {
+    let mut farm = Farm::plan(3).running().await;
+    let (key, bytes) = (blob("a"), noise(1, 40_000));
+    for (number, piece) in bytes.chunks(1000).enumerate() {
+        farm.put(1, &key, number as u64 * 1000, piece).await;
+        if number == 6 {
+            farm.holds(3, &key, &bytes[..7000]).await;
+            farm.stop(3).await;
+        }
+    }
+    // Each piece costs 38 bytes.
+    until!((1..=2).all(|node| farm.store(node).status().bytes < 40_000 + 18 * 38));
+    farm.start(3);
+    farm.holds(3, &key, &bytes).await;
+    until!({
+        farm.world().calls = 0;
+        farm.world().bytes = 0;
+        until!(farm.world().calls >= 30);
+        let world = farm.world();
+        world.bytes < world.calls * 150
+    });
+}
+
+#[tokio::test]
+async fn s5_other_bytes_of_the_same_length_yield_to_the_majority() {
+    let mut farm = with_a_laggard().await;
+    farm.world().voters = vec![vec![3]];
+    farm.put(3, &journal("a"), 0, "lime\n").await;
+    farm.world().voters = vec![vec![1, 2, 3]];
+    (1..=3).for_each(|node| farm.start(node));
+    for node in [3, 2, 1] {
+        farm.holds(node, &journal("a"), "line\n").await;
+    }
+}
+
+#[tokio::test]
+async fn s4_a_new_node_catches_up_beyond_its_bound() {
+    let mut farm = Farm::plan(2).still().await;
+    farm.put(1, &blob("a"), 0, noise(1, 5000)).await;
+    farm.stop(2).await;
+    farm.wipe(2);
+    farm.bytes_max = 1000;
+    farm.start(2);
+    farm.whole().await;
+}

@@ -1,0 +1,99 @@
+//! What is found, and what no longer is.
+
+use std::time::Instant;
+
+use stratavore_store::{Key, Pace};
+
+use crate::farm::{Dice, Farm, blob, edit, files, is_long, journal, mentions};
+
+#[tokio::test]
+async fn all_words_must_be_in_one_whole_line() {
+    let farm = Farm::plan(2).running().await;
+    farm.put(1, &journal("a"), 0, "Red \x1bÄpfel\nred äpfel again\n#hidden\n修复登录错误\n").await;
+    farm.put(1, &Key::new("a", 2, "journal"), 0, "red äpfel\n").await;
+    farm.put(1, &blob("c"), 0, "red äpfel\n").await;
+    let end = farm.put(1, &journal("b"), 0, "red\näpfel\nsrc/main.rs OR not\nfirst hal").await;
+    until!(farm.found_in(2, "red").await == ["a", "b"] && farm.found_in(2, "登录").await == ["a"]);
+    assert_eq!(farm.found_in(2, "ÄPFEL -red").await, ["a"]);
+    assert_eq!(farm.found_in(2, "\"main.rs OR (").await, ["b"]);
+    for words in ["hidden", "hal", "red OR äpfel", "r*", "words:red", "*", ""] {
+        assert!(farm.found_in(2, words).await.is_empty(), "{words}");
+    }
+    assert_eq!(farm.store(2).search("red", 1).await.unwrap().len(), 1);
+    assert!(!farm.store(2).search("red äpfel", 1).await.unwrap()[0].excerpt.contains('\x1b'));
+    farm.put(1, &journal("b"), end, format!("f{}needle\n", " ".repeat(1_100_000))).await;
+    until!(farm.found_in(2, "half needle").await == ["b"]);
+    assert_eq!(farm.store(2).search("needle", 1).await.unwrap()[0].excerpt, "…needle");
+}
+
+#[tokio::test]
+async fn s3_deleted_words_leave_the_files_of_the_index() {
+    let mut farm = Farm::plan(1).still().await;
+    for (scope, line) in [("a", "qzjxkvwpy\n"), ("b", "mfgbhucdt\n"), ("c", "stays\n")] {
+        farm.put(1, &journal(scope), 0, line).await;
+    }
+    farm.start(1);
+    until!(farm.found_in(1, "stays").await == ["c"]);
+    assert!(["qzjxkvwpy", "mfgbhucdt"].iter().all(|word| mentions(&farm.dir(1).join("index"), word)));
+    settled!(farm.store(1).delete("a")).unwrap();
+    assert!(farm.found_in(1, "qzjxkvwpy").await.is_empty());
+    until!(!mentions(&farm.dir(1), "qzjxkvwpy"));
+    farm.stop(1).await;
+    farm.open(1);
+    settled!(farm.store(1).discard(&journal("b"))).unwrap();
+    farm.start(1);
+    until!(!mentions(&farm.dir(1), "mfgbhucdt"));
+    assert_eq!(farm.found_in(1, "stays").await, ["c"]);
+}
+
+#[tokio::test]
+async fn the_index_goes_on_after_a_restart_and_is_rebuilt_after_damage() {
+    let mut farm = Farm::plan(1).running().await;
+    let end = farm.put(1, &journal("a"), 0, "one\ntw").await;
+    until!(farm.found_in(1, "one").await == ["a"]);
+    farm.stop(1).await;
+    farm.start(1);
+    farm.put(1, &journal("a"), end, "o\n").await;
+    until!(farm.found_in(1, "two").await == ["a"]);
+    farm.stop(1).await;
+    for file in files(&farm.dir(1)).iter().filter(|file| file.extension().is_some_and(|end| end == "term")) {
+        edit(file, |bytes| bytes[20] ^= 1);
+    }
+    farm.start(1);
+    assert_eq!(farm.found_in(1, "one").await, ["a"]);
+}
+
+/// Prints its times.
+#[tokio::test]
+async fn many_lines_at_the_real_pace() {
+    let mut farm = Farm::plan(1);
+    farm.pace = Pace::default();
+    let (farm, mut dice) = (farm.running().await, Dice(1));
+    let lines = if is_long() { 10_000 } else { 10 };
+    for scope in 0..100 {
+        let line = |_| {
+            format!(
+                "the test w{} of v{} has failed in u{}\n",
+                dice.below(10),
+                dice.below(1000),
+                dice.below(99_999)
+            )
+        };
+        farm.put(1, &journal(&format!("s{scope}")), 0, (0..lines).map(line).collect::<String>() + "last\n")
+            .await;
+        if is_long() && scope % 10 == 0 {
+            until!(farm.found_in(1, "last").await.len() > scope);
+        }
+    }
+    until!(farm.found_in(1, "last").await.len() == 100);
+    for words in ["the", "test failed", "w3 failed", "v77 the", "u4711", "w1 w2"] {
+        let mut times = Vec::new();
+        for _ in 0..if is_long() { 20 } else { 1 } {
+            let began = Instant::now();
+            farm.found_in(1, words).await;
+            times.push(began.elapsed());
+        }
+        times.sort();
+        println!("{words:?} in {} lines: p95 {:?}", lines * 100, times[(times.len() - 1) * 95 / 100]);
+    }
+}
