@@ -19,7 +19,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-failover demo-history build test test-long runner record lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-claude demo-failover demo-history build test test-long runner record lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -45,6 +45,11 @@ up: build ## build, start a local cluster, run the demo
 demo: ## start the demo runner on a local cluster that is up
 	@deploy/demo.sh target/release/stratavore
 
+demo-claude: build ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result
+	@deploy/packages.sh agents && deploy/agents.sh claude
+	@cargo build --quiet --release -p stratavore-stub
+	@deploy/demo-claude.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+
 demo-failover: build ## kill nodes, silence and shut down hosts, put a clock wrong, and check what survives
 	@deploy/demo-failover.sh target/release/stratavore
 
@@ -60,18 +65,22 @@ down: ## stop the local cluster and its runners
 test: export PATH := $(CACHE)/bin:$(PATH)
 test: cargo runner ## every test; make test ONLY='test(/^survive_/)' for some (a filter of cargo-nextest)
 	@deploy/packages.sh test
+	@deploy/agents.sh && deploy/archives.sh
 	cargo build --workspace --bins --tests
 	cargo nextest run --workspace --tests $(if $(ONLY),-E '$(ONLY)')
 
 test-long: export PATH := $(CACHE)/bin:$(PATH)
 test-long: export STRATAVORE_SURVIVAL_ROUNDS ?= 10
 test-long: export PROPTEST_CASES ?= 500
+test-long: export STRATAVORE_LONG := 1
 # openraft looks over its own state, too, which is too slow for every day.
 test-long: LOOKS := --config profile.dev.package.validit.debug-assertions=true
 test-long: cargo runner ## what only repetition shows; PART=1 to 6 for a sixth of it
 	@deploy/packages.sh test
+	@deploy/agents.sh && deploy/agents.sh --newest && deploy/archives.sh
 	cargo build $(LOOKS) --workspace --bins --tests
 	cargo nextest run $(LOOKS) --workspace --tests --profile long $(if $(PART),--partition slice:$(PART)/$(PARTS))
+	$(if $(filter-out 1,$(PART)),,STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin cargo nextest run $(LOOKS) --workspace --tests -E 'package(stratavore-stub)')
 
 # Built without what updates it, and hardly optimised: it only starts programs.
 runner: packages cargo
@@ -93,6 +102,7 @@ lint: packages cargo ## format and lints
 bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's
 	@deploy/packages.sh bench || echo "going on without etcd" >&2
+	@deploy/agents.sh claude
 	@cargo build --release -p stratavore-chaos -p stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench
 

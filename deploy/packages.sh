@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# Installs what is missing. Usage: packages.sh build|test|history|bench
+# Installs what is missing. Usage: packages.sh build|test|history|agents|bench
 # build = what compiling needs; test = also the programs that the test suite drives; history = also
 # Postgres and RabbitMQ; bench = also what the benchmarks compare with.
 set -euo pipefail
 
 # Programs whose presence is enough, and the Debian package of each.
 build=(g++:g++ make:make ccache:ccache)
+# Sessions need git; npm fetches the agent programs; unshare makes hosts that share no files.
+agents=(git:git npm:npm unshare:util-linux)
 # tmux, vim and top are what the attach tests run; runuser drops privileges; systemd-analyze checks the units,
 # systemd-nspawn boots a host.
-test=(tmux:tmux vim:vim-tiny top:procps ip:iproute2 runuser:util-linux systemd-analyze:systemd systemd-nspawn:systemd-container)
+test=(git-lfs:git-lfs tmux:tmux vim:vim-tiny top:procps ip:iproute2 runuser:util-linux systemd-analyze:systemd systemd-nspawn:systemd-container)
 # The servers of history: their programs only, run in private directories. Debian also starts a server of each; nobody here
 # uses those.
 history=(initdb:postgresql rabbitmq-server:rabbitmq-server)
@@ -59,10 +61,11 @@ fetch() {
 
 case "${1:-}" in
   build) wanted=("${build[@]}") ;;
-  test) wanted=("${build[@]}" "${test[@]}" "${history[@]}") ;;
+  test) wanted=("${build[@]}" "${test[@]}" "${agents[@]}" "${history[@]}") ;;
   history) wanted=("${build[@]}" "${history[@]}") ;;
-  bench) wanted=("${build[@]}" "${history[@]}") ;;
-  *) say "usage: $0 build|test|history|bench"; exit 2 ;;
+  agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux) ;;
+  bench) wanted=("${build[@]}" "${agents[@]}" "${history[@]}") ;;
+  *) say "usage: $0 build|test|history|agents|bench"; exit 2 ;;
 esac
 
 missing=()

@@ -21,12 +21,14 @@ pub struct AgentSection {
     pub udp_gso: bool,
     /// Socket on which systemd starts services for runners, apart from the agent's own; the shipped units name theirs.
     pub runners_socket: Option<PathBuf>,
-    /// How long the output of ended runners stays, once the cluster has acknowledged their end.
+    /// How long the output of ended runners stays, once the cluster has acknowledged their end, and the files of sessions.
     pub retain_days: u32,
     /// At most so many of them, the newest.
     pub retain_runners: u32,
     /// At most so much of their output.
     pub retain_bytes: u64,
+    /// Between two checkpoints within a turn.
+    pub checkpoint_seconds: u32,
 }
 
 impl Default for AgentSection {
@@ -37,6 +39,7 @@ impl Default for AgentSection {
             retain_days: 7,
             retain_runners: 10_000,
             retain_bytes: 10 * 1024 * 1024 * 1024,
+            checkpoint_seconds: 30,
         }
     }
 }

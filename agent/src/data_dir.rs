@@ -79,6 +79,12 @@ impl DataDir {
         self.root.join("runners")
     }
 
+    /// One directory per session that has been here.
+    #[must_use]
+    pub(crate) fn sessions(&self) -> PathBuf {
+        self.root.join("sessions")
+    }
+
     /// Blank directories that will be moved to `runners/`.
     #[must_use]
     pub(crate) fn stock(&self) -> PathBuf {

@@ -28,6 +28,7 @@ mod retention;
 mod run;
 pub mod runner;
 mod seen;
+pub mod sessions;
 mod shell;
 pub mod shim;
 mod sockets;

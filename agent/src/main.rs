@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use stratavore_agent::sessions::inside;
+
 fn main() -> ExitCode {
     // Before anything else: a shim has no runtime, no log, no argument parser, and one thread.
     let command = std::env::args_os().nth(1).unwrap_or_default();
@@ -10,6 +12,12 @@ fn main() -> ExitCode {
     }
     if command == stratavore_agent::shim::zygote::ARGUMENT {
         stratavore_agent::shim::zygote::main();
+    }
+    if command == inside::SESSION {
+        return inside::session();
+    }
+    if command == inside::EXEC {
+        return inside::exec();
     }
     stratavore_agent::main()
 }

@@ -20,6 +20,7 @@ use crate::ledger::Ledger;
 use crate::link::{self, Link};
 use crate::membership::{JOIN_FIRST, Membership, Trust};
 use crate::registry::Registry;
+use crate::sessions::{self, Sessions};
 use crate::shell::{self, Ending, Shell};
 use crate::sockets::{launcher, sockets};
 use crate::supervisor::{Core, Finish, Identity, Move};
@@ -47,7 +48,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
         .map_err(|error| Failure::of(Code::Generic, &error, format!("check {}", sockets.display())))?;
     let (move_on, moves) = mpsc::channel(MOVE_ON_MAX);
     let parts = supervise(&dir, &membership, &config, sockets, move_on).await?;
-    let registry = Arc::clone(&parts.registry);
+    let sessions = Arc::clone(&parts.sessions);
     let trust = Trust::load(&dir, &membership).unwrap_or_else(|error| {
         warn!(
             error = chain(&error),
@@ -62,7 +63,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
         trust,
         gso: config.agent.udp_gso,
         inputs: inputs.clone(),
-        registry,
+        sessions: Arc::clone(&sessions),
         move_on: moves,
     });
     control.run(&inputs, &leave);
@@ -72,6 +73,9 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
     info!(host = membership.name, cluster = membership.cluster_id, dir = %dir.root().display(), "agent is up");
 
     let ending = shell.run(receiver, leave).await;
+    if matches!(ending, Ending::Finished(Finish::HostStopped | Finish::HostShutdown)) {
+        sessions.finish().await;
+    }
     quit_link.cancel();
     if linked.await.is_err() {
         warn!("the link ended badly");
@@ -134,7 +138,9 @@ async fn supervise(
     }
     launcher.warm_up().await;
     let runners = launcher.host();
-    let facts = host::facts(membership.slots, runners.features(), runners.fence());
+    let features = sessions::features();
+    let facts =
+        host::facts(membership.slots, [runners.features(), features.clone()].concat(), runners.fence());
     let registry = Arc::new(Registry::new(dir.clone()));
     let adopted = adopt_all(&launcher, &registry, ledger.seen()).await.map_err(unusable)?;
     let mut instance = [0_u8; 16];
@@ -149,6 +155,7 @@ async fn supervise(
     };
     Ok(shell::Parts {
         open: adopted.open,
+        sessions: Sessions::start(Arc::clone(&registry), config.agent.clone(), features),
         core: Core::new(identity, adopted.inventory),
         ledger,
         launcher,

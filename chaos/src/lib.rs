@@ -19,6 +19,7 @@ pub mod processes;
 pub mod ran;
 pub mod release;
 pub mod services;
+pub mod sessions;
 pub mod spawned;
 pub mod survival;
 pub mod swarm;

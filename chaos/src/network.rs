@@ -81,6 +81,18 @@ impl Network {
         command
     }
 
+    /// Does `work` in a member's namespace: what it binds is on that member's loopback.
+    pub fn within<T: Send>(&self, name: &str, work: impl FnOnce() -> T + Send) -> T {
+        let space =
+            std::fs::File::open(format!("/run/netns/{}", self.space(name))).expect("a member's namespace");
+        let inside = || {
+            rustix::thread::move_into_link_name_space(std::os::fd::AsFd::as_fd(&space), None)
+                .expect("enter it");
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(inside).join()).expect("work in a namespace")
+    }
+
     /// Pulls the member's cable.
     ///
     /// # Panics

@@ -12,20 +12,25 @@ use cargo_metadata::{Metadata, MetadataCommand, Node, PackageId};
 const PREFIX: &str = "stratavore-";
 
 /// Who may know whom, exactly, in its tests too. Nothing knows the last two, which check the others.
-const EDGES: [(&str, &[&str]); 14] = [
+const EDGES: [(&str, &[&str]); 19] = [
     ("model", &[]),
     ("proto", &[]),
     ("certs", &[]),
     ("settings", &[]),
     ("screen", &[]),
+    ("adapter", &[]),
+    ("checkpoint", &[]),
+    ("store", &[]),
+    ("journal", &["checkpoint", "proto"]),
+    ("stub", &["adapter"]),
     ("join", &["certs", "proto", "settings"]),
     ("servers", &["settings"]),
     ("scheduler", &["model"]),
     ("raft", &["model", "proto"]),
-    ("node", &["certs", "join", "model", "proto", "raft", "scheduler", "settings"]),
-    ("agent", &["certs", "join", "proto", "screen", "settings"]),
-    ("cli", &["certs", "join", "proto", "screen", "servers", "settings"]),
-    ("chaos", &["certs", "join", "proto", "screen", "servers", "settings"]),
+    ("node", &["certs", "join", "journal", "model", "proto", "raft", "scheduler", "settings", "store"]),
+    ("agent", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "screen", "settings"]),
+    ("cli", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "screen", "servers", "settings"]),
+    ("chaos", &["certs", "checkpoint", "join", "proto", "screen", "servers", "settings", "stub"]),
     ("sim", &["agent", "certs", "cli", "model", "node", "proto", "raft", "scheduler", "screen", "settings"]),
 ];
 

@@ -35,9 +35,9 @@ fn texts() -> BTreeMap<String, String> {
     found
 }
 
-/// `P7` or `I16`, and nothing else.
+/// `P7`, `S2` or `I16`, and nothing else.
 fn is_rule(word: &str) -> bool {
-    let number = word.strip_prefix(['P', 'I']);
+    let number = word.strip_prefix(['P', 'I', 'S']);
     number.is_some_and(|n| {
         matches!(n.len(), 1 | 2) && !n.starts_with('0') && n.bytes().all(|b| b.is_ascii_digit())
     })

@@ -33,6 +33,14 @@ pub(crate) fn runners() -> ArgValueCompleter {
     })
 }
 
+/// Names of sessions.
+pub(crate) fn sessions() -> ArgValueCompleter {
+    offer(async |app| {
+        let (sessions, _) = crate::session::list(app, Default::default()).await?;
+        Ok(sessions.into_iter().map(|session| (session.name, session.state)).collect())
+    })
+}
+
 /// Names of hosts.
 pub(crate) fn hosts() -> ArgValueCompleter {
     offer(async |app| {

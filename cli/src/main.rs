@@ -17,6 +17,7 @@ mod local;
 mod program;
 mod read;
 mod readable;
+mod session;
 mod term;
 mod token;
 mod view;

@@ -26,6 +26,19 @@ pub(crate) async fn projects(app: &App, name: &str, stale: bool) -> Result<Vec<P
     Ok(answer.projects)
 }
 
+/// A project that is about to be launched in, asked for as patiently as the launch itself.
+///
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn project_for_launch(app: &App, name: &str) -> Result<Option<Project>> {
+    let call = async |channel, _| {
+        client::projects(channel)
+            .list_projects(ListProjectsRequest { read: None, name: name.to_owned() })
+            .await
+    };
+    Ok(app.client()?.mutate(&format!("launch in {name}"), None, call).await?.projects.pop())
+}
+
 /// All runners of a filter, page by page, and the index of the last page.
 ///
 /// # Errors

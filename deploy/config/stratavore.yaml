@@ -64,6 +64,17 @@ history:
   recovery_window_seconds: 3600
   backlog_bytes_max: 4294967296   # of events that wait for Postgres or the broker; launches are refused from 75 % on
 
+# stratavored: conversations and checkpoints. The same on every node.
+sessions:
+  hold: 10m                 # how long a session lives on a silent host; at most lease.hold_max_ms
+  keep: ""                  # 90d deletes what has rested so long
+  bytes_max: 107374182400   # of the store on this node
+  archive: ""               # s3://bucket/prefix, gs://, az:// or file://
+  archive_endpoint: ""      # of S3; what is empty comes from the provider's environment variables
+  archive_region: ""
+  archive_access_key: ""
+  archive_secret_key: ""
+
 # stratavored: /metrics, /healthz and /readyz over plain HTTP, so on loopback unless you say otherwise.
 metrics:
   prometheus:
@@ -75,9 +86,10 @@ metrics:
 agent:
   udp_gso: false
   runners_socket: null      # where systemd starts services for runners; the shipped units name it
-  retain_days: 7            # output of ended runners
+  retain_days: 7            # output of ended runners, files of resting sessions
   retain_runners: 10000
   retain_bytes: 10737418240
+  checkpoint_seconds: 30    # of a session within a turn
 
 # Both.
 log:

@@ -5,6 +5,8 @@ groups:
     rules:
       - record: stratavore_runners_total
         expr: label_replace(max by (state) (stratavore_runners), "status", "$1", "state", "(.+)")
+      - record: stratavore_sessions_total
+        expr: sum(max by (state) (stratavore_sessions))
   - name: stratavore-alerts
     rules:
       - alert: StratavoreNodeQuarantined

@@ -256,6 +256,7 @@ mod tests {
             path: "/srv/a b".into(),
             command: vec!["sh".into(), "a,b".into(), "\"\n\u{e9}\\".into(), String::new()],
             max_runners: 1,
+            agent: String::new(),
         };
         let told = AuditRecord::of(&Command::CreateProject(create), DONE).arguments;
         let command = r#"command=sh,"a,b","\"\x0aé\\","""#;
@@ -265,6 +266,7 @@ mod tests {
             path: "/é".repeat(900),
             command: vec![],
             max_runners: 1,
+            agent: String::new(),
         };
         let told = AuditRecord::of(&Command::CreateProject(long), DONE).arguments;
         assert!((TEXT_BYTES_MAX - 3..=TEXT_BYTES_MAX).contains(&told.len()), "{}", told.len());

@@ -110,6 +110,9 @@ pub struct ClusterRecord {
     /// Log index of the last removal of a node: it has the present CA's key (P18). 0 = nobody outside has it.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub ca_lost_at: u64,
+    /// The store of sessions has been used.
+    #[serde(skip_serializing_if = "is_false")]
+    pub has_store: bool,
 }
 
 impl Maintenance {

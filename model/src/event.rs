@@ -101,6 +101,18 @@ kinds! {
     CommandRefused = "command.refused",
     /// A removed node has the key of the one before (P18).
     ClusterCaChanged = "cluster.ca_changed",
+    /// The reason of every event of a session is the session's id.
+    SessionCreated = "session.created",
+    SessionResumed = "session.resumed",
+    SessionMoved = "session.move_requested",
+    SessionTurnEnded = "session.turn_ended",
+    /// It has begun to wait for a person.
+    SessionWaited = "session.asked",
+    SessionFailed = "session.failed",
+    /// An epoch is over, and its host has stored what it could.
+    SessionStored = "session.stored",
+    SessionAdopted = "session.adopted",
+    SessionDeleted = "session.deleted",
 }
 
 impl fmt::Display for EventKind {

@@ -15,6 +15,8 @@ pub struct Need<'a> {
     pub labels: &'a Labels,
     /// The only host it may run on.
     pub pinned: Option<HostId>,
+    /// What a session needs of the host's features.
+    pub feature: Option<&'a String>,
 }
 
 impl<'a> Need<'a> {
@@ -33,6 +35,7 @@ impl<'a> Need<'a> {
             memory_bytes: spec.memory_bytes,
             labels: &spec.labels,
             pinned,
+            feature: spec.session.as_ref().map(|session| &session.needs),
         }
     }
 }
@@ -45,6 +48,7 @@ pub enum Misfit {
     Cordoned,
     OtherHost,
     Labels,
+    Program,
     Slots,
     Cpu,
     Memory,
@@ -52,12 +56,13 @@ pub enum Misfit {
 
 impl Misfit {
     /// Every predicate.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Removed,
         Self::NotReady,
         Self::Cordoned,
         Self::OtherHost,
         Self::Labels,
+        Self::Program,
         Self::Slots,
         Self::Cpu,
         Self::Memory,
@@ -72,6 +77,7 @@ impl Misfit {
             Self::Cordoned => "cordoned",
             Self::OtherHost => "other_host",
             Self::Labels => "labels",
+            Self::Program => "program_missing",
             Self::Slots => "slots",
             Self::Cpu => "cpu",
             Self::Memory => "memory",
@@ -93,6 +99,7 @@ impl Misfit {
             Self::Cordoned => host.cordoned,
             Self::OtherHost => need.pinned.is_some_and(|pinned| pinned != host.id),
             Self::Labels => need.labels.iter().any(|(key, value)| host.labels.get(key) != Some(value)),
+            Self::Program => need.feature.is_some_and(|feature| !host.features.contains(feature)),
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),
             Self::Cpu => need.cpu_milli > 0 && need.cpu_milli > host.cpu_milli.saturating_sub(load.cpu_milli),
             Self::Memory => {

@@ -6,8 +6,8 @@
 //!             └ command/<name>.rs: one file per command
 //! ```
 //!
-//! Replicated: the cluster and its clock, nodes, users, hosts, registered keys, join tokens, projects, runners, the
-//! dedup window, and the numbered event log (the events themselves live with the store; here are their counts).
+//! Replicated: the cluster and its clock, nodes, users, hosts, registered keys, join tokens, projects, runners, sessions,
+//! secrets, the dedup window, and the numbered event log (the events themselves live with the store; here are their counts).
 //! Not replicated: anything periodic (renewals, load), anything large (terminal output), anything derived (indexes).
 //!
 //! Stated absences: no clock, no randomness, no I/O, no async, no hash maps. Time and ids come in with the entry; the
@@ -40,6 +40,8 @@ pub mod restart;
 mod room;
 mod row;
 pub mod runner;
+pub mod secret;
+pub mod session;
 mod state;
 mod time;
 pub mod token;
@@ -73,6 +75,8 @@ pub use runner::{
     EarlierBoot, Exit, Lost, Marks, OnDisconnect, QueuePlace, RestartPolicy, RunnerRecord, RunnerSpec,
     RunnerState, ShownState, Want,
 };
+pub use secret::SecretRecord;
+pub use session::{SessionRecord, SessionSpec};
 pub use state::{EventTotals, State};
 pub use time::{DAY_MS, Millis};
 pub use token::{TokenRecord, TokenState};

@@ -9,6 +9,7 @@ use crate::host::Fence;
 use crate::id::ProjectName;
 use crate::restart::{EARLIER_STARTS_MAX, LastStart, RESTART_BACKOFF, RESTART_LIMIT, Retry};
 use crate::runner::{Exit, Lost, Marks, OnDisconnect, QUOTA_REACHED, RunnerRecord, RunnerState, Want};
+use crate::session::owner;
 use crate::time::Millis;
 use crate::tx::Tx;
 
@@ -41,7 +42,10 @@ pub(crate) struct End {
 
 /// Ends a live runner, with all that is known of it, and lets follow what [`end::decide`] says as soon as nothing of it is left.
 pub(crate) fn conclude(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
-    let next = end::decide(&runner, &how, tx.now());
+    let mut next = end::decide(&runner, &how, tx.now());
+    if !owner::may_go_on(tx, &runner, &how.reason) {
+        (next, how.reason) = (Next::Stays, owner::LOST_THREE_HOSTS.into());
+    }
     if next == Next::GaveUp {
         (how.state, how.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
     }

@@ -138,7 +138,7 @@ fn check_env(env: &[(String, String)]) -> Result<(), Rejected> {
 pub(crate) fn spec_bytes(spec: &RunnerSpec) -> usize {
     let argv: usize = spec.command.iter().map(|argument| argument.len() + 1).sum();
     let env: usize = spec.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
-    argv + env
+    argv + env + spec.session.as_ref().map_or(0, |session| session.message.len())
 }
 
 /// A spec with its project's defaults filled in.

@@ -24,4 +24,7 @@ pub struct ProjectRecord {
     pub created_at: Millis,
     /// Counts the names `<project>-<n>` given so far.
     pub names_given: u64,
+    /// The adapter of its sessions; empty = by the command.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub agent: String,
 }

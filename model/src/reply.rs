@@ -86,6 +86,10 @@ codes! {
     VersionNotSupported = "version_not_supported",
     NotFinalized = "not_finalized",
     InternalError = "internal_error",
+    SessionNotFound = "session_not_found",
+    SessionOwned = "session_owned",
+    SecretNotFound = "secret_not_found",
+    HostRefused = "host_refused",
 }
 
 impl fmt::Display for Code {

@@ -14,6 +14,8 @@ use crate::id::{EventId, HostId, NodeId, ProjectName, RunnerId, TokenId, UserNam
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::project::ProjectRecord;
 use crate::runner::RunnerRecord;
+use crate::secret::SecretRecord;
+use crate::session::SessionRecord;
 use crate::token::TokenRecord;
 
 /// The tables of replicated state. The numbers are stored: append only, never renumber.
@@ -32,11 +34,13 @@ pub enum Table {
     Dedup = 10,
     Segment = 11,
     History = 12,
+    Session = 13,
+    Secret = 14,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -49,6 +53,8 @@ impl Table {
         Self::Dedup,
         Self::Segment,
         Self::History,
+        Self::Session,
+        Self::Secret,
     ];
 
     /// The stored number.
@@ -80,6 +86,9 @@ pub enum RowKey {
     /// By its first event.
     Segment(EventId),
     History,
+    Session(Uuid),
+    /// By holder and name.
+    Secret(String, String),
 }
 
 impl RowKey {
@@ -99,6 +108,8 @@ impl RowKey {
             Self::Dedup(..) => Table::Dedup,
             Self::Segment(_) => Table::Segment,
             Self::History => Table::History,
+            Self::Session(_) => Table::Session,
+            Self::Secret(..) => Table::Secret,
         }
     }
 
@@ -110,6 +121,8 @@ impl RowKey {
             Self::Node(id) => id.0.to_be_bytes().to_vec(),
             Self::User(name) => name.as_str().as_bytes().to_vec(),
             Self::Host(id) => id.as_str().as_bytes().to_vec(),
+            Self::Session(id) => id.as_bytes().to_vec(),
+            Self::Secret(holder, name) => format!("{holder}\0{name}").into_bytes(),
             Self::Key(spki) => spki.to_vec(),
             Self::Token(id) => id.as_str().as_bytes().to_vec(),
             Self::Project(name) => name.as_str().as_bytes().to_vec(),
@@ -142,6 +155,8 @@ pub enum Row {
     Dedup(Arc<DedupRecord>),
     Segment(SegmentRecord),
     History(Arc<HistoryRecord>),
+    Session(Arc<SessionRecord>),
+    Secret(Arc<SecretRecord>),
 }
 
 impl Row {
@@ -161,6 +176,8 @@ impl Row {
             Self::Dedup(dedup) => RowKey::Dedup(dedup.request_id, dedup.actor.clone()),
             Self::Segment(segment) => RowKey::Segment(segment.first),
             Self::History(_) => RowKey::History,
+            Self::Session(session) => RowKey::Session(session.id),
+            Self::Secret(secret) => RowKey::Secret(secret.holder.clone(), secret.name.clone()),
         }
     }
 
@@ -190,4 +207,6 @@ shared! {
     Runner RunnerRecord,
     Dedup DedupRecord,
     History HistoryRecord,
+    Session SessionRecord,
+    Secret SecretRecord,
 }

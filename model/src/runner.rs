@@ -9,6 +9,7 @@ use crate::host::{Fence, Labels};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::restart::{LastStart, Retry};
+use crate::session::SessionSpec;
 use crate::time::Millis;
 
 /// What is known of a runner's present epoch. Lost and stopping-by-wish are overlays: see [`RunnerRecord::shown_state`].
@@ -212,6 +213,9 @@ pub struct RunnerSpec {
     pub rows: u32,
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub cols: u32,
+    /// None for a plain command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<Box<SessionSpec>>,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.

@@ -20,6 +20,7 @@ use crate::identity::Actor;
 use crate::limits::bounded;
 use crate::row::{Row, RowKey};
 use crate::runner::{QueuePlace, RunnerRecord};
+use crate::session::SessionRecord;
 use crate::state::State;
 use crate::time::Millis;
 
@@ -192,6 +193,16 @@ impl<'a> Tx<'a> {
             event.epoch = runner.epoch;
             event.host = runner.host;
             event.host_name = host_name;
+        });
+    }
+
+    /// The reason is the session's id. Nothing that was said enters an event.
+    pub(crate) fn session_event(&mut self, kind: EventKind, session: &SessionRecord) {
+        self.push(kind, &session.id.to_string(), |event| {
+            event.project = Some(session.project.clone());
+            event.runner = session
+                .runner
+                .filter(|_| !matches!(kind, EventKind::SessionDeleted | EventKind::SessionAdopted));
         });
     }
 

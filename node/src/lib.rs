@@ -33,6 +33,7 @@ mod peer;
 pub mod program;
 mod propose;
 pub mod server;
+mod sessions;
 
 pub use address::Advertise;
 pub use program::main;

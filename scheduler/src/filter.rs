@@ -1,6 +1,6 @@
 //! Which hosts will do: the predicates of the model, counted and put into words.
 
-use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfit};
+use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfit, session};
 
 use crate::view::View;
 
@@ -37,6 +37,14 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
             let missing = need.labels.iter().filter(|(key, value)| host.labels.get(*key) != Some(value));
             let missing: Vec<_> = missing.map(|(key, value)| format!("{key}={value}")).collect();
             format!("lacks label {}", missing.join(", "))
+        }
+        Misfit::Program => {
+            match need.feature.and_then(|feature| feature.strip_prefix(session::PROGRAM_FEATURE)) {
+                Some(program) if host.features.iter().any(|has| has == session::FEATURE) => {
+                    format!("has no {program} on its agent's PATH")
+                }
+                _ => "has a stratavore-agent that is too old for sessions".into(),
+            }
         }
         Misfit::Slots => {
             let free = host.slots.saturating_sub(load.slots);

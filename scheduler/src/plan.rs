@@ -6,7 +6,7 @@ use std::sync::Arc;
 use stratavore_model::command::PLACEMENTS_MAX;
 use stratavore_model::{
     HostId, HostLoad, Labels, Millis, Misfit, Need, ProjectName, REVISED_SINCE, RunnerId, RunnerRecord,
-    fits_nowhere, misfit,
+    fits_nowhere, misfit, session,
 };
 
 use crate::filter::{Reason, reasons};
@@ -131,7 +131,7 @@ const FAILING_SINCE: u32 = 3;
 type Place = (bool, Rank);
 
 /// Runners with equal needs share their candidates.
-pub(crate) type Shape<'a> = (u32, u64, u64, Option<HostId>, &'a Labels);
+pub(crate) type Shape<'a> = (u32, u64, u64, Option<HostId>, &'a Labels, Option<&'a String>);
 
 enum Candidates {
     /// Hosts that passed every predicate when last seen, best on top; ranks may be out of date.
@@ -141,7 +141,7 @@ enum Candidates {
 }
 
 pub(crate) fn shape<'a>(need: &Need<'a>) -> Shape<'a> {
-    (need.slots, need.cpu_milli, need.memory_bytes, need.pinned, need.labels)
+    (need.slots, need.cpu_milli, need.memory_bytes, need.pinned, need.labels, need.feature)
 }
 
 pub(crate) struct Planner<'v, 'a> {
@@ -168,7 +168,16 @@ impl<'v, 'a> Planner<'v, 'a> {
 
     /// Where a runner goes, if it can be elsewhere than where its last starts failed.
     pub(crate) fn place_again(&mut self, runner: &'a RunnerRecord) -> Result<HostId, Arc<[Reason]>> {
-        self.place(&Need::of(runner), &runner.failed_on().collect::<Vec<_>>())
+        let (need, failed) = (Need::of(runner), runner.failed_on().collect::<Vec<_>>());
+        let preferred =
+            session::of_runner(self.view.state, runner).and_then(|session| session.preferred_host());
+        if need.pinned.is_none()
+            && preferred.is_some_and(|host| !failed.contains(&host))
+            && let Ok(host) = self.place(&Need { pinned: preferred, ..need }, &[])
+        {
+            return Ok(host);
+        }
+        self.place(&need, &failed)
     }
 
     /// The best host; one of `avoided` only if no other will do.
@@ -258,13 +267,14 @@ impl<'v, 'a> Planner<'v, 'a> {
     fn enter_anew(&mut self, at: usize) {
         let ((host, _), load) = (self.view.hosts[at], self.loads[at]);
         let rank = self.rank(at);
-        for ((slots, cpu_milli, memory_bytes, pinned, labels), candidates) in &mut self.shapes {
+        for ((slots, cpu_milli, memory_bytes, pinned, labels, feature), candidates) in &mut self.shapes {
             let need = Need {
                 slots: *slots,
                 cpu_milli: *cpu_milli,
                 memory_bytes: *memory_bytes,
                 labels,
                 pinned: *pinned,
+                feature: *feature,
             };
             if let Candidates::Open(heap) = candidates
                 && misfit(host, &load, &need).is_none()

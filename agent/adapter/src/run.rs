@@ -33,6 +33,10 @@ pub struct Start {
     pub tree: PathBuf,
     /// The first message of this run.
     pub message: Option<String>,
+    /// A new conversation with the id `session` begins beside those in `dir`.
+    pub anew: bool,
+    /// Variables whose values are left out of what a task or chat prints.
+    pub secrets: Vec<String>,
 }
 
 /// For a process of its own inside the runner: terminals and plain commands take its place.
@@ -83,7 +87,7 @@ fn turns(mut start: Start) -> Result<u8> {
         if !single || code != 0 || start.message.is_none() {
             return Ok(code);
         }
-        start.own_id = status::load(&start.dir).own_id;
+        (start.own_id, start.anew) = (status::load(&start.dir).own_id, false);
         host = look(&start);
     }
 }
@@ -95,7 +99,7 @@ fn note(text: &str) {
 fn look(start: &Start) -> Host<'static> {
     let transcripts = start.kind.transcripts(&start.dir);
     let heads = conversation::heads(start.kind, &start.dir, &transcripts);
-    let main: Vec<_> = heads.iter().filter(|head| head.parent.is_none()).collect();
+    let main: Vec<_> = heads.iter().filter(|head| head.parent.is_none() && !start.anew).collect();
     let resume = main.iter().rfind(|head| start.own_id.as_ref().is_none_or(|own| *own == head.id));
     let trusted = [std::env::current_dir(), start.tree.canonicalize()];
     let mut trusted: Vec<_> = trusted.iter().flatten().map(|path| path.display().to_string()).collect();
@@ -129,7 +133,10 @@ fn lay_out(start: &Start, host: &Host, launch: &Launch) -> Result<()> {
             note("the newest conversation of this session has no transcript here, so a new one begins.");
         }
     }
-    status::save(&start.dir, &Status { started_ms: Some(status::now_ms()), ..Status::default() })
+    status::save(
+        &start.dir,
+        &Status { started_ms: Some(status::now_ms()), pid_space: status::pid_space(), ..Status::default() },
+    )
 }
 
 /// Why the adapter cannot run this program, with the next step.

@@ -1,6 +1,7 @@
 //! What a session is doing. It lies in files, so that the host's agent may restart at any time.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use jiff::Timestamp;
@@ -39,6 +40,8 @@ pub struct Status {
     pub own_id: Option<String>,
     /// When this run began: an open turn or an error from before says nothing about the present.
     pub started_ms: Option<u64>,
+    /// The pid namespace of this run: a runner may have its own.
+    pub pid_space: Option<u64>,
 }
 
 /// Removes what describes an earlier run. Only while no program runs in `dir`.
@@ -60,6 +63,10 @@ pub(crate) fn load(dir: &Path) -> Status {
 
 pub(crate) fn save(dir: &Path, status: &Status) -> Result<()> {
     files::write(dir, FILE, serde_json::json!(status).to_string().as_bytes(), 0o600)
+}
+
+pub(crate) fn pid_space() -> Option<u64> {
+    fs::metadata("/proc/self/ns/pid").ok().map(|meta| meta.ino())
 }
 
 pub(crate) fn now_ms() -> u64 {

@@ -59,6 +59,8 @@ pub struct Pack {
     pub bytes: u64,
     /// History, stored once for the project.
     pub shared: bool,
+    /// The caller's, to tell stored copies of the same bytes apart; 0 in a new pack.
+    pub copy: u64,
 }
 
 /// Describes a shared pack. Grows with the refs of the repository.

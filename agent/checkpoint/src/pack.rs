@@ -72,7 +72,7 @@ pub(crate) fn write(store: &Store, listing: &Path, shared: bool) -> Result<Pack>
     let (name, bytes) = identify(&file, store.format).at(&file)?;
     let target = location(store.dir.parent().unwrap_or(&store.dir), &name);
     file.persist(&target).map_err(io::Error::from).at(&target)?;
-    Ok(Pack { name, bytes, shared })
+    Ok(Pack { name, bytes, shared, copy: 0 })
 }
 
 pub(crate) fn own(

@@ -18,6 +18,8 @@ use crate::vault::{changes, sweep};
 use crate::{Checkpoint, FILE_BYTES_MAX, History, Progress, Reach, Take, Taken, Vault};
 
 const LEFT_OUT_MAX: usize = 20;
+/// Where git never rests, a checkpoint with a slightly older index is better than none.
+const ATTEMPTS_MAX: u32 = 4;
 
 impl Vault {
     /// None if nothing differs from `take.last`. Writes nothing in the tree.
@@ -29,7 +31,7 @@ impl Vault {
         let format = line.or_else(|| around.as_ref().map(|repository| repository.format));
         let store = Store::open(&self.dir, format.unwrap_or(Format::Sha1))?;
         let take = Take { tree: &tree, ..*take };
-        let once = || attempt(&store, &take, around.clone(), progress).inspect_err(|_| sweep(&store));
+        let once = || undisturbed(&store, &take, around.clone(), progress).inspect_err(|_| sweep(&store));
         match once() {
             // A `git gc` of the person's may have taken objects that we remember.
             Err(Error::Git { .. } | Error::File { .. } | Error::Damaged { .. }) => {
@@ -40,6 +42,29 @@ impl Vault {
             other => other,
         }
     }
+}
+
+/// Git's state is read before the files. If git has run in between, the two do not belong together.
+fn undisturbed(
+    store: &Store,
+    take: &Take<'_>,
+    around: Option<Repository>,
+    progress: Progress<'_>,
+) -> Result<Option<Taken>> {
+    // Git replaces its index and HEAD by renaming, which shows at their directory. A first checkpoint is too long to repeat.
+    let watched = around.as_ref().filter(|_| take.last.is_some());
+    let stamp = || watched.and_then(|repository| repository.git_dir.metadata().ok()?.modified().ok());
+    for _ in 1..ATTEMPTS_MAX {
+        let before = stamp();
+        let taken = attempt(store, take, around.clone(), progress)?;
+        if stamp() == before {
+            return Ok(taken);
+        }
+        for pack in taken.iter().flat_map(|taken| &taken.new_packs) {
+            fs::remove_file(pack::location(store.dir.parent().unwrap_or(&store.dir), &pack.name)).ok();
+        }
+    }
+    attempt(store, take, around, progress)
 }
 
 fn attempt(

@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::dial::{Welcomed, refusal};
 use super::pulse::{Pulse, Written};
-use crate::registry::Registry;
+use crate::sessions::Sessions;
 use crate::shell::Input;
 use crate::streams;
 use stratavore_certs::tls::Refusal;
@@ -67,7 +67,7 @@ impl LiveLink {
     pub(super) async fn start(
         welcomed: Welcomed,
         inputs: mpsc::Sender<Input>,
-        registry: Arc<Registry>,
+        sessions: Arc<Sessions>,
     ) -> Self {
         let Welcomed { node, endpoint, connection, send, reader, welcome, serial, early } = welcomed;
         let (outbox, outgoing) = mpsc::channel(OUTBOX_MAX);
@@ -80,7 +80,8 @@ impl LiveLink {
         tasks.spawn(write(send, outgoing, connection.clone(), writes));
         let sinks = Sinks { serial, inputs, certificate, trusts, grants, connection: connection.clone() };
         tasks.spawn(sinks.read(reader, early));
-        tasks.spawn(streams::accept(connection.clone(), registry));
+        sessions.connected(connection.clone());
+        tasks.spawn(streams::accept(connection.clone(), sessions));
         Self {
             id: serial,
             node,

@@ -22,7 +22,7 @@ use tracing::{error, info, warn};
 
 use crate::data_dir::DataDir;
 use crate::membership::Trust;
-use crate::registry::Registry;
+use crate::sessions::Sessions;
 use crate::shell::Input;
 use crate::supervisor::{Move, MoveKind};
 use backoff::{Backoff, GOOD_AFTER};
@@ -48,7 +48,7 @@ pub(crate) struct Parts {
     pub(crate) trust: Trust,
     pub(crate) gso: bool,
     pub(crate) inputs: mpsc::Sender<Input>,
-    pub(crate) registry: Arc<Registry>,
+    pub(crate) sessions: Arc<Sessions>,
     /// Wishes for another link while the present one stays.
     pub(crate) move_on: mpsc::Receiver<Move>,
 }
@@ -238,9 +238,9 @@ impl Link {
         if let Some(trusting) = certificate::follow_ca(dir, present, &welcomed.welcome.trust_ca_der) {
             self.parts.credentials = Arc::new(trusting);
         }
-        let registry = Arc::clone(&self.parts.registry);
+        let sessions = Arc::clone(&self.parts.sessions);
         // The one before is closed when it is dropped: the shell has heard of the new one by then.
-        self.current = Some(LiveLink::start(welcomed, self.parts.inputs.clone(), registry).await);
+        self.current = Some(LiveLink::start(welcomed, self.parts.inputs.clone(), sessions).await);
     }
 
     async fn on_end(&mut self, end: End) -> Result<(), Revoked> {

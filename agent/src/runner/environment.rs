@@ -54,6 +54,15 @@ impl Base {
 
     /// The whole environment of one command, sorted by name; later sources replace earlier ones.
     pub(super) fn compose(&self, start: &v1::RunnerStart, runner: &str, epoch: Epoch) -> Vec<v1::EnvVar> {
+        let mut all = self.variables();
+        all.extend(start.env.iter().map(|var| (var.name.clone(), var.value.clone())));
+        all.insert("STRATAVORE_RUNNER_ID".into(), runner.into());
+        all.insert("STRATAVORE_EPOCH".into(), epoch.to_string());
+        all.insert("STRATAVORE_PROJECT".into(), start.project.clone());
+        all.into_iter().map(|(name, value)| v1::EnvVar { name, value }).collect()
+    }
+
+    fn variables(&self) -> BTreeMap<String, String> {
         let mut all = BTreeMap::new();
         let base = [
             ("PATH", &self.path),
@@ -64,11 +73,7 @@ impl Base {
         ];
         all.extend(base.map(|(name, value)| (name.to_owned(), value.clone())));
         all.insert("TERM".into(), TERM.into());
-        all.extend(start.env.iter().map(|var| (var.name.clone(), var.value.clone())));
-        all.insert("STRATAVORE_RUNNER_ID".into(), runner.into());
-        all.insert("STRATAVORE_EPOCH".into(), epoch.to_string());
-        all.insert("STRATAVORE_PROJECT".into(), start.project.clone());
-        all.into_iter().map(|(name, value)| v1::EnvVar { name, value }).collect()
+        all
     }
 
     /// argv: an empty command is the host's shell.
@@ -80,6 +85,16 @@ impl Base {
     pub(super) fn workdir(&self, start: &v1::RunnerStart) -> String {
         if start.workdir.is_empty() { self.home.clone() } else { start.workdir.clone() }
     }
+}
+
+/// What every command of this host has.
+pub(crate) fn base_environment() -> Vec<v1::EnvVar> {
+    Base::of_agent().variables().into_iter().map(|(name, value)| v1::EnvVar { name, value }).collect()
+}
+
+/// Where the programs of commands are looked for.
+pub(crate) fn search_path() -> String {
+    Base::of_agent().path
 }
 
 fn find(passwd: &str, uid: u32) -> Option<Account> {

@@ -21,6 +21,7 @@ mod zygote;
 pub use adopt::{AdoptError, Adoption, forget, settle};
 pub use attach::Attachment;
 pub use client::{Client, ClientError};
+pub(crate) use environment::{base_environment, search_path};
 pub use gone::Gone;
 pub use host::{FencePreference, Host};
 pub use launch::{Launcher, StartError, StartSpec};

@@ -29,6 +29,7 @@ use crate::epoch::RunnerKey;
 use crate::ledger::{Done, Ledger, Op};
 use crate::registry::Registry;
 use crate::runner::Launcher;
+use crate::sessions::Sessions;
 use numbers::used_connection;
 use stillness::Stillness;
 
@@ -89,6 +90,7 @@ pub(crate) struct Parts {
     pub(crate) ledger: Ledger,
     pub(crate) launcher: Launcher,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) sessions: Arc<Sessions>,
     /// Asks the link for another node.
     pub(crate) move_on: mpsc::Sender<Move>,
 }
@@ -140,6 +142,7 @@ impl Shell {
         let context = runner::Context {
             launcher: parts.launcher,
             registry: parts.registry,
+            sessions: parts.sessions,
             inputs: sender.clone(),
             deadlines: deadlines::Deadlines::default(),
             stops: runner::Stops::default(),

@@ -17,6 +17,7 @@ use crate::dismiss::dismiss;
 use crate::epoch::RunnerKey;
 use crate::registry::Registry;
 use crate::runner::{self, Client, ClientError, FencePreference, Launcher, StartError, StartSpec};
+use crate::sessions::Sessions;
 use crate::shim::wire;
 use crate::supervisor::{Deadline, RunnerEvent};
 
@@ -63,6 +64,7 @@ impl Stops {
 pub(super) struct Context {
     pub(super) launcher: Launcher,
     pub(super) registry: Arc<Registry>,
+    pub(super) sessions: Arc<Sessions>,
     pub(super) inputs: mpsc::Sender<Input>,
     pub(super) deadlines: Deadlines,
     pub(super) stops: Stops,
@@ -76,7 +78,15 @@ impl Context {
 }
 
 /// Starts the shim and follows it. A directory that already has one is adopted instead: starting is idempotent.
-pub(super) async fn start(context: Arc<Context>, key: RunnerKey, start: v1::RunnerStart, deadline: Deadline) {
+pub(super) async fn start(
+    context: Arc<Context>,
+    key: RunnerKey,
+    mut start: v1::RunnerStart,
+    deadline: Deadline,
+) {
+    if let Err(error) = Box::pin(context.sessions.begin(&key, &mut start)).await {
+        return context.tell(&key, RunnerEvent::StartDeferred { cause: error.to_string() }).await;
+    }
     let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: start.keep, hold_ms: start.hold_ms };
     let kill_grace = match start.kill_grace_ms {
         0 => KILL_GRACE,

@@ -3,6 +3,7 @@
 
 mod attach;
 mod ended;
+mod tunnel;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use crate::epoch::RunnerKey;
 use crate::ledger::unstarted;
 use crate::registry::Registry;
 use crate::runner::{self, Client, ClientError};
+use crate::sessions::Sessions;
 
 /// Streams served at once on one link: the transport's own bound on open streams is the same.
 pub(crate) const STREAMS_MAX: usize = 256;
@@ -36,19 +38,20 @@ pub(crate) const PRIORITY_CONTROL: i32 = 10;
 const PRIORITY_ATTACH: i32 = 5;
 
 /// Accepts streams until the connection ends.
-pub(crate) async fn accept(connection: quinn::Connection, registry: Arc<Registry>) {
+pub(crate) async fn accept(connection: quinn::Connection, sessions: Arc<Sessions>) {
     let slots = Arc::new(Semaphore::new(STREAMS_MAX));
     while let Ok((send, recv)) = connection.accept_bi().await {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
-        let registry = Arc::clone(&registry);
+        let sessions = Arc::clone(&sessions);
         tokio::spawn(async move {
-            serve(send, recv, &registry).await;
+            serve(send, recv, &sessions).await;
             drop(slot);
         });
     }
 }
 
-async fn serve(send: SendStream, recv: RecvStream, registry: &Registry) {
+async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>) {
+    let registry = &*sessions.registry;
     let mut reader = FrameReader::new(recv);
     let header = tokio::time::timeout(HEADER_TIMEOUT, reader.next::<v1::StreamHeader>()).await;
     let request = match header {
@@ -63,6 +66,8 @@ async fn serve(send: SendStream, recv: RecvStream, registry: &Registry) {
         Some(Request::Logs(logs)) => serve_logs(logs, &mut writer, registry).await,
         Some(Request::Screen(screen)) => serve_screen(screen, &mut writer, registry).await,
         Some(Request::Input(input)) => serve_input(input, &mut writer, registry).await,
+        Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
+        Some(Request::Lend(wish)) => Box::pin(tunnel::lend(wish, &mut writer, sessions)).await,
         None => Err(StreamFailure::refused("internal", "this agent does not know that kind of stream")),
     };
     if let Err(StreamFailure::Refused(error)) = served {

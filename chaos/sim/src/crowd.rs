@@ -21,8 +21,13 @@ impl World {
         self.machines[machine].plan.slots = RUNNERS;
         self.crash_agent(machine, SECOND);
         let Ok(name) = PROJECT.parse() else { return };
-        let create =
-            CreateProject { name, path: "/srv".into(), command: vec!["run".into()], max_runners: RUNNERS };
+        let create = CreateProject {
+            name,
+            path: "/srv".into(),
+            command: vec!["run".into()],
+            max_runners: RUNNERS,
+            agent: String::new(),
+        };
         self.insist(Command::CreateProject(create));
         self.at(self.now + 3 * SECOND, What::Crowd(machine));
     }

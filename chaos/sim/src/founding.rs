@@ -86,8 +86,13 @@ impl World {
         }
         for (name, max_runners) in PROJECTS {
             let Ok(name) = name.parse() else { continue };
-            let create =
-                CreateProject { name, path: "/srv".into(), command: vec!["run".into()], max_runners };
+            let create = CreateProject {
+                name,
+                path: "/srv".into(),
+                command: vec!["run".into()],
+                max_runners,
+                agent: String::new(),
+            };
             self.establish(admin(), Command::CreateProject(create));
         }
         for (number, plan) in self.plan.hosts.clone().into_iter().enumerate() {

@@ -17,6 +17,7 @@ pub mod reads;
 pub mod rehome;
 pub mod samples;
 pub mod scheduler;
+pub mod sessions;
 pub mod sides;
 pub mod status;
 
@@ -76,7 +77,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; those of a cluster of three nodes behind those of one.
-pub const ALL: [Benchmark; 21] = [
+pub const ALL: [Benchmark; 25] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -89,6 +90,10 @@ pub const ALL: [Benchmark; 21] = [
     Benchmark { name: "history-launches", run: history::launches },
     Benchmark { name: "history-projection", run: history::projection },
     Benchmark { name: "history-relay", run: history::relay },
+    Benchmark { name: "search", run: |_| sessions::search() },
+    Benchmark { name: "sessions", run: |_| sessions::conversation() },
+    Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
+    Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
     Benchmark { name: "durable", run: durable::writes },
     Benchmark { name: "batched", run: batched::reports },
     Benchmark { name: "reads", run: reads::linearizable },

@@ -30,6 +30,7 @@ mod power_cut;
 mod releases;
 mod request_id;
 mod restart_policy;
+mod sessions;
 mod strangers;
 mod survive_agent_kill;
 mod survive_all_nodes_kill;

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use stratavore_adapter::Kind;
+
 use jiff::Timestamp;
 
 /// A duration: `30s`, `1h 5m`, or a bare number of seconds.
@@ -130,6 +133,12 @@ pub(crate) fn event_position(text: &str) -> Result<EventPosition, String> {
         }),
         _ => Err(HELP.to_owned()),
     }
+}
+
+/// The name of an adapter.
+pub(crate) fn agent() -> impl TypedValueParser<Value = Kind> {
+    PossibleValuesParser::new(Kind::ALL.map(Kind::name))
+        .map(|name| Kind::parse(&name).unwrap_or(Kind::Command))
 }
 
 #[cfg(test)]

@@ -23,6 +23,8 @@ use stratavore_proto::v1::history_service_client::HistoryServiceClient;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
+use stratavore_proto::v1::secret_service_client::SecretServiceClient;
+use stratavore_proto::v1::session_service_client::SessionServiceClient;
 use stratavore_proto::v1::terminal_service_client::TerminalServiceClient;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
 use tonic::transport::{Channel, Endpoint};
@@ -379,4 +381,6 @@ services! {
     tokens: TokenServiceClient,
     history: HistoryServiceClient,
     audit: AuditServiceClient,
+    sessions: SessionServiceClient,
+    secrets: SecretServiceClient,
 }

@@ -23,7 +23,14 @@ pub(crate) enum After {
 /// Whether another start may follow an end.
 pub(crate) fn may_follow(runner: &Runner, exit: &Exit) -> bool {
     let policy = runner.spec.as_ref().map_or(RestartPolicy::Never, |spec| spec.restart());
-    exit.reason == RESTARTED || !matches!(policy, RestartPolicy::Never | RestartPolicy::Unspecified)
+    exit.reason == RESTARTED
+        || (has_session(runner) && exit.reason != "exited")
+        || !matches!(policy, RestartPolicy::Never | RestartPolicy::Unspecified)
+}
+
+/// Whether it is the runner of a session, which may go on at another host.
+pub(crate) fn has_session(runner: &Runner) -> bool {
+    runner.spec.as_ref().is_some_and(|spec| spec.session.is_some())
 }
 
 /// Whether it waits for its next start.

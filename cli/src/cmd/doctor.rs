@@ -141,6 +141,12 @@ async fn cluster(app: &App) -> Vec<Check> {
             .iter()
             .map(|alarm| Check::warn("alarm", alarm.clone(), "stratavore events --type system.alert")),
     );
+    if status.nodes.iter().filter(|node| node.voter).count() == 1 {
+        checks.push(Check::ok(
+            "store",
+            "one voter: conversations and checkpoints have one copy, unless sessions.archive is set",
+        ));
+    }
     if status.hosts.is_empty() {
         checks.push(Check::warn("hosts", "none has joined", "stratavore token create --role host"));
     }

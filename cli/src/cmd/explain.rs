@@ -51,7 +51,19 @@ pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
         Output::Json => json::print(&Object::new("Explanation", explanation(&answer)))?,
         Output::Table => view::print(&text(&answer))?,
     }
+    let is_missing =
+        answer.hosts.iter().flat_map(|host| &host.reasons).any(|reason| reason.ends_with("PATH"));
+    answer.runner.iter().filter(|_| is_missing).for_each(tell_how_to_install);
     OK
+}
+
+/// Of a runner that needs an agent program.
+pub(crate) fn tell_how_to_install(runner: &stratavore_proto::v1::Runner) {
+    let program =
+        runner.spec.as_ref().and_then(|spec| spec.session.as_ref()).map_or("", |session| &session.program);
+    if let Some(how) = stratavore_adapter::how_to_install(program) {
+        view::tell(&format!("it needs a host with {program}; to install that: {how}"));
+    }
 }
 
 fn explanation(answer: &ExplainRunnerResponse) -> ExplanationJson {

@@ -8,7 +8,7 @@ use clap::{ArgAction, Args, ValueEnum};
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
-use super::{OK, attach};
+use super::{OK, attach, explain, new, outfit};
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
@@ -37,9 +37,12 @@ pub(crate) enum Restart {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LaunchArgs {
-    /// The project (stratavore projects).
-    #[arg(value_name = "PROJECT", add = complete::projects())]
+    /// The project (stratavore projects); with --from by default the directory's name.
+    #[arg(value_name = "PROJECT", required_unless_present = "from", add = complete::projects())]
+    #[arg(default_value = "", hide_default_value = true)]
     pub(crate) project: String,
+    #[command(flatten)]
+    pub(crate) session: outfit::SessionArgs,
     /// How many runners to start.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=COUNT_MAX))]
     pub(crate) count: u32,
@@ -73,7 +76,7 @@ pub(crate) struct LaunchArgs {
     /// Do not attach.
     #[arg(short = 'd', long)]
     pub(crate) detach: bool,
-    /// When its host loses contact: keep it (the default), or stop it there and start it elsewhere.
+    /// When its host loses contact: keep it (plain commands), or stop it there and go on elsewhere (agents).
     #[arg(long, value_enum)]
     pub(crate) on_disconnect: Option<OnDisconnect>,
     /// How long a `stop` runner may live without contact.
@@ -97,16 +100,23 @@ pub(crate) struct LaunchArgs {
 ///
 /// # Errors
 /// The cluster's refusal, or the session's failure.
-pub(crate) async fn run(app: &App, args: LaunchArgs) -> Result<ExitCode> {
+pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
+    if let Some(from) = args.session.from.as_deref().filter(|_| args.project.is_empty()) {
+        args.project = new::name_of(&crate::session::tree::source(from)?)?;
+    }
     let attached = attaches(app, &args);
     let answer = commit(app, &args).await?;
-    finish(app, &args, answer, attached).await
+    finish(app, answer, attached).await
 }
 
-/// Whether the launch ends in a session: one runner, a person at both ends, and a table wanted.
+/// Whether the launch ends in an attach.
 pub(crate) fn attaches(app: &App, args: &LaunchArgs) -> bool {
-    let person = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    person && !args.detach && args.count == 1 && app.output() == Output::Table
+    !args.detach && args.count == 1 && is_watched(app)
+}
+
+/// Whether there is a person at both ends, who wants no JSON.
+pub(crate) fn is_watched(app: &App) -> bool {
+    std::io::stdin().is_terminal() && std::io::stdout().is_terminal() && app.output() == Output::Table
 }
 
 /// Commits the launch.
@@ -115,34 +125,47 @@ pub(crate) fn attaches(app: &App, args: &LaunchArgs) -> bool {
 /// The cluster's refusal.
 pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersResponse> {
     let window = raw::window_size().filter(|_| attaches(app, args) && !args.no_tty);
-    let spec = spec(args, window.unwrap_or_default())?;
-    let doing = format!("launch in {}", args.project);
-    app.client()?
-        .mutate(&doing, args.request_id, async |channel, request_id| {
-            let request = LaunchRunnersRequest {
-                request_id,
-                project: args.project.clone(),
-                count: args.count,
-                name: args.name.clone().unwrap_or_default(),
-                spec: Some(spec.clone()),
-                no_queue: args.no_queue,
-            };
-            client::runners(channel).launch_runners(request).await
-        })
-        .await
+    let mut spec = spec(args, window.unwrap_or_default())?;
+    let kind = Box::pin(outfit::complete(app, &args.project, args.count, &args.session, &mut spec)).await?;
+    if kind != stratavore_adapter::Kind::Command && args.on_disconnect.is_none() {
+        spec.set_on_disconnect(v1::OnDisconnect::Stop);
+    }
+    let request = LaunchRunnersRequest {
+        request_id: String::new(),
+        project: args.project.clone(),
+        count: args.count,
+        name: args.name.clone().unwrap_or_default(),
+        spec: Some(spec),
+        no_queue: args.no_queue,
+    };
+    send(app, &format!("launch in {}", args.project), args.request_id, &request).await
+}
+
+/// Commits a request.
+///
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn send(
+    app: &App,
+    doing: &str,
+    id: Option<Uuid>,
+    request: &LaunchRunnersRequest,
+) -> Result<LaunchRunnersResponse> {
+    let call = async |channel, request_id| {
+        client::runners(channel).launch_runners(LaunchRunnersRequest { request_id, ..request.clone() }).await
+    };
+    Box::pin(app.client()?.mutate(doing, id, call)).await
 }
 
 /// Prints what was launched, or attaches to it.
 ///
 /// # Errors
 /// When stdout is closed, or the session's failure.
-pub(crate) async fn finish(
-    app: &App,
-    args: &LaunchArgs,
-    answer: LaunchRunnersResponse,
-    attached: bool,
-) -> Result<ExitCode> {
+pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: bool) -> Result<ExitCode> {
     let queued = &answer.queued_reason;
+    if let Some(runner) = answer.runners.first().filter(|_| queued == "no_host") {
+        explain::tell_how_to_install(runner);
+    }
     if attached && let [runner] = answer.runners.as_slice() {
         if !queued.is_empty() {
             view::tell(&format!("{} waits: {queued}; why: stratavore explain {}", runner.name, runner.name));
@@ -153,7 +176,7 @@ pub(crate) async fn finish(
     if !queued.is_empty() && app.output() == Output::Table {
         let waiting =
             answer.runners.iter().find(|runner| !runner.reason.is_empty()).or_else(|| answer.runners.first());
-        let first = waiting.map_or(args.project.as_str(), |runner| runner.name.as_str());
+        let first = waiting.map_or("", |runner| runner.name.as_str());
         view::tell(&format!("queued: {queued}; why: stratavore explain {first}"));
     }
     OK
@@ -197,6 +220,7 @@ fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
         on_disconnect: on_disconnect.into(),
         hold_ms: args.hold.map_or(0, |hold| u64::try_from(hold.as_millis()).unwrap_or(u64::MAX)),
         restart: restart.into(),
+        session: None,
     })
 }
 

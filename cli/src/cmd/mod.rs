@@ -6,12 +6,15 @@ mod audit;
 mod cluster;
 mod completion;
 mod context;
+mod cp;
 mod describe;
 mod doctor;
 mod down;
 mod events;
+mod exec;
 mod explain;
 mod export;
+mod forward;
 mod health;
 mod help;
 mod history;
@@ -21,13 +24,21 @@ mod launch;
 mod login;
 mod logs;
 mod new;
+mod outfit;
 mod projects;
+mod pull;
 mod quotas;
+mod relocate;
 mod renew;
 mod restart;
+mod resume;
+mod rewind;
 mod runners;
+mod salvage;
 mod screen;
+mod secrets;
 mod send;
+mod sessions;
 pub(crate) mod smart;
 mod snapshot;
 mod status;
@@ -88,6 +99,28 @@ pub(crate) enum Command {
     Restart(restart::RestartArgs),
     /// Wait until a runner ends or reaches a state.
     Wait(wait::WaitArgs),
+    /// Show agent sessions: what each does, or did.
+    Sessions(sessions::SessionsArgs),
+    /// Go on with a resting session, on any host.
+    Resume(resume::ResumeArgs),
+    /// Start a new session with another one's conversation and files.
+    Fork(resume::ForkArgs),
+    /// Let a session go on at another host.
+    Move(relocate::MoveArgs),
+    /// Put a session's files back to an earlier turn.
+    Rewind(rewind::RewindArgs),
+    /// Bring a session's work into this repository as a branch.
+    Pull(pull::PullArgs),
+    /// Find work that no running session has.
+    Salvage(salvage::SalvageArgs),
+    /// A shell or a command in a session's tree.
+    Exec(exec::ExecArgs),
+    /// Reach a server of a session from this machine.
+    Forward(forward::ForwardArgs),
+    /// Copy a file into a session's tree, or out of it.
+    Cp(cp::CpArgs),
+    /// Logins that runners get as variables, on every host.
+    Secrets(secrets::SecretsArgs),
     /// The cluster at a glance.
     Status(status::StatusArgs),
     /// Runners, live.
@@ -161,6 +194,17 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Launch(args) => Box::pin(launch::run(app, args)).await,
         Command::Runners(args) => runners::run(app, args).await,
         Command::Attach(args) => Box::pin(attach::run(app, args)).await,
+        Command::Sessions(args) => Box::pin(sessions::run(app, args)).await,
+        Command::Resume(args) => Box::pin(resume::run(app, args)).await,
+        Command::Fork(args) => Box::pin(resume::fork(app, args)).await,
+        Command::Move(args) => Box::pin(relocate::run(app, args)).await,
+        Command::Rewind(args) => Box::pin(rewind::run(app, args)).await,
+        Command::Pull(args) => Box::pin(pull::run(app, args)).await,
+        Command::Salvage(args) => Box::pin(salvage::run(app, args)).await,
+        Command::Exec(args) => Box::pin(exec::run(app, args)).await,
+        Command::Forward(args) => Box::pin(forward::run(app, args)).await,
+        Command::Cp(args) => Box::pin(cp::run(app, args)).await,
+        Command::Secrets(args) => Box::pin(secrets::run(app, args)).await,
         Command::Status(args) => status::run(app, args).await,
         Command::Logs(args) => Box::pin(logs::run(app, args)).await,
         Command::Kill(args) => Box::pin(kill::run(app, args)).await,

@@ -1,20 +1,26 @@
 //! `new`: registers a project.
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args;
-use stratavore_proto::v1::CreateProjectRequest;
+use stratavore_adapter::Kind;
+use stratavore_proto::v1::{CreateProjectRequest, Project};
 use uuid::Uuid;
 
 use super::OK;
 use crate::app::App;
-use crate::args::Output;
+use crate::args::{Output, value};
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::line::usage;
-use crate::view;
+use crate::{read, view};
 
-#[derive(Debug, Clone, Args)]
+/// Of a project that is given none.
+const QUOTA: u32 = 5;
+const NAME_BYTES_MAX: usize = 63;
+
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct NewArgs {
     /// Name: a-z, 0-9 and hyphens, at most 63.
     pub(crate) name: String,
@@ -24,6 +30,9 @@ pub(crate) struct NewArgs {
     /// How many runners may live at once (default 5).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_runners: Option<u32>,
+    /// The adapter of its sessions, and without COMMAND that agent's program.
+    #[arg(long, value_parser = value::agent())]
+    pub(crate) agent: Option<Kind>,
     /// Idempotency key.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
@@ -37,6 +46,16 @@ pub(crate) struct NewArgs {
 /// # Errors
 /// A reserved or bad name, a name taken, or the cluster's refusal.
 pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
+    let project = create(app, &args).await?;
+    let name = project.name.clone();
+    view::project::print(app.output(), &[project], false)?;
+    if app.output() == Output::Table {
+        view::tell(&format!("next: {}", usage::reached_by(&name)));
+    }
+    OK
+}
+
+async fn create(app: &App, args: &NewArgs) -> Result<Project> {
     usage::refuse_reserved(&args.name)?;
     let path = host_path(args.path.as_deref())?;
     let doing = format!("create project {}", args.name);
@@ -48,18 +67,56 @@ pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
                 name: args.name.clone(),
                 path: path.clone(),
                 max_runners: args.max_runners.unwrap_or_default(),
-                command: args.command.clone(),
+                command: args
+                    .agent
+                    .filter(|_| args.command.is_empty())
+                    .map_or_else(|| args.command.clone(), Kind::default_command),
+                agent: args.agent.map(|kind| kind.name().into()).unwrap_or_default(),
             };
             client::projects(channel).create_project(request).await
         })
         .await?;
-    let project = created.project.unwrap_or_default();
-    let name = project.name.clone();
-    view::project::print(app.output(), &[project], false)?;
-    if app.output() == Output::Table {
-        view::tell(&format!("next: {}", usage::reached_by(&name)));
+    Ok(created.project.unwrap_or_default())
+}
+
+/// Makes the project of a directory if it is missing, with room for so many runners.
+///
+/// # Errors
+/// As [`run`].
+pub(crate) async fn ensure(
+    app: &App,
+    name: &str,
+    dir: &Path,
+    runners: u32,
+    agent: Option<Kind>,
+) -> Result<()> {
+    if read::project_for_launch(app, name).await?.is_some() {
+        return Ok(());
     }
-    OK
+    let (path, max_runners) = (Some(dir.to_string_lossy().into()), Some(runners.max(QUOTA)));
+    let agent = agent.filter(|kind| matches!(kind, Kind::Claude | Kind::Codex));
+    match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
+        Err(failure) if failure.reason() == "project_exists" => Ok(()),
+        made => made.map(|_| view::tell(&format!("made project {name}"))),
+    }
+}
+
+/// The name of a project for this directory.
+///
+/// # Errors
+/// When nothing of the directory's name may be in a project's.
+pub(crate) fn name_of(dir: &Path) -> Result<String> {
+    let own = dir.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let words: Vec<_> =
+        own.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    let mut name = words.join("-");
+    name.truncate(NAME_BYTES_MAX);
+    if name.is_empty() {
+        return Err(Failure::usage(format!("{} gives no name for a project", dir.display()))
+            .cause("a name has a-z, 0-9 and hyphens")
+            .next("name the project yourself"));
+    }
+    Ok(if usage::refuse_reserved(&name).is_ok() { name } else { name + "-project" })
 }
 
 /// The directory as the host will see it: absolute; a relative one is meant from here.

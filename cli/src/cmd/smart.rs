@@ -1,5 +1,5 @@
-//! Bare `stratavore PROJECT`: attaches to the project's live runner, launches one when there is none, and never
-//! takes a mistyped command for a project.
+//! Bare `stratavore PROJECT`: attaches to the project's live runner, else resumes a session that rests, else launches;
+//! and never takes a mistyped command for a project.
 
 use std::process::ExitCode;
 
@@ -8,12 +8,15 @@ use stratavore_proto::v1;
 
 use super::launch::{self, LaunchArgs};
 use super::new::{self, NewArgs};
-use super::{attach, runners};
+use super::{attach, resume, runners};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::line::usage;
 use crate::term::prompt::{agreed, ask};
-use crate::{term, view};
+use crate::{session, term, view};
+
+/// Resting sessions to choose from.
+const OFFERED_MAX: usize = 9;
 
 /// `stratavore PROJECT …`: what `launch` takes, and `--new`.
 #[derive(Debug, Clone, clap::Args)]
@@ -31,7 +34,7 @@ impl SmartArgs {
         let ids = ["name", "env", "workdir", "host", "labels", "cpu", "memory", "command", "request_id"];
         let options =
             ["count", "slots", "no_tty", "restart", "on_disconnect", "hold", "no_queue", "detach", "new"];
-        !ids.iter().chain(&options).any(|id| {
+        !ids.iter().chain(&options).chain(&["agent", "chat", "workspace", "from"]).any(|id| {
             typed.value_source(id).is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
         })
     }
@@ -64,17 +67,21 @@ async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
         // What ran when its host rebooted is listed until that is certain, and there is nothing to attach to.
         live.retain(|r| r.state() != v1::RunnerState::Lost || r.reason != "host_rebooted");
         match live.as_slice() {
-            [] => {}
+            [] => {
+                if let Some(id) = resting(app, &args.launch.project).await? {
+                    return Box::pin(resume::resume(app, &id, &resume::GoOnArgs::default())).await;
+                }
+            }
             [only] => return attach::to(app, &only.name).await,
             several => {
-                if let Some(runner) = pick(several)? {
+                if let Some(runner) = pick("Attach to", several, runner_line)? {
                     return attach::to(app, &runner.name).await;
                 }
             }
         }
     }
     match launch::commit(app, &args.launch).await {
-        Ok(answer) => launch::finish(app, &args.launch, answer, attached).await,
+        Ok(answer) => launch::finish(app, answer, attached).await,
         Err(failure) if failure.reason() == "project_not_found" => {
             let project = &args.launch.project;
             if usage::mistyped_command(project).is_some() || app.globals.no_input || !term::is_interactive() {
@@ -85,34 +92,58 @@ async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
             ))? {
                 return Err(failure.next(format!("stratavore new {project}")));
             }
-            let create = NewArgs {
-                name: project.clone(),
-                path: None,
-                max_runners: None,
-                request_id: None,
-                command: Vec::new(),
-            };
+            let create = NewArgs { name: project.clone(), ..NewArgs::default() };
             new::run(app, create).await?;
             let answer = launch::commit(app, &args.launch).await?;
-            launch::finish(app, &args.launch, answer, attached).await
+            launch::finish(app, answer, attached).await
         }
         Err(failure) => Err(failure),
     }
 }
 
+/// The session to resume: the only one that rests, or the person's choice among the last ones.
+async fn resting(app: &App, project: &str) -> Result<Option<String>> {
+    let request = v1::ListSessionsRequest {
+        project: project.into(),
+        states: vec!["resting".into(), "failed".into()],
+        ..Default::default()
+    };
+    // Nodes of the first release have none; any other failure is the launch's, too.
+    let (mut sessions, _) = session::list(app, request).await.unwrap_or_default();
+    sessions.retain(|session| {
+        !session.live && (session.state == "resting" || session::summary(session).turns > 0)
+    });
+    sessions.truncate(OFFERED_MAX);
+    let line = |session: &v1::Session| {
+        format!(
+            "{}  {} ago  {}",
+            session.name,
+            view::time::age(session.active_at_unix_ms),
+            view::session::last(session)
+        )
+    };
+    let chosen = match sessions.as_slice() {
+        [] => None,
+        [only] => {
+            view::tell(&format!("resuming {}; --new starts another", only.name));
+            Some(only)
+        }
+        several => pick("Resume", several, line)?,
+    };
+    Ok(chosen.map(|session| session.id.clone()))
+}
+
+fn runner_line(runner: &v1::Runner) -> String {
+    let (age, state) = (view::time::age(runner.created_at_unix_ms), view::runner::state_word(runner.state()));
+    format!("{}  {state}  {age}  {}", runner.name, view::runner::command_text(runner))
+}
+
 /// Lets the person choose; `None` launches another one.
-fn pick(several: &[v1::Runner]) -> Result<Option<&v1::Runner>> {
-    for (number, runner) in several.iter().enumerate() {
-        let age = view::time::age(runner.created_at_unix_ms);
-        let command = view::runner::command_text(runner);
-        let state = view::runner::state_word(runner.state());
-        view::tell(&crate::filter::one_line(&format!(
-            "{:>3}  {}  {state}  {age}  {command}",
-            number + 1,
-            runner.name
-        )));
+fn pick<'a, T>(verb: &str, several: &'a [T], line: impl Fn(&T) -> String) -> Result<Option<&'a T>> {
+    for (number, one) in (1..).zip(several) {
+        view::tell(&crate::filter::one_line(&format!("{number:>3}  {}", line(one))));
     }
-    let answer = ask(&format!("Attach to which one? [1-{}, n = launch another] ", several.len()))?;
+    let answer = ask(&format!("{verb} which one? [1-{}, n = launch another] ", several.len()))?;
     if answer == "n" {
         return Ok(None);
     }

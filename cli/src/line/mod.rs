@@ -23,8 +23,10 @@ use crate::complete;
     subcommand_help_heading = "Commands",
     max_term_width = 110
 )]
-#[command(after_help = "stratavore PROJECT attaches to the project's live runner, or launches one.\n\
-                        stratavore help exit-codes explains the exit codes.")]
+#[command(
+    after_help = "stratavore PROJECT attaches to the project's live runner, resumes its session, or launches one.\n\
+                        stratavore help exit-codes explains the exit codes."
+)]
 struct Cli {
     #[command(flatten)]
     globals: Globals,

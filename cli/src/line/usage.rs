@@ -11,18 +11,13 @@ use crate::errors::{Exit, Failure};
 use crate::filter;
 
 /// Commands of the surface that arrive with later releases; no project is meant by them.
-const LATER: [&str; 19] = [
-    "sessions",
-    "resume",
+const LATER: [&str; 14] = [
     "resources",
     "tokens",
     "budget",
     "reconcile",
     "daemon",
-    "move",
-    "fork",
     "inbox",
-    "salvage",
     "top",
     "chaos",
     "mcp",
@@ -249,7 +244,7 @@ mod tests {
 
     #[test]
     fn commands_of_later_releases_are_said_to_be_that() {
-        let failure = mistyped_command("sessions").unwrap();
+        let failure = mistyped_command("inbox").unwrap();
         assert_eq!(failure.exit(), Exit::Usage);
         assert!(failure.render().contains("later release"));
     }

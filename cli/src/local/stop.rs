@@ -189,6 +189,8 @@ fn cannot_stop(what: &str, error: &std::io::Error) -> Failure {
 pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     let failed =
         |what: String, why: String| Failure::new(Exit::Generic, format!("cannot remove {what}")).cause(why);
+    keep_sessions(layout)
+        .map_err(|error| failed("the data without losing the files of sessions".into(), error.to_string()))?;
     servers::purge(layout);
     match std::fs::remove_dir_all(layout.root()) {
         Ok(()) => {}
@@ -204,4 +206,20 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
         Ok(())
     })
     .map_err(|error| failed(format!("the context {LOCAL}"), chain(&error)))
+}
+
+/// The store goes with the cluster, so trees and transcripts on its hosts are the last copy of that work.
+fn keep_sessions(layout: &Layout) -> std::io::Result<()> {
+    let kept = layout.root().with_file_name("salvage").join(jiff::Timestamp::now().as_second().to_string());
+    for member in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
+        let sessions = member.path().join("sessions");
+        if std::fs::read_dir(&sessions).is_ok_and(|mut entries| entries.next().is_some()) {
+            std::fs::create_dir_all(&kept)?;
+            std::fs::rename(sessions, kept.join(member.file_name()))?;
+        }
+    }
+    if kept.exists() {
+        view::tell(&format!("the trees and transcripts of its sessions are kept in {}", kept.display()));
+    }
+    Ok(())
 }

@@ -17,6 +17,8 @@ pub(crate) struct ProjectJson {
     command: Vec<String>,
     max_runners: u32,
     runners: u32,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    agent: String,
 }
 
 impl From<&v1::Project> for ProjectJson {
@@ -27,6 +29,7 @@ impl From<&v1::Project> for ProjectJson {
             command: project.command.clone(),
             max_runners: project.max_runners,
             runners: project.runners,
+            agent: project.agent.clone(),
         }
     }
 }
@@ -100,6 +103,7 @@ mod tests {
             max_runners: 5,
             runners: 2,
             created_at_unix_ms: 1,
+            agent: String::new(),
         };
         assert_eq!(
             compact(&ProjectJson::from(&project)),

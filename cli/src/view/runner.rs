@@ -45,6 +45,11 @@ pub(crate) struct RunnerJson {
     /// How the start ended that the policy last followed.
     last_exit: Option<ExitJson>,
     exit: Option<ExitJson>,
+    /// Only for the runner of a session: its id, and what it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    activity: Option<String>,
 }
 
 impl From<&v1::Exit> for ExitJson {
@@ -88,6 +93,8 @@ impl From<&v1::Runner> for RunnerJson {
             restart_limit: (runner.restart_limit != 0).then_some(runner.restart_limit),
             not_before: time::rfc3339(runner.not_before_unix_ms),
             command: spec.command,
+            session: spec.session.map(|session| session.id),
+            activity: known(&runner.activity),
             created_at: time::rfc3339(runner.created_at_unix_ms),
             started_at: time::rfc3339(runner.started_at_unix_ms),
             ended_at: time::rfc3339(runner.ended_at_unix_ms),
@@ -156,6 +163,12 @@ fn why(runner: &v1::Runner) -> String {
         Some(exit) => exit_text(exit),
         None if runner.state() == RunnerState::Pending && runner.not_before_unix_ms != 0 => {
             next_start(runner)
+        }
+        None if runner.state() == RunnerState::Running
+            && !matches!(runner.activity.as_str(), "" | "running") =>
+        {
+            known(&runner.activity_detail)
+                .map_or_else(|| runner.activity.clone(), |detail| format!("{}: {detail}", runner.activity))
         }
         None if again && runner.reason.is_empty() => count_text(runner),
         None => runner.reason.clone(),

@@ -176,6 +176,7 @@ impl CreateProjects {
             path: "/srv".into(),
             command: vec![],
             max_runners: 1,
+            agent: String::new(),
         };
         entry(lab, Command::CreateProject(create))
     }

@@ -3,10 +3,10 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, Success, Verdict, Who, hash};
+use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
-use crate::limits::{PROJECTS_MAX, check_command, check_path};
+use crate::limits::{PROJECTS_MAX, bounded, check_command, check_path};
 use crate::project::{MAX_RUNNERS_DEFAULT, MAX_RUNNERS_LIMIT, ProjectRecord};
 use crate::reply::{Code, Rejected};
 use crate::row::Row;
@@ -22,6 +22,9 @@ pub struct CreateProject {
     pub command: Vec<String>,
     /// 0 = [`crate::project::MAX_RUNNERS_DEFAULT`].
     pub max_runners: u32,
+    /// The adapter of its sessions; empty = by the command.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub agent: String,
 }
 
 impl Body for CreateProject {
@@ -66,6 +69,8 @@ impl Body for CreateProject {
             max_runners,
             created_at,
             names_given: 0,
+            // P22: nodes of the first release would not keep it.
+            agent: if tx.state().is_at(REVISED_SINCE) { bounded(&self.agent) } else { String::new() },
         }));
         tx.project_event(EventKind::ProjectCreated, &self.name, "");
         Ok(Success::project(self.name.clone()))
@@ -104,6 +109,7 @@ mod tests {
             path: "srv".into(),
             command: vec![],
             max_runners: 1,
+            agent: String::new(),
         };
         let rejected = lab.user(crate::Command::CreateProject(relative)).unwrap_err();
         assert_eq!(rejected.field.as_deref(), Some("path"));

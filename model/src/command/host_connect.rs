@@ -324,6 +324,7 @@ fn quarantine(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool 
             max_runners: MAX_RUNNERS_LIMIT,
             created_at,
             names_given: 0,
+            agent: String::new(),
         }));
     }
     let runner = RunnerRecord {

@@ -60,6 +60,7 @@ impl Body for InitCluster {
             maintenance: None,
             former_cas: Vec::new(),
             ca_lost_at: 0,
+            has_store: false,
         })));
         tx.put_clock(ClockRecord { now, age: now, dedup_floor: Millis(0) });
         tx.put(Row::from(NodeRecord {

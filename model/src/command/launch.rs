@@ -19,6 +19,7 @@ use crate::reply::{Code, Rejected};
 use crate::restart::Retry;
 use crate::room::{Room, places_behind_queue, room, scarce};
 use crate::runner::{Marks, OnDisconnect, QUOTA_REACHED, RunnerRecord, RunnerSpec, RunnerState, Want};
+use crate::session::{self, SessionSpec, owner};
 use crate::tx::Tx;
 
 /// Runners of one launch: the rows of one entry stay within one comfortable write batch.
@@ -48,12 +49,17 @@ pub(super) struct WithoutIds<'a> {
 
 impl Launch {
     pub(super) fn without_ids(&self) -> WithoutIds<'_> {
+        // Each attempt has other ids, and may have sent its files anew.
+        let session = self.spec.session.clone().map(|session| {
+            let id = if session.resumes { session.id } else { uuid::Uuid::nil() };
+            Box::new(SessionSpec { id, home: String::new(), origin: None, ..*session })
+        });
         WithoutIds {
             project: &self.project,
             count: self.ids.len(),
             name: self.name.as_ref(),
             // A request that is repeated from another window is the same request.
-            spec: RunnerSpec { rows: 0, cols: 0, ..self.spec.clone() },
+            spec: RunnerSpec { rows: 0, cols: 0, session, ..self.spec.clone() },
             no_queue: self.no_queue,
         }
     }
@@ -134,9 +140,10 @@ impl Launch {
         spec.slots = spec.slots.max(1);
         // P22: nodes of the first release would not keep it.
         if !tx.state().is_at(REVISED_SINCE) {
-            (spec.rows, spec.cols) = (0, 0);
+            (spec.rows, spec.cols, spec.session) = (0, 0, None);
         }
         check_spec(&spec)?;
+        owner::complete(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(cluster) = tx.state().cluster() {
             check_hold(&spec, cluster)?;
         }
@@ -154,7 +161,11 @@ impl Launch {
     /// One free name per runner; counts the project's names on.
     fn names(&self, tx: &mut Tx<'_>, mut project: ProjectRecord) -> Result<Vec<RunnerName>, Rejected> {
         let free = |tx: &Tx<'_>, name: &RunnerName| tx.state().live_runner_named(name).is_none();
-        let Some(base) = &self.name else {
+        // A session keeps its name while that is free.
+        let resumed = self.spec.session.as_ref().filter(|wanted| wanted.resumes);
+        let kept = resumed.and_then(|wanted| session::known(tx.state(), wanted.id).ok());
+        let kept = kept.map(|session| session.name.clone()).filter(|name| free(tx, name));
+        let Some(base) = self.name.as_ref().or(kept.as_ref()) else {
             let mut names = Vec::with_capacity(self.ids.len());
             while names.len() < self.ids.len() {
                 project.names_given = project.names_given.saturating_add(1);
@@ -277,6 +288,7 @@ impl Launch {
             marks: Marks::default(),
         };
         tx.runner_event(EventKind::RunnerLaunched, &runner, "");
+        let runner = owner::take(tx, runner);
         if !reason.is_empty() {
             tx.runner_event(EventKind::RunnerQueued, &runner, reason);
         }

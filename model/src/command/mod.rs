@@ -3,6 +3,7 @@
 
 // Not declared by `commands!`: rustfmt does not follow a macro into files.
 mod adopt_runner;
+mod adopt_session;
 mod assign;
 mod change_ca;
 mod confirm_reboot;
@@ -12,8 +13,10 @@ mod create_token;
 mod cut_keys;
 mod declare_host_dead;
 mod declare_runner_dead;
+mod delete_session;
 mod drain_host;
 mod drop_history;
+mod drop_sessions;
 mod fence_host;
 mod finalize;
 mod forgo_list;
@@ -21,13 +24,18 @@ mod host_connect;
 mod host_reachable;
 mod host_unreachable;
 mod init_cluster;
+mod join_session;
 mod kill;
 mod label_host;
 mod launch;
 mod lease_bounded;
+mod move_session;
 mod note_forgotten;
 mod note_history;
 mod note_node;
+mod note_programs;
+mod note_sessions;
+mod open_store;
 mod raise_incarnation;
 mod redeem_token;
 mod register_key;
@@ -41,6 +49,7 @@ mod revoke_token;
 mod set_maintenance;
 mod set_node_address;
 mod set_quota;
+mod set_secret;
 mod trim;
 
 use serde::Serialize;
@@ -251,6 +260,15 @@ commands! {
     drop_history::DropHistory,
     change_ca::ChangeCa,
     note_forgotten::NoteForgotten,
+    set_secret::SetSecret,
+    open_store::OpenStore,
+    join_session::JoinSession,
+    note_sessions::NoteSessions,
+    note_programs::NotePrograms,
+    move_session::MoveSession,
+    delete_session::DeleteSession,
+    drop_sessions::DropSessions,
+    adopt_session::AdoptSession in Box,
 }
 
 pub use assign::{PLACEMENTS_MAX, Placement};
@@ -260,6 +278,7 @@ pub use host_connect::LISTED_MAX;
 pub use kill::Selector;
 pub use launch::LAUNCH_COUNT_MAX;
 pub use note_node::NodeNote;
+pub use note_sessions::SessionNote;
 pub use redeem_token::Joiner;
 pub use report::{OBSERVATIONS_MAX, Observation};
 pub use reserve_node::RESERVED_MAX;

@@ -11,6 +11,7 @@ use crate::query::resolve_runner;
 use crate::reply::{Code, Rejected, Reply};
 use crate::restart::Retry;
 use crate::runner::{RunnerRecord, RunnerState};
+use crate::session::owner;
 use crate::time::Millis;
 use crate::tx::Tx;
 
@@ -48,6 +49,7 @@ impl Body for Restart {
             RunnerState::Pending => start_at_once(tx, RunnerRecord { retry, ..runner }),
             RunnerState::Terminated | RunnerState::Failed => {
                 check_restartable(tx, &runner)?;
+                owner::check_still_owns(tx.state(), &runner)?;
                 let stop_request_id = tx.request_id.or(runner.stop_request_id);
                 requeue(tx, RunnerRecord { stop_request_id, retry, ..runner }, BY_HAND);
             }

@@ -23,6 +23,8 @@ use crate::project::ProjectRecord;
 use crate::restart::BACKOFF_MAX_MS;
 use crate::row::Row;
 use crate::runner::{RunnerRecord, ShownState};
+use crate::secret::SecretRecord;
+use crate::session::SessionRecord;
 use crate::time::Millis;
 use crate::token::TokenRecord;
 
@@ -44,6 +46,8 @@ pub struct State {
     dedup: BTreeMap<(Uuid, Actor), Arc<DedupRecord>>,
     segments: BTreeMap<EventId, SegmentRecord>,
     history: Option<Arc<HistoryRecord>>,
+    sessions: BTreeMap<Uuid, Arc<SessionRecord>>,
+    secrets: BTreeMap<(String, String), Arc<SecretRecord>>,
     index: Index,
     following: Following,
 }
@@ -80,6 +84,8 @@ impl State {
             .chain(self.dedup.values().map(|row| Row::Dedup(row.clone())))
             .chain(self.segments.values().map(|row| Row::Segment(*row)))
             .chain(self.history.iter().map(|row| Row::History(row.clone())))
+            .chain(self.sessions.values().map(|row| Row::Session(row.clone())))
+            .chain(self.secrets.values().map(|row| Row::Secret(row.clone())))
     }
 
     /// P24: a set hash over all rows, kept up to date with every entry. Equal states have equal digests.
@@ -356,6 +362,23 @@ impl State {
     #[must_use]
     pub const fn count(&self, state: ShownState) -> u32 {
         self.index.counts[state as usize]
+    }
+
+    /// Sessions by id, deleted ones until the store has taken that.
+    pub fn sessions(&self) -> impl Iterator<Item = &SessionRecord> {
+        self.sessions.values().map(Arc::as_ref)
+    }
+
+    /// A session.
+    #[must_use]
+    pub fn session(&self, id: Uuid) -> Option<&SessionRecord> {
+        self.sessions.get(&id).map(Arc::as_ref)
+    }
+
+    /// The secrets of one holder, by name.
+    pub fn secrets_of(&self, holder: String) -> impl Iterator<Item = &SecretRecord> {
+        let from = self.secrets.range((holder.clone(), String::new())..);
+        from.map(|(_, secret)| secret.as_ref()).take_while(move |secret| secret.holder == holder)
     }
 
     /// A remembered request.

@@ -24,6 +24,10 @@ impl State {
             Row::Dedup(row) => self.dedup.insert((row.request_id, row.actor.clone()), row).map(Row::Dedup),
             Row::Segment(row) => self.segments.insert(row.first, row).map(Row::Segment),
             Row::History(row) => self.history.replace(row).map(Row::History),
+            Row::Session(row) => self.sessions.insert(row.id, row).map(Row::Session),
+            Row::Secret(row) => {
+                self.secrets.insert((row.holder.clone(), row.name.clone()), row).map(Row::Secret)
+            }
         };
         old.iter().for_each(|old| self.index_row(old, false));
         self.index_row(&new, true);
@@ -47,6 +51,10 @@ impl State {
             RowKey::Dedup(id, actor) => self.dedup.remove(&(*id, actor.clone())).map(Row::Dedup),
             RowKey::Segment(first) => self.segments.remove(first).map(Row::Segment),
             RowKey::History => self.history.take().map(Row::History),
+            RowKey::Session(id) => self.sessions.remove(id).map(Row::Session),
+            RowKey::Secret(holder, name) => {
+                self.secrets.remove(&(holder.clone(), name.clone())).map(Row::Secret)
+            }
         };
         if let Some(row) = &old {
             self.index_row(row, false);
@@ -68,6 +76,10 @@ impl State {
             RowKey::Dedup(id, actor) => self.dedup.get(&(*id, actor.clone())).cloned().map(Row::Dedup),
             RowKey::Segment(first) => self.segments.get(first).copied().map(Row::Segment),
             RowKey::History => self.history.clone().map(Row::History),
+            RowKey::Session(id) => self.sessions.get(id).cloned().map(Row::Session),
+            RowKey::Secret(holder, name) => {
+                self.secrets.get(&(holder.clone(), name.clone())).cloned().map(Row::Secret)
+            }
         }
     }
 
@@ -104,6 +116,8 @@ impl State {
             | Row::Host(_)
             | Row::Token(_)
             | Row::Project(_)
+            | Row::Session(_)
+            | Row::Secret(_)
             | Row::History(_) => {}
         }
     }

@@ -170,6 +170,7 @@ impl Lab {
             path: format!("/srv/{name}"),
             command: vec!["/bin/true".into()],
             max_runners,
+            agent: String::new(),
         }))
     }
 

@@ -5,6 +5,7 @@
 
 mod ends;
 mod rest;
+mod sessions;
 mod time;
 
 use stratavore_model::command::{
@@ -47,6 +48,7 @@ pub(crate) fn version_6() -> Lab {
     upgrade(&mut lab, 6);
     ends::story(&mut lab, owed);
     time::story(&mut lab);
+    sessions::life(&mut lab);
     rest::story(&mut lab);
     lab
 }
@@ -124,7 +126,8 @@ fn audit(lab: &mut Lab) {
     lab.cordon("g", true).unwrap_err();
     lab.cordon("h", false).unwrap();
     let (path, command) = (String::from("/srv/a b"), vec![String::from("sh"), String::from("\u{e9},\n")]);
-    let create = CreateProject { name: "audit".parse().unwrap(), path, command, max_runners: 2 };
+    let create =
+        CreateProject { name: "audit".parse().unwrap(), path, command, max_runners: 2, agent: String::new() };
     lab.user(Command::CreateProject(create)).unwrap();
     lab.launch("audit", 3);
     lab.token(Role::User);
@@ -253,6 +256,7 @@ fn operators(lab: &mut Lab) {
             path: "/srv".into(),
             command: vec![],
             max_runners: 1,
+            agent: String::new(),
         };
         let command = Command::CreateProject(create);
         Entry { actor: admin(), request_id: None, at: lab.now, term: None, command }

@@ -89,6 +89,12 @@ impl Api {
     ) -> Result<RemoveNodeResponse, ApiError> {
         let node = NodeId(request.node);
         self.prepare_removal(node, request.allow_even).await?;
+        // S4: it may be one of only two that have the last lines.
+        let staying: Vec<u64> =
+            self.raft.membership().voters().filter(|voter| *voter != node).map(|voter| voter.0).collect();
+        if !staying.is_empty() {
+            self.sessions.store.hand_over(&staying).await?;
+        }
         let show = |state: &State, reply: &Reply| {
             // Whoever asks again under the same request id is told no more than that it is done.
             if !matches!(reply, Reply::Node(_) | Reply::Done) {
@@ -244,7 +250,7 @@ impl Api {
             figures: figures.clone(),
             quarantined: self.quarantine.why().unwrap_or_default(),
             clock_ahead_ms: self.clock.ahead_ms(),
-            alarms: self.history.alarms(),
+            alarms: [self.history.alarms(), self.sessions.alarms()].concat(),
         });
         survey::shown(node, own, survey.node(node.id), figures.leader, &self.raft.membership())
     }

@@ -18,6 +18,8 @@ pub(crate) enum ApiError {
     Events(#[from] EventError),
     #[error(transparent)]
     Transfer(#[from] TransferError),
+    #[error(transparent)]
+    Store(#[from] stratavore_store::Error),
     /// The disk or the leader did not allow a backup.
     #[error("{0}")]
     Backup(String),
@@ -117,6 +119,7 @@ fn refusal(error: ApiError) -> Refusal {
         ApiError::Read(ReadError::Stopped(_)) => {
             Refusal::new(Kind::Unavailable, "node_stopped", text, ANOTHER_NODE)
         }
+        ApiError::Store(error) => from_store(&error, text),
         ApiError::Transfer(error) => from_transfer(&error, text),
         ApiError::Events(EventError::Trimmed { .. }) => {
             Refusal::new(Kind::OutOfRange, "events_trimmed", text, "subscribe without --since")
@@ -172,6 +175,18 @@ fn refusal(error: ApiError) -> Refusal {
     }
 }
 
+fn from_store(error: &stratavore_store::Error, text: String) -> Refusal {
+    use stratavore_store::Error;
+    let (kind, reason, next) = match error {
+        Error::Invalid(_) => (Kind::InvalidArgument, "bad_argument", ""),
+        Error::Conflict(_) => (Kind::FailedPrecondition, "store_conflict", "look at `stratavore doctor`"),
+        Error::Deleted => (Kind::NotFound, "session_not_found", "`stratavore sessions` lists what there is"),
+        Error::Full(_) => (Kind::ResourceExhausted, "store_full", ""),
+        Error::Unavailable(_) | Error::Io(_) => (Kind::Unavailable, "store_unavailable", ANOTHER_NODE),
+    };
+    Refusal::new(kind, reason, text, next)
+}
+
 fn from_propose(error: &ProposeError, text: String) -> Refusal {
     match error {
         ProposeError::NotLeader { .. } => Refusal::new(Kind::Unavailable, "not_leader", text, ANOTHER_NODE),
@@ -225,6 +240,8 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::RunnerNotFound
         | Reason::HostNotFound
         | Reason::NodeNotFound
+        | Reason::SessionNotFound
+        | Reason::SecretNotFound
         | Reason::TokenUnknown => Kind::NotFound,
         Reason::ProjectExists | Reason::NameTaken | Reason::IdTaken | Reason::AlreadyInitialized => {
             Kind::AlreadyExists
@@ -264,6 +281,8 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::LastNode
         | Reason::VersionTooOld
         | Reason::VersionNotSupported
+        | Reason::SessionOwned
+        | Reason::HostRefused
         | Reason::NotFinalized => Kind::FailedPrecondition,
         Reason::RequestIdConflict | Reason::StaleTerm => Kind::Aborted,
         Reason::HostDisconnected => Kind::Unavailable,

@@ -68,13 +68,14 @@ fn other_index(at: u64, index: u64) -> ApiError {
 impl Export {
     fn of(state: &State) -> Self {
         let cluster = state.cluster();
-        let head = serde_json::json!({
+        let mut head = serde_json::json!({
             "cluster_id": cluster.map(|cluster| cluster.id.to_string()),
             "incarnation": state.incarnation(),
             "cluster_version": cluster.map(|cluster| cluster.version),
             "digest": HEXLOWER.encode(&state.digest()),
             "left_out": SECRETS,
         });
+        head.sort_all_objects();
         Self { index: 0, head, rows: state.rows().collect() }
     }
 }
@@ -128,16 +129,19 @@ const fn name(table: Table) -> &'static str {
         Table::Dedup => "requests",
         Table::Segment => "event_segments",
         Table::History => "history",
+        Table::Session => "sessions",
+        Table::Secret => "secrets",
     }
 }
 
 /// A row without its table's name around it, its secrets, and bytes as lists of numbers.
 fn readable(row: &Row) -> Value {
     let value = serde_json::to_value(row).unwrap_or_else(|error| Value::String(error.to_string()));
-    let inner = match value {
+    let mut inner = match value {
         Value::Object(outer) => outer.into_iter().next().map_or(Value::Null, |(_, inner)| inner),
         other => other,
     };
+    inner.sort_all_objects();
     cleaned(inner)
 }
 
@@ -152,6 +156,7 @@ fn cleaned(value: Value) -> Value {
 fn field((key, value): (String, Value)) -> Option<(String, Value)> {
     let value = match key.as_str() {
         "env" => names(&value),
+        "secret_value" => "left out".into(),
         key if SECRETS.contains(&key) => return None,
         key if BYTES.contains(&key) => hex(&value).unwrap_or_else(|| cleaned(value)),
         _ => cleaned(value),
@@ -225,6 +230,7 @@ mod tests {
                 until: Millis(1),
             }],
             ca_lost_at: 0,
+            has_store: false,
         })));
         assert_eq!(cluster["ca_cert_der"], "01ff");
         assert_eq!(cluster["former_cas"][0]["ca_cert_der"], "02fe");

@@ -15,6 +15,8 @@ mod history;
 mod hosts;
 mod projects;
 mod runners;
+mod secrets;
+mod sessions;
 mod survey;
 mod terminal;
 mod tokens;
@@ -41,6 +43,7 @@ use crate::link::certificate::Issuer;
 use crate::link::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::server::tasks::{TaskKind, Tasks};
+use crate::sessions::Sessions;
 
 /// Longest request: an entry's bound (P23) and what is around it.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
@@ -76,6 +79,7 @@ pub(crate) struct Api {
     pub(crate) channels: Channels,
     pub(crate) clock: Clock,
     pub(crate) history: History,
+    pub(crate) sessions: Sessions,
     pub(crate) issuer: Issuer,
     /// P24: reads are refused while this node's state is not what it should be.
     pub(crate) quarantine: Quarantine,

@@ -60,6 +60,12 @@ impl Api {
         mut request: LaunchRunnersRequest,
     ) -> Result<LaunchRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
+        if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
+            let lease =
+                self.raft.read(|state| state.cluster().map(|cluster| cluster.lease)).unwrap_or_default();
+            spec.hold_ms =
+                self.sessions.config.hold_ms().unwrap_or_default().max(lease.ttl_ms).min(lease.hold_max_ms);
+        }
         self.mutate(&who, &request_id, command::launch(request), launched).await
     }
 

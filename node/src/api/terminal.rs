@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use stratavore_model::{Actor, Code, Epoch, HostId, Rejected, RunnerRecord, RunnerState, State, query};
+use stratavore_model::{
+    Actor, Code, Epoch, HostId, HostState, Rejected, RunnerRecord, RunnerState, State, query,
+};
 use stratavore_proto::v1::{
     self, AttachOpen, AttachRequest, AttachResponse, GetScreenRequest, GetScreenResponse, ReadLogsRequest,
     ReadLogsResponse, SendInputRequest, SendInputResponse, attach_request, host_stream_reply, stream_header,
@@ -15,7 +17,7 @@ use tokio_stream::{Stream, StreamExt};
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::api::{Answers, Api, STREAM_QUEUE};
-use crate::convert::{explain, id};
+use crate::convert::{explain, id, runner, session};
 use crate::link::relay::{self, RelayError};
 use crate::peer::terminal::Way;
 use crate::server::tasks::TaskKind;
@@ -49,6 +51,7 @@ impl Api {
         mut requests: impl Stream<Item = AttachRequest> + Send + Unpin + 'static,
     ) -> Result<Answers<AttachResponse>, ApiError> {
         let open = first_open(&mut requests).await?;
+        let of_session = self.raft.read(|state| check_not_left(state, &open))?;
         let target = self.target(&open.runner, open.epoch, Wait::Started).await?;
         let viewer = who.actor().to_string();
         let header =
@@ -57,7 +60,48 @@ impl Api {
             target.way.open(target.host, who.actor(), stream_header::Request::Attach(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let work = relay::both_ways(requests, opened, out.clone(), attached);
-        self.serve_viewer(target.host, target.connection, out, work);
+        self.serve_viewer(target.host, target.connection, of_session, out, work);
+        Ok(ReceiverStream::new(stream))
+    }
+
+    pub(crate) async fn tunnel(
+        &self,
+        who: Authorized<Operate>,
+        mut requests: impl Stream<Item = v1::TunnelRequest> + Send + Unpin + 'static,
+    ) -> Result<Answers<AttachResponse>, ApiError> {
+        use v1::tunnel_request::Message;
+        let first = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, requests.next()).await.ok().flatten();
+        let Some(Message::Open(open)) = first.and_then(|first| first.message) else {
+            return Err(
+                Rejected::bad_argument("open", "the first message of a tunnel must be `open`", "").into()
+            );
+        };
+        self.confirmed().await?;
+        let id = session::id_of(&open.session_id)?;
+        let runs = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
+        let found = self.raft.read(|state| {
+            let row = state.session(id).filter(|row| !row.deleted)?;
+            let env = runs.then(|| runner::environment(state, who.actor(), &row.project, &row.spec));
+            Some((row.joint?.host, env.unwrap_or_default()))
+        });
+        let (host, env) = found.ok_or_else(|| {
+            Rejected::new(Code::RunnerEnded, "the session is on no host", format!("stratavore resume {id}"))
+        })?;
+        let (way, connection) = self.way_to(host).ok_or_else(|| self.disconnected(host))?;
+        let header = stream_header::Request::Tunnel(v1::TunnelStream { open: Some(open), env });
+        let opened = way.open(host, who.actor(), header).await?;
+        let typed = requests.map_while(|request| match request.message? {
+            Message::Input(input) => Some(input),
+            Message::Open(_) => None,
+        });
+        let (out, stream) = mpsc::channel(STREAM_QUEUE);
+        self.serve_viewer(
+            host,
+            connection,
+            true,
+            out.clone(),
+            relay::both_ways(typed, opened, out, attached),
+        );
         Ok(ReceiverStream::new(stream))
     }
 
@@ -72,7 +116,7 @@ impl Api {
         let opened = target.way.open(target.host, who.actor(), stream_header::Request::Logs(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let work = relay::both_ways(tokio_stream::empty(), opened, out.clone(), logged);
-        self.serve_viewer(target.host, target.connection, out, work);
+        self.serve_viewer(target.host, target.connection, false, out, work);
         Ok(ReceiverStream::new(stream))
     }
 
@@ -108,6 +152,23 @@ impl Api {
             host_stream_reply::Reply::Input(response) => Ok(response),
             _ => Err(RelayError::Confused.into()),
         }
+    }
+}
+
+/// Whoever looked at a session when its host died follows it, and does not wait for that host's last output.
+/// Says whether the runner has a session.
+fn check_not_left(state: &State, open: &AttachOpen) -> Result<bool, Rejected> {
+    let runner =
+        query::resolve_runner(state, &open.runner).ok().filter(|runner| runner.spec.session.is_some());
+    let start = runner
+        .and_then(|runner| runner.earlier.iter().find(|start| Some(id::epoch(start.epoch)) == open.epoch));
+    match start.and_then(|start| state.host(start.host)).filter(|host| host.state != HostState::Ready) {
+        Some(host) => Err(Rejected::new(
+            Code::RunnerEnded,
+            format!("the session has left host {}", host.name),
+            "attach again",
+        )),
+        None => Ok(runner.is_some()),
     }
 }
 
@@ -185,32 +246,26 @@ impl Api {
         Ok(Target { runner, epoch: id::epoch(epoch), host, connection, way })
     }
 
-    /// Over the node that took the host's last hello, and the number of that connection. A link here that is older may
-    /// be one whose agent has died: it looks alive for as long as a silent connection is kept.
     fn way_to(&self, host: HostId) -> Option<(Way, u64)> {
-        self.raft.read(|state| {
-            let host = state.host(host)?;
-            let gateway = host.gateway?;
-            let way = if gateway == self.node {
-                Way::Here(self.hub.connected(host)?)
-            } else {
-                Way::There { gateway, channels: self.channels.clone() }
-            };
-            Some((way, host.connection))
-        })
+        self.raft.read(|state| Way::to(state.host(host)?, self.node, &self.hub, &self.channels))
     }
 
     /// Serves a stream for as long as the host has the connection that it was opened on. Whoever reads it goes on over
-    /// the next one.
+    /// the next one. A session has other ways on, so its streams end as soon as the host counts as silent.
     fn serve_viewer<T: Send + 'static>(
         &self,
         host: HostId,
         connection: u64,
+        of_session: bool,
         out: mpsc::Sender<Result<T, ApiError>>,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
         let (raft, told) = (self.raft.clone(), out.clone());
-        let is_current = move |state: &State| state.host(host).is_some_and(|h| h.connection == connection);
+        let is_current = move |state: &State| {
+            state
+                .host(host)
+                .is_some_and(|h| h.connection == connection && (!of_session || h.state == HostState::Ready))
+        };
         self.fill(TaskKind::Relay, out, async move {
             let moved = async {
                 while raft.read(is_current) {
@@ -220,7 +275,7 @@ impl Api {
             tokio::select! {
                 () = work => {}
                 () = moved => {
-                    let message = "the host has connected anew since".to_owned();
+                    let message = "the host is silent, or has connected anew since".to_owned();
                     told.send(Err(ApiError::HostUnavailable { message })).await.ok();
                 }
             }
@@ -321,6 +376,7 @@ impl From<RelayError> for ApiError {
             "driver_taken" => (Code::DriverTaken, "watch with --observe, or take over with --steal"),
             "ended" => (Code::RunnerEnded, "read its output with `stratavore logs`"),
             "not_allowed" => (Code::NotAllowed, "ask for a user that is not removed"),
+            "session" => (Code::HostRefused, "look at `stratavore sessions show`"),
             "no_terminal" => (Code::NoTerminal, "read its output with `stratavore logs`"),
             _ => return Self::HostUnavailable { message },
         };

@@ -9,6 +9,7 @@ pub mod messaging;
 pub mod metrics;
 pub mod raft;
 pub mod secret;
+pub mod sessions;
 
 use serde::{Deserialize, Serialize};
 use stratavore_settings::log::LogOptions;
@@ -21,6 +22,7 @@ pub use lease::Lease;
 pub use messaging::Messaging;
 pub use metrics::Metrics;
 pub use raft::Raft;
+pub use sessions::Sessions;
 
 use crate::program::exit::{Code, Failure};
 
@@ -36,6 +38,7 @@ pub struct Config {
     pub messaging: Messaging,
     pub metrics: Metrics,
     pub raft: Raft,
+    pub sessions: Sessions,
 }
 
 /// A key with a value that cannot be.
@@ -63,6 +66,7 @@ impl Config {
         problems.extend(self.messaging.rabbitmq.validate());
         problems.extend(self.metrics.validate(&self.daemon));
         problems.extend(self.raft.validate());
+        problems.extend(self.sessions.validate());
         problems
     }
 

@@ -14,6 +14,7 @@ pub fn create_project(request: v1::CreateProjectRequest) -> Result<Command, Reje
         name: id::parse("name", &request.name)?,
         path: request.path,
         command: request.command,
+        agent: request.agent,
         max_runners: request.max_runners,
     }))
 }

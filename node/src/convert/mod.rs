@@ -10,4 +10,5 @@ pub(crate) mod id;
 pub(crate) mod identity;
 pub(crate) mod project;
 pub(crate) mod runner;
+pub(crate) mod session;
 pub(crate) mod token;

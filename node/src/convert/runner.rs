@@ -4,10 +4,10 @@ use stratavore_model::query::RunnerFilter;
 use stratavore_model::runner::{
     Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec, RunnerState, ShownState,
 };
-use stratavore_model::{Epoch, LastStart, Rejected, State};
+use stratavore_model::{Actor, Epoch, LastStart, ProjectName, Rejected, State, secret};
 use stratavore_proto::v1;
 
-use crate::convert::id;
+use crate::convert::{id, session};
 
 /// A runner as the API shows it.
 pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
@@ -15,7 +15,10 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
     let host = record.host.and_then(|host| state.host(host));
     let retry = record.retry.clone().unwrap_or_default();
     let (restart_attempts, restart_limit) = record.restarts_in_a_row();
+    let owned = stratavore_model::session::of_runner(state, record).filter(|_| record.is_live());
     v1::Runner {
+        activity: owned.map(|session| session.shown_state(state).into()).unwrap_or_default(),
+        activity_detail: owned.map(|session| session.summary.detail.clone()).unwrap_or_default(),
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),
@@ -123,7 +126,7 @@ fn shown_states(numbers: &[i32]) -> Result<Vec<ShownState>, Rejected> {
         .collect()
 }
 
-fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
+pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
     v1::RunnerSpec {
         command: spec.command.clone(),
         env: env_to_proto(spec),
@@ -131,6 +134,7 @@ fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         tty: spec.tty,
         rows: spec.rows,
         cols: spec.cols,
+        session: spec.session.as_deref().map(session::spec_to_proto),
         slots: spec.slots,
         cpu_milli: spec.cpu_milli,
         memory_bytes: spec.memory_bytes,
@@ -144,6 +148,17 @@ fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
             RestartPolicy::Always => v1::RestartPolicy::Always,
         } as i32,
     }
+}
+
+/// For a host only: the secrets of a person in a project, and behind them what the launch asked for, which wins.
+pub(crate) fn environment(
+    state: &State,
+    person: &Actor,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+) -> Vec<v1::EnvVar> {
+    let secrets = secret::variables(state, person, project).into_iter();
+    secrets.map(|(name, value)| v1::EnvVar { name, value }).chain(env_to_proto(spec)).collect()
 }
 
 fn env_to_proto(spec: &RunnerSpec) -> Vec<v1::EnvVar> {
@@ -162,6 +177,7 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
         tty: message.tty,
         rows: message.rows,
         cols: message.cols,
+        session: message.session.map(session::spec_of).transpose()?,
         slots: message.slots,
         cpu_milli: message.cpu_milli,
         memory_bytes: message.memory_bytes,
@@ -199,10 +215,17 @@ fn unknown_choice(field: &str, number: i32) -> Rejected {
 }
 
 /// Everything a host needs to start one epoch (P10: the order carries the host epoch).
-pub(crate) fn start(record: &RunnerRecord, host_epoch: Epoch, kill_grace_ms: u64) -> v1::RunnerStart {
+pub(crate) fn start(
+    record: &RunnerRecord,
+    state: &State,
+    host_epoch: Epoch,
+    kill_grace_ms: u64,
+) -> v1::RunnerStart {
     v1::RunnerStart {
         command: record.spec.command.clone(),
-        env: env_to_proto(&record.spec),
+        env: environment(state, &record.created_by, &record.project, &record.spec),
+        secrets: secret::variables(state, &record.created_by, &record.project).into_keys().collect(),
+        session: record.spec.session.as_deref().map(session::spec_to_proto),
         workdir: record.spec.workdir.clone(),
         tty: record.spec.tty,
         rows: record.spec.rows,
@@ -288,6 +311,7 @@ mod tests {
             on_disconnect: v1::OnDisconnect::Stop as i32,
             hold_ms: 5,
             restart: v1::RestartPolicy::Always as i32,
+            session: None,
         };
         assert_eq!(spec_to_proto(&spec_of(message.clone()).unwrap()), message);
         assert!(spec_of(v1::RunnerSpec { restart: 77, ..message }).is_err());

@@ -76,7 +76,9 @@ stratavore_proto::api_services!(services);
 pub(crate) async fn routes(api: Api, peers: Peers) -> Routes {
     let mut routes = Routes::builder();
     add_services(&mut routes, &Grpc(Arc::new(api)));
-    routes.add_service(PeerServiceServer::new(peers).max_decoding_message_size(REQUEST_BYTES_MAX));
+    routes.add_service(
+        PeerServiceServer::new(peers).max_decoding_message_size(crate::sessions::MESSAGE_BYTES_MAX),
+    );
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter.set_service_status("", tonic_health::ServingStatus::Serving).await;
     for service in SERVICES {

@@ -31,6 +31,7 @@ pub(crate) struct Metrics {
     pub(crate) connections: Connections,
     pub(crate) placement: PlacementCounters,
     pub(crate) history: History,
+    pub(crate) store: stratavore_store::Store,
     pub(crate) counted: Counted,
     pub(crate) quarantine: Quarantine,
     pub(crate) clock: Clock,
@@ -48,6 +49,15 @@ impl Metrics {
         let mut families = self.node();
         families.extend(self.raft_families());
         families.extend(self.raft.read(state_families));
+        let store = self.store.status();
+        families.extend([
+            one("stratavore_store_bytes", "Size of this node's store of sessions.", float(store.bytes)),
+            one(
+                "stratavore_store_unarchived_bytes",
+                "What the archive of sessions still lacks.",
+                float(store.unarchived_bytes),
+            ),
+        ]);
         families.extend(self.flow());
         families.extend(self.history.families(&self.raft));
         families.extend(self.counted.starts.collect());
@@ -213,10 +223,16 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
         let ready = f64::from(u8::from(host.state == HostState::Ready));
         (labels(&[("host", host.name.as_str())]), ready)
     });
+    let mut sessions = BTreeMap::from(stratavore_model::session::STATES.map(|word| (word, 0)));
+    for session in state.sessions().filter(|session| !session.deleted) {
+        *sessions.entry(session.shown_state(state)).or_default() += 1;
+    }
+    let sessions = sessions.into_iter().map(|(word, n)| (labels(&[("state", word)]), count(n)));
     let events = state.event_totals();
     vec![
         gauge("stratavore_runners", "Runners by state.", by_state),
         gauge("stratavore_runners_by_project", "Live runners by project.", by_project),
+        gauge("stratavore_sessions", "Sessions by state.", sessions),
         gauge("stratavore_host_up", "1 while the host is ready.", up),
         gauge(
             "stratavore_host_capacity",

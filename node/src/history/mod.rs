@@ -27,6 +27,7 @@ mod rows;
 #[cfg(test)]
 mod sample;
 mod seal;
+mod sessions;
 mod sql;
 mod step;
 mod store;

@@ -123,6 +123,7 @@ mod tests {
             maintenance: None,
             former_cas: vec![],
             ca_lost_at: 0,
+            has_store: false,
         });
         let segment = |n: u64| {
             Row::Segment(SegmentRecord {

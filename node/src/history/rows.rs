@@ -7,6 +7,7 @@ use stratavore_model::{EventKind, ProjectName, ProjectRecord, RecordedEvent, Run
 
 use crate::history::envelope::Envelope;
 use crate::history::seal::Seal;
+use crate::history::sessions::SessionRows;
 
 /// Everything that one transaction writes.
 #[derive(Debug, Default)]
@@ -16,6 +17,7 @@ pub(crate) struct Batch {
     pub(crate) hmacs: Vec<Option<Vec<u8>>>,
     pub(crate) projects: Vec<ProjectRow>,
     pub(crate) runners: Vec<RunnerRow>,
+    pub(crate) sessions: SessionRows,
     /// Beside the events, one each; empty when there is no broker.
     pub(crate) envelopes: Vec<Envelope>,
     /// The state that the rows were taken from.
@@ -78,6 +80,7 @@ impl Batch {
         Self {
             projects: projects.into_values().collect(),
             runners: runners.into_values().collect(),
+            sessions: SessionRows::of(state, events),
             seen_incarnation: state.incarnation(),
             seen_index,
             ..Self::default()
@@ -97,6 +100,7 @@ impl Batch {
         Self {
             projects: state.projects().map(project_row).collect(),
             runners: state.runners().map(|runner| runner_row(state, runner)).collect(),
+            sessions: SessionRows::with(state, state.sessions()),
             seen_incarnation: state.incarnation(),
             seen_index,
             ..Self::default()
@@ -172,6 +176,7 @@ mod tests {
             max_runners,
             created_at: Millis(3),
             names_given: 0,
+            agent: String::new(),
         })
     }
 

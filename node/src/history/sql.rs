@@ -119,6 +119,16 @@ ON CONFLICT (id) DO UPDATE SET
     abandoned = false, seen_incarnation = excluded.seen_incarnation, seen_index = excluded.seen_index
 WHERE (runners.seen_incarnation, runners.seen_index) <= (excluded.seen_incarnation, excluded.seen_index)";
 
+pub(crate) const UPSERT_SESSIONS: &str = "\
+INSERT INTO sessions (id, project, runner, started_at, ended_at, tokens_used, transcript)
+SELECT t.id, t.project, t.runner, 'epoch'::timestamptz + t.started * interval '1 millisecond',
+       'epoch'::timestamptz + t.ended * interval '1 millisecond', t.tokens, 'streams/s-' || t.id || '/*-journal'
+FROM UNNEST($1::text[], $2::text[], $3::text[], $4::bigint[], $5::bigint[], $6::bigint[])
+     AS t(id, project, runner, started, ended, tokens)
+ON CONFLICT (id) DO UPDATE SET runner = excluded.runner, ended_at = excluded.ended_at, tokens_used = excluded.tokens_used";
+
+pub(crate) const DELETE_SESSIONS: &str = "DELETE FROM sessions WHERE id = ANY ($1::text[])";
+
 /// P27: rows that only the branch knew that was left: newer than where it was left, and not seeded again.
 pub(crate) const ABANDON_PROJECTS: &str = "\
 UPDATE projects SET abandoned = true

@@ -231,6 +231,7 @@ async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(),
             .execute(&mut *connection)
             .await?;
     }
+    batch.sessions.write(connection).await?;
     if batch.runners.is_empty() { Ok(()) } else { upsert_runners(connection, batch).await }
 }
 

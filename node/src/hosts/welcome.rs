@@ -48,12 +48,12 @@ pub(crate) fn line(
             line.start = state
                 .runner(wanted.runner)
                 .filter(|_| with_start)
-                .map(|record| runner::start(record, host_epoch, grace));
+                .map(|record| runner::start(record, state, host_epoch, grace));
             // After a recovery a host may claim any runner of the lost history: it learns its lease, not its secrets.
             if let Some(start) =
                 line.start.as_mut().filter(|_| wanted.epoch.incarnation < state.incarnation())
             {
-                (start.command, start.env) = (Vec::new(), Vec::new());
+                (start.command, start.env, start.session) = (Vec::new(), Vec::new(), None);
             }
         }
         DesiredWant::Stop { force, reason } => {

@@ -87,7 +87,8 @@ pub fn placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> 
             Err(_) => return Vec::new(),
         },
     };
-    if places < launch.ids.len() {
+    // The planner knows where the files of a session are.
+    if places < launch.ids.len() || launch.spec.session.as_ref().is_some_and(|session| session.resumes) {
         return Vec::new();
     }
     let need = Need::of_spec(&launch.spec, pinned);

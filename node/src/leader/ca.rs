@@ -82,6 +82,7 @@ mod tests {
             maintenance: None,
             former_cas: vec![],
             ca_lost_at,
+            has_store: false,
         }));
         let node = |id: u64| {
             Row::from(NodeRecord {

@@ -85,6 +85,7 @@ mod tests {
                 maintenance: None,
                 former_cas: vec![],
                 ca_lost_at: 0,
+                has_store: false,
             }))])
         };
         let second = Duration::from_secs(1);

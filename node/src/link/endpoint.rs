@@ -29,7 +29,7 @@ const WAITING_MAX: usize = 4096;
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A handshake that takes longer goes on, and another has its turn: whoever falls silent in the middle keeps nobody out.
 const TURN: Duration = Duration::from_secs(1);
-/// Streams that one agent may open: control, and later uploads. QUIC keeps a table with room for all of them per agent.
+/// Streams that one agent may open: control, and calls about sessions. QUIC keeps a table with room for all of them per agent.
 const OPENED_BY_AGENT_MAX: u32 = 8;
 /// Both ways: what viewers do not read, and what runners do not read of what is typed.
 const CONNECTION_WINDOW_BYTES: u32 = window::of_connection(window::AGENT_STREAMS_MAX + OPENED_BY_AGENT_MAX);

@@ -18,7 +18,7 @@ use crate::link::hub::Hub;
 use crate::link::ingest::IngestHandle;
 use crate::link::{HELLO_TIMEOUT, LINKS_MAX, close};
 use crate::peer::renewals::RenewalHandle;
-use crate::server::tasks::Tasks;
+use crate::server::tasks::{TaskKind, Tasks};
 
 /// Longest version and boot id texts that are taken into state; ours are 5 and 36 characters.
 const TEXT_BYTES_MAX: usize = 128;
@@ -34,6 +34,7 @@ pub(crate) struct Greeter {
     pub(crate) renewals: RenewalHandle,
     pub(crate) issuer: Issuer,
     pub(crate) counted: Counted,
+    pub(crate) sessions: crate::sessions::Sessions,
     pub(crate) tasks: Tasks,
     pub(crate) quarantine: Quarantine,
 }
@@ -65,6 +66,11 @@ impl Greeter {
                     issuer: self.issuer.clone(),
                     counted: self.counted.clone(),
                 };
+                // A task of its own: renewals must not wait behind a checkpoint.
+                self.tasks.spawn_infallible(
+                    TaskKind::Sessions,
+                    self.sessions.clone().serve(greeted.host, quic.clone()),
+                );
                 let link = AgentLink { quic, send, reader, greeted, place, hub: self.hub.clone() };
                 link.run(&self.dispatch, up, self.tasks.token()).await;
             }

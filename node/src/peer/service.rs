@@ -46,6 +46,7 @@ pub(crate) struct Peers {
     pub(crate) tasks: Tasks,
     pub(crate) quarantine: Quarantine,
     pub(crate) dialer: Dialer,
+    pub(crate) store: stratavore_store::Store,
 }
 
 #[tonic::async_trait]
@@ -65,6 +66,11 @@ impl PeerService for Peers {
         let renewing = renewing(self.raft.clone(), self.renewals.clone(), request.into_inner(), out);
         self.serve(renewing);
         Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn store(&self, request: Request<v1::StoreMessage>) -> Result<Response<v1::StoreMessage>, Status> {
+        peer(&request)?;
+        Ok(Response::new(v1::StoreMessage { data: self.store.answer(request.into_inner().data).await }))
     }
 
     async fn clock(&self, request: Request<ClockRequest>) -> Result<Response<ClockResponse>, Status> {

@@ -1,6 +1,6 @@
 //! The way to a host that is connected to another node: over that node, its gateway.
 
-use stratavore_model::{Actor, HostId, NodeId};
+use stratavore_model::{Actor, HostId, HostRecord, NodeId};
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;
 use stratavore_proto::v1::{
     HostStreamOpen, HostStreamRequest, StreamHeader, host_stream_request, stream_header,
@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 use crate::link::OPEN_TIMEOUT;
-use crate::link::hub::LinkHandle;
+use crate::link::hub::{Hub, LinkHandle};
 use crate::link::relay::{self, RelayError, Replies, Requests};
 use crate::peer::channels::Channels;
 
@@ -27,6 +27,18 @@ pub(crate) enum Way {
 }
 
 impl Way {
+    /// From node `me` over the node that took the host's last hello, and the number of that connection. A link here that is
+    /// older may be one whose agent has died: it looks alive for as long as a silent connection is kept.
+    pub(crate) fn to(host: &HostRecord, me: NodeId, hub: &Hub, channels: &Channels) -> Option<(Self, u64)> {
+        let gateway = host.gateway?;
+        let way = if gateway == me {
+            Self::Here(hub.connected(host)?)
+        } else {
+            Self::There { gateway, channels: channels.clone() }
+        };
+        Some((way, host.connection))
+    }
+
     /// Opens a stream to the host, for `caller`.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use crate::address::announce::Announce;
 use crate::address::{self, Advertise};
 use crate::api::Api;
-use crate::config::daemon;
+use crate::config::{self, daemon};
 use crate::grpc;
 use crate::health::clock::{Clock, ClockWatch};
 use crate::health::counted::Counted;
@@ -46,6 +46,7 @@ use crate::peer::service::Peers;
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::Failure;
 use crate::server::tasks::{TaskKind, Tasks};
+use crate::sessions::Sessions;
 
 /// The groups of tasks, in the order in which they end.
 pub(super) struct Groups {
@@ -97,6 +98,7 @@ pub(super) struct Parts {
     counted: Counted,
     placement: PlacementCounters,
     history: History,
+    sessions: Sessions,
     tls: TlsPorts,
     started: Instant,
 }
@@ -107,7 +109,7 @@ impl Parts {
         raft: Handle,
         tls: TlsPorts,
         (dialer, registry): (Dialer, Arc<Registry>),
-        (clock, history): (Clock, History),
+        (clock, history, store): (Clock, History, (&config::Sessions, &Path)),
         root: &Tasks,
         started: Instant,
     ) -> Result<Self, Failure> {
@@ -115,12 +117,16 @@ impl Parts {
         let me = NodeId(node.node_id);
         // P24: known damage is not served for a moment, unless nobody else can serve.
         let damage = raft.state_damage().filter(|_| raft.membership().voters().any(|voter| voter != me));
+        let (hub, channels) = (Hub::default(), Channels::new(raft.clone(), dialer.clone()));
+        let sessions = Sessions::open(me, raft.clone(), hub.clone(), channels.clone(), store)
+            .map_err(|error| Failure::generic("the store of sessions cannot be opened", &error))?;
         Ok(Self {
             node: me,
-            hub: Hub::default(),
+            hub,
+            sessions,
             connections: Connections::new(root.token().child_token()),
             registry,
-            channels: Channels::new(raft.clone(), dialer.clone()),
+            channels,
             dialer,
             quarantine: Quarantine::new(damage),
             clock,
@@ -174,7 +180,9 @@ impl Parts {
         groups.loops.spawn(TaskKind::Count, self.counted.clone().run(self.raft.clone(), stop.clone()));
         let beats = self.history.clone().heartbeats(self.raft.clone(), self.hub.clone(), stop.clone());
         groups.loops.spawn_infallible(TaskKind::History, beats);
+        groups.loops.spawn_infallible(TaskKind::Sessions, self.sessions.clone().run(stop.clone()));
         let greeter = Greeter {
+            sessions: self.sessions.clone(),
             node: self.node,
             raft: self.raft.clone(),
             hub: self.hub.clone(),
@@ -229,6 +237,7 @@ impl Parts {
 
     pub(super) async fn start_grpc(&self, groups: &Groups, listener: TcpListener, data_dir: &Path) {
         let api = Api {
+            sessions: self.sessions.clone(),
             node: self.node,
             raft: self.raft.clone(),
             ahead: Ahead::new(self.raft.clone(), self.placement.clone()),
@@ -244,6 +253,7 @@ impl Parts {
             data_dir: data_dir.to_path_buf(),
         };
         let peers = Peers {
+            store: self.sessions.store.clone(),
             raft: self.raft.clone(),
             hub: self.hub.clone(),
             renewals: self.renewals.clone(),
@@ -280,6 +290,7 @@ impl Parts {
     pub(super) fn start_http(&self, groups: &Groups, listener: Option<TcpListener>, data_dir: &Path) {
         let Some(listener) = listener else { return };
         let metrics = Metrics {
+            store: self.sessions.store.clone(),
             raft: self.raft.clone(),
             hub: self.hub.clone(),
             connections: self.connections.clone(),

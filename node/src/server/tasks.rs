@@ -63,6 +63,7 @@ pub(crate) enum TaskKind {
     RemovedKeys,
     /// One subscription of an API client.
     Subscription,
+    Sessions,
 }
 
 /// What the end of a task by error or panic means.
@@ -83,7 +84,7 @@ impl TaskKind {
             Self::Sweep => ("sweep", OnError::Fatal),
             Self::Forgotten => ("forgotten", OnError::Fatal),
             Self::Link => ("link", OnError::Fatal),
-            Self::AgentLink => ("session", OnError::Log),
+            Self::AgentLink => ("agent link", OnError::Log),
             Self::Relay => ("relay", OnError::Log),
             Self::Renewals => ("renewals", OnError::Fatal),
             Self::Contact => ("contact", OnError::Fatal),
@@ -96,6 +97,7 @@ impl TaskKind {
             Self::LeaderLoop => ("leader loop", OnError::Fatal),
             // A defect there must not end nodes that launches depend on; the next leader tries again.
             Self::History => ("history", OnError::Log),
+            Self::Sessions => ("sessions", OnError::Log),
             Self::Count => ("count", OnError::Fatal),
             Self::Announce => ("announce", OnError::Log),
             Self::Search => ("search", OnError::Log),

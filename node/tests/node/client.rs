@@ -80,6 +80,7 @@ impl Client {
             path: "/tmp".into(),
             max_runners: 100,
             command: vec!["sleep".into(), "1000".into()],
+            agent: String::new(),
         };
         self.projects.create_project(request).await.unwrap().into_inner().project.unwrap()
     }

@@ -66,6 +66,14 @@ pub(crate) fn view(stored: &StoredMembership) -> MembershipView {
 }
 
 impl Handle {
+    /// The voters of [`Self::membership`]: two sets while a change is under way.
+    #[must_use]
+    pub fn voter_sets(&self) -> Vec<Vec<u64>> {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.get_joint_config().iter().map(|set| set.iter().copied().collect()).collect()
+    }
+
     /// The newest configuration this node knows, committed or not.
     #[must_use]
     pub fn membership(&self) -> MembershipView {

@@ -21,7 +21,7 @@ commands! {
         node_version, admin, admin_spki, version, node_max_version
     }
     RaiseIncarnation { n, nonce, reason }
-    CreateProject { name, path, command, max_runners }
+    CreateProject { name, path, command, max_runners, agent }
     SetQuota { project, max_runners }
     Launch { project, ids, name, spec, no_queue }
     Assign { placements }
@@ -59,9 +59,19 @@ commands! {
     DropHistory { end }
     ChangeCa { lost_at: lost_at_index, ca_cert_der, ca_key_der }
     NoteForgotten { host, spki }
+    SetSecret { project, name, value }
+    OpenStore {}
+    JoinSession { session, epoch, after }
+    NoteSessions { host, notes }
+    NotePrograms { host, features }
+    MoveSession { session, host }
+    DeleteSession { session }
+    DropSessions { deleted, rested }
+    AdoptSession { session }
 }
 
 message!(Entry as Entry { actor, request_id, at: at_ms, term, command });
+message!(model::command::SessionNote as SessionNote { session, epoch, summary });
 message!(Placement as Placement { runner, host });
 message!(Observation as Observation {
     runner, epoch, rev, state, pid, exit, reason, started_at: started_at_ms, fence

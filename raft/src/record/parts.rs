@@ -16,6 +16,7 @@ numbered!(
     "runner state",
     [Pending, Starting, Running, Paused, Stopping, Terminated, Failed]
 );
+numbered!(model::session::Workspace as Workspace, "workspace", [Auto, Path, Worktree, Scratch]);
 numbered!(model::Fence as Fence, "fence", [Unknown, PidNamespace, Cgroup, Weak]);
 numbered!(model::Role as TokenRole, "token role", [Node, Host, User]);
 numbered!(model::HostState as HostState, "host state", [Joined, Ready, Unreachable, Removed]);
@@ -32,7 +33,15 @@ message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
-    rows, cols
+    rows, cols, session
+});
+message!(model::SessionSpec as SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin });
+message!(model::session::Origin as Origin { scope, end, turn });
+message!(model::session::Point as Point { epoch, offset });
+message!(model::session::Summary as SessionSummary {
+    activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
+    cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
+    left_out, tree, port, problem, apart, closed
 });
 message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers

@@ -1,6 +1,7 @@
 //! Tests: every command, row and event comes back as it was stored.
 
 mod runner;
+mod session;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,6 +58,7 @@ fn spec() -> model::RunnerSpec {
         on_disconnect: model::OnDisconnect::Stop,
         hold_ms: 9,
         restart: model::RestartPolicy::OnFailure,
+        session: Some(session::spec()),
     }
 }
 
@@ -166,6 +168,7 @@ fn runner_commands() -> Vec<Command> {
             path: "/p".into(),
             command: vec!["c".into()],
             max_runners: 3,
+            agent: String::new(),
         }),
         Command::SetQuota(SetQuota { project: "p".parse().unwrap(), max_runners: 9 }),
         launch(None),
@@ -352,6 +355,7 @@ fn small_rows() -> Vec<Row> {
                 until: Millis(11),
             }],
             ca_lost_at: 12,
+            has_store: false,
         })),
         Row::Clock(model::ClockRecord { now: Millis(1), age: Millis(2), dedup_floor: Millis(3) }),
         Row::from(model::NodeRecord {
@@ -378,6 +382,7 @@ fn small_rows() -> Vec<Row> {
             max_runners: 1,
             created_at: Millis(2),
             names_given: 3,
+            agent: String::new(),
         }),
         segment(None),
         segment(Some(model::ChainRecord { before: [8; 32], head: [9; 32] })),
@@ -412,6 +417,7 @@ fn every_row_comes_back() {
         StoredReply::Token(token()),
     ];
     let mut rows = small_rows();
+    rows.extend(session::rows());
     rows.push(Row::from(host_row()));
     rows.push(Row::from(runner::full_row()));
     rows.push(Row::from(runner::plain_row()));

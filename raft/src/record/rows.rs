@@ -10,7 +10,7 @@ use super::fields::{Field, Stored, choice, message};
 choice!(
     Row as pb::row::Row,
     "table",
-    [Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History]
+    [Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session, Secret]
 );
 
 impl Stored for Row {
@@ -27,7 +27,8 @@ impl Stored for Row {
 
 message!(model::ClusterRecord as ClusterRow {
     id, incarnation: Incarnation { n: incarnation, nonce: nonce }, created_at: created_at_ms, lease, ca_cert_der,
-    ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_lost_at: ca_lost_at_index
+    ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_lost_at: ca_lost_at_index,
+    has_store
 });
 message!(model::Maintenance as Maintenance { until: until_ms, hold_ms, at: at_index, automatic });
 message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms });
@@ -36,7 +37,7 @@ message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at:
 message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed });
 message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed });
 message!(model::ProjectRecord as ProjectRow {
-    name, path, command, max_runners, created_at: created_at_ms, names_given
+    name, path, command, max_runners, created_at: created_at_ms, names_given, agent
 });
 
 message!(model::HostRecord as HostRow {
@@ -59,6 +60,12 @@ message!(model::Retry as Retry {
 message!(model::EarlierBoot as EarlierBoot { host_epoch, widened_ms });
 message!(model::LastStart as LastStart { epoch, host, exit });
 
+message!(model::SessionRecord as SessionRow {
+    id, name, project, spec, created_by, runner, joint, wish, summary, created_at: created_at_ms,
+    active_at: active_at_ms, losses: losses_ms, deleted
+});
+message!(model::session::Joint as Joint { epoch, host, after, at: at_ms });
+message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms });
 message!(model::TokenRecord as TokenRow {
     id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state
 });

@@ -264,6 +264,7 @@ fn command(n: u64) -> model::Command {
         path: "/tmp".into(),
         command: Vec::new(),
         max_runners: 0,
+        agent: String::new(),
     })
 }
 

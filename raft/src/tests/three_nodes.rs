@@ -167,6 +167,7 @@ pub(crate) fn project(n: usize) -> model::Entry {
         path: "/tmp".into(),
         command: Vec::new(),
         max_runners: 0,
+        agent: String::new(),
     };
     entry(model::Actor::User("admin".parse().unwrap()), model::Command::CreateProject(create))
 }

@@ -55,6 +55,7 @@ pub(crate) fn create_project(name: &str) -> Entry {
         path: "/tmp".into(),
         command: vec!["/bin/true".into()],
         max_runners: 0,
+        agent: String::new(),
     }))
 }
 

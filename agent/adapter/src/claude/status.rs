@@ -18,7 +18,8 @@ pub(super) fn status(dir: &Path, ours: Status) -> Status {
         let all = names
             .filter_map(|name| serde_json::from_str::<Value>(&files::tail(&folder.join(name), 8192)?).ok());
         // A `claude` that a tool starts has the same home, and comes later.
-        all.filter(is_alive).min_by_key(|file| file["startedAt"].count())
+        let is_elsewhere = ours.pid_space.is_some_and(|space| Some(space) != crate::status::pid_space());
+        all.filter(|file| is_elsewhere || is_alive(file)).min_by_key(|file| file["startedAt"].count())
     };
     let activity = match ours.activity {
         // The stream does not say that a retry went through until the answer has come.

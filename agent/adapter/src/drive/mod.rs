@@ -99,7 +99,11 @@ pub(crate) fn drive(
 }
 
 /// Work goes on when nobody reads.
-fn print(text: impl std::fmt::Display) {
+fn print(start: &Start, text: impl std::fmt::Display) {
+    // Shorter ones would be found everywhere.
+    let secrets =
+        start.secrets.iter().filter_map(|name| std::env::var(name).ok()).filter(|value| value.len() >= 8);
+    let text = secrets.fold(text.to_string(), |text, secret| text.replace(&secret, "[secret]"));
     writeln!(io::stdout(), "{text}").ok();
 }
 
@@ -171,7 +175,7 @@ impl Driver<'_> {
     fn hear(&mut self, line: &str) {
         match serde_json::from_str::<Value>(line) {
             Ok(line) => self.with(|dialogue| dialogue.hear(&line)),
-            Err(_) => print(Said::note(line)),
+            Err(_) => print(self.start, Said::note(line)),
         }
     }
 
@@ -180,14 +184,14 @@ impl Driver<'_> {
     }
 
     fn show_part(&self) {
-        self.part().into_iter().for_each(|part| print(&part.shown));
+        self.part().into_iter().for_each(|part| print(self.start, &part.shown));
     }
 
     fn typed(&mut self, line: String) {
         let Some(answer) = self.part().map(|part| part.resolve(&line)) else {
             return self.keyboard.waiting.push_back(line);
         };
-        print(Said::new("person", &answer));
+        print(self.start, Said::new("person", &answer));
         self.answers.push(answer);
         self.show_part();
     }
@@ -196,7 +200,7 @@ impl Driver<'_> {
     fn advance(&mut self) {
         while self.part().is_none() || self.keyboard.lines.ended {
             if self.part().is_some() {
-                print(Said::note("Refused: the input has ended, so nobody can answer."));
+                print(self.start, Said::note("Refused: the input has ended, so nobody can answer."));
                 self.answers.clear();
             }
             let Some(question) = self.questions.pop_front() else { break };
@@ -208,7 +212,7 @@ impl Driver<'_> {
             return;
         }
         if let Some(message) = self.first.take().or_else(|| self.keyboard.next(self.start.mode)) {
-            print(Said::new("person", &message));
+            print(self.start, Said::new("person", &message));
             (self.ready, self.told, self.closing) = (false, true, self.dialogue.is_single());
             self.status.activity = Activity::Working;
             self.with(|dialogue| dialogue.tell(&message));
@@ -232,11 +236,11 @@ impl Driver<'_> {
             match effect {
                 Effect::Send(line) => self.unsent.extend(line.bytes().chain([b'\n'])),
                 Effect::Show(said) if said.text.is_empty() => {}
-                Effect::Show(said) => print(said),
+                Effect::Show(said) => print(self.start, said),
                 Effect::Record(file, mut line) => {
                     line["timestamp"] = jiff::Timestamp::now().to_string().into();
                     if let Err(error) = files::append(&self.start.dir.join(file), &line) {
-                        print(Said::note(&format!("The transcript lacks a line: {error}.")));
+                        print(self.start, Said::note(&format!("The transcript lacks a line: {error}.")));
                     }
                 }
                 Effect::Identify(id) => self.status.own_id = Some(id),
@@ -258,7 +262,7 @@ impl Driver<'_> {
     }
 
     fn fail(&mut self, error: &str) {
-        print(format_args!("-- {}", said::cut(error, 2000)));
+        print(self.start, format_args!("-- {}", said::cut(error, 2000)));
         (self.ready, self.status.activity) = (true, Activity::Failed { error: said::one_line(error) });
     }
 

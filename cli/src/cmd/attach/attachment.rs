@@ -238,7 +238,12 @@ impl<'a> Attachment<'a> {
         }
         if is_due(self.lost_due()) {
             self.noticed = true;
-            self.say_as(Notice::Lost, "the connection is lost; reconnecting");
+            let fork =
+                self.wish.may_fork.then(|| format!("; or go on now: stratavore fork {}", self.wish.runner));
+            self.say_as(
+                Notice::Lost,
+                &format!("the connection is lost; reconnecting{}", fork.unwrap_or_default()),
+            );
         }
         if is_due(self.unread_due()) {
             self.unread = self.unread.map(|unread| Unread { said: true, ..unread });

@@ -11,7 +11,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::Args;
-use stratavore_proto::v1::{Epoch, Exit, Runner, RunnerFilter, RunnerState};
+use stratavore_proto::v1::{Epoch, Exit, GetRunnerRequest, ReadOptions, Runner, RunnerFilter, RunnerState};
 
 use self::attachment::{Attachment, End};
 use self::progress::{Progress, Wish};
@@ -25,7 +25,10 @@ use crate::errors::{Exit as ExitWith, Failure, Result};
 use crate::term::detach::{DEFAULT_KEYS, DetachParser};
 use crate::term::input::{self, Kind};
 use crate::term::raw;
-use crate::view;
+use crate::{client, view};
+
+/// For a look at the runner that an attach can do without.
+const GLANCE: std::time::Duration = std::time::Duration::from_secs(1);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AttachArgs {
@@ -125,8 +128,16 @@ async fn only_or_newest(app: &App) -> Result<String> {
 
 /// One start after the other: whoever looks at a terminal follows a restart, a pipe ends with the start it was opened
 /// for.
-async fn attachment(app: &App, wish: Wish, detach_keys: Option<&str>) -> Result<ExitCode> {
+async fn attachment(app: &App, mut wish: Wish, detach_keys: Option<&str>) -> Result<ExitCode> {
     let name = wish.runner.clone();
+    if !wish.raw {
+        // The attach itself says what is wrong.
+        let request = || GetRunnerRequest { runner: name.clone(), read: Some(ReadOptions { stale: true }) };
+        let asked = app.client()?.once(async |channel| client::runners(channel).get_runner(request()).await);
+        let runner =
+            Box::pin(tokio::time::timeout(GLANCE, asked)).await.ok().and_then(|answer| answer.ok()?.runner);
+        wish.may_fork = runner.is_some_and(|runner| again::has_session(&runner));
+    }
     let mut greet = true;
     loop {
         let (end, epoch) = match one_start(app, &wish, detach_keys, greet).await {
@@ -157,7 +168,9 @@ async fn attachment(app: &App, wish: Wish, detach_keys: Option<&str>) -> Result<
                 let runner = describe::get(app, &name).await?.runner.unwrap_or_default();
                 match runner.exit.clone() {
                     Some(exit) if view::runner::is_ended(&runner) => (Over { exit, runner }, epoch),
-                    _ if again::waits(&runner) => (Over { exit: Exit::default(), runner }, epoch),
+                    _ if again::waits(&runner) || (again::has_session(&runner) && runner.epoch != epoch) => {
+                        (Over { exit: Exit::default(), runner }, epoch)
+                    }
                     _ => return Err(Failure::from_status(&status, &format!("attach to {name}"))),
                 }
             }

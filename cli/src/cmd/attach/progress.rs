@@ -22,6 +22,8 @@ pub(crate) struct Wish {
     pub(crate) from_start: bool,
     /// Input and output are a terminal, which answers queries.
     pub(crate) answers: bool,
+    /// It has a session.
+    pub(crate) may_fork: bool,
 }
 
 /// The state of one attachment, over all its connections.

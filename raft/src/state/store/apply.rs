@@ -144,7 +144,11 @@ impl StateStore {
     fn announce(&self, applied: &LogId, changes: Changes) {
         let (rows, events, _) = changes.into_parts();
         let mut batch = AppliedBatch { index: applied.index(), events, ..AppliedBatch::default() };
-        for key in rows.into_keys() {
+        for (key, row) in rows {
+            // A runner is shown with what its session does.
+            if let Some(stratavore_model::Row::Session(session)) = row {
+                batch.runners.extend(session.runner);
+            }
             match key {
                 RowKey::Runner(id) => batch.runners.push(id),
                 RowKey::Host(id) => batch.hosts.push(id),

@@ -1,0 +1,285 @@
+//! Checkpoints of a stay. S6: first the packs, then the record that names them, then the row.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use stratavore_checkpoint::{Checkpoint, Take, Vault};
+use stratavore_journal::conversation::{self, is_of_turn};
+use stratavore_journal::trees::Trees;
+use stratavore_journal::{Mark, Point, Record, Why, names, remote};
+use stratavore_proto::v1::LendStream;
+use stratavore_proto::v1::store_request::Verb;
+
+use super::{Error, Gateway, Place, Plan, Sessions, Stay, blocking, journal, locked, now_ms, place};
+
+/// What a checkpoint is taken of.
+#[derive(Default)]
+struct Subject {
+    vault: PathBuf,
+    tree: PathBuf,
+    agent_dir: Option<PathBuf>,
+    agent_files: Vec<PathBuf>,
+    base: Option<Checkpoint>,
+    last: Option<Checkpoint>,
+    secrets: Vec<String>,
+}
+
+impl Sessions {
+    /// Refuses a directory whose copy would take the host's keys and logins along.
+    pub(super) fn check_tree(&self, tree: &Path) -> Result<(), Error> {
+        let real = tree.canonicalize()?;
+        let private = std::env::home_dir().into_iter().chain([self.registry.dir().pki()]);
+        if private.filter_map(|dir| dir.canonicalize().ok()).any(|dir| dir.starts_with(&real)) {
+            let why = "holds a home directory or the host's keys, so its files are not copied; give the project a directory of its own";
+            return Err(Error::Failed(format!("{} {why}", tree.display())));
+        }
+        Ok(())
+    }
+
+    /// None if nothing has changed.
+    async fn store(
+        &self,
+        gateway: &Gateway,
+        trees: Trees<'_>,
+        subject: Subject,
+    ) -> Result<Option<Checkpoint>, Error> {
+        self.check_tree(&subject.tree)?;
+        // Sessions that begin together would each store the history.
+        let project = self.lock_of(&format!("{}{}", names::PROJECT, trees.project));
+        let (_first, histories) = match subject.base {
+            None => (Some(project.lock().await), trees.histories(gateway).await?),
+            Some(_) => (None, Vec::new()),
+        };
+        let voice = Arc::clone(&gateway.voice);
+        let (vault, taken) = self
+            .heavy(move || {
+                let Subject { vault, tree, agent_dir, agent_files, base, last, secrets } = &subject;
+                let (agent_dir, base, last) = (agent_dir.as_deref(), base.as_ref(), last.as_ref());
+                let vault = Vault::open(vault)?;
+                let taken = vault.take(
+                    &Take { tree, agent_dir, agent_files, base, last, histories: &histories, secrets },
+                    &|step| voice.step(step),
+                )?;
+                Ok((vault, taken))
+            })
+            .await?;
+        let Some(mut taken) = taken else { return Ok(None) };
+        // A tree that returns to an earlier state gives the same pack again, and a name that was discarded stays deleted.
+        for new in taken.new_packs.iter_mut().filter(|pack| !pack.shared) {
+            let copy = now_ms();
+            taken.checkpoint.packs.iter_mut().filter(|pack| *pack == new).for_each(|pack| pack.copy = copy);
+            new.copy = copy;
+        }
+        if let Err(error) = trees.send(gateway, &vault, &taken).await {
+            // Nothing will ever name the part that has arrived.
+            for key in taken
+                .new_packs
+                .iter()
+                .filter(|pack| !pack.shared)
+                .map(|pack| names::pack(trees.scope, "", pack))
+                .collect::<Vec<_>>()
+            {
+                if remote::list(gateway, &key).await.is_ok_and(|begun| !begun.is_empty()) {
+                    remote::ask(gateway, &key, 0, Verb::Discard(true)).await.ok();
+                }
+            }
+            return Err(error);
+        }
+        Ok(Some(taken.checkpoint))
+    }
+
+    /// Stores a directory of this host for a session on another one; the checkpoint as JSON.
+    pub(crate) async fn lend(&self, wish: LendStream) -> Result<Vec<u8>, Error> {
+        let gateway = self.gateway(&wish.session, names::number(wish.epoch.unwrap_or_default()));
+        let (vault, lock) = (self.registry.dir().sessions().join("lent"), self.lock_of("lent"));
+        self.check_tree(wish.directory.as_ref())?;
+        let _turn = lock.lock().await;
+        let subject = Subject { vault: vault.clone(), tree: wish.directory.into(), ..Subject::default() };
+        let stored =
+            self.store(&gateway, Trees { scope: &wish.session, project: &wish.project }, subject).await;
+        blocking(move || Ok(place::remove(&vault)?)).await?;
+        Ok(serde_json::to_vec(&stored?)?)
+    }
+
+    /// Fetches what the vault lacks of a checkpoint, and works with it.
+    pub(super) async fn with_fetched(
+        &self,
+        gateway: &Gateway,
+        (place, plan): (&Place, &Plan),
+        checkpoint: Checkpoint,
+        work: impl FnOnce(&Vault, &Checkpoint) -> Result<(), Error> + Send + 'static,
+    ) -> Result<(), Error> {
+        let dir = place.vault();
+        let (vault, packs, checkpoint) = blocking(move || {
+            let vault = Vault::open(&dir)?;
+            let packs = vault.missing(&checkpoint);
+            Ok((vault, packs, checkpoint))
+        })
+        .await?;
+        Trees { scope: &place.session, project: &plan.project }.fetch(gateway, &vault, &packs).await?;
+        self.heavy(move || {
+            let done = work(&vault, &checkpoint);
+            packs.iter().for_each(|pack| drop(std::fs::remove_file(vault.pack_path(pack))));
+            done
+        })
+        .await
+    }
+}
+
+impl Stay {
+    fn trees(&self) -> Trees<'_> {
+        Trees { scope: &self.place.session, project: &self.plan.project }
+    }
+
+    /// Returns when a majority has the tree as it is now.
+    pub(super) async fn checkpoint(self: &Arc<Self>, why: Why) -> Result<(), Error> {
+        let _turn = self.vault.lock().await;
+        Box::pin(self.take(why)).await.map(drop)
+    }
+
+    /// The same at a person's wish, with the row.
+    pub(crate) async fn store_now(self: &Arc<Self>) -> Result<(), Error> {
+        let before = locked(&self.seen).length;
+        if self.plan.ended_ms == 0 {
+            self.journal(|stay, journal| journal.follow(&stay.place.agent(), &stay.secrets)).await?;
+        }
+        self.checkpoint(Why::Asked).await?;
+        if locked(&self.seen).length != before {
+            self.tell().await;
+        }
+        Ok(())
+    }
+
+    async fn take(self: &Arc<Self>, why: Why) -> Result<Checkpoint, Error> {
+        let (turn, base, last) = self
+            .journal(|_, journal| Ok((journal.turns, journal.base.clone(), journal.last.clone())))
+            .await?;
+        let (at_ms, dir) = (now_ms(), self.place.agent());
+        let [kept, newest] = [&base, &last].map(|mark| mark.as_ref().map(|mark| mark.checkpoint.clone()));
+        let subject = Subject {
+            vault: self.place.vault(),
+            tree: self.tree().into(),
+            agent_files: self.plan.start.kind.agent_files(&dir),
+            agent_dir: Some(dir),
+            base: kept.clone(),
+            last: newest.clone(),
+            secrets: self.secrets.clone(),
+        };
+        let taken = self.sessions.store(&self.gateway, self.trees(), subject).await?;
+        let is_marked = |mark: &Mark| {
+            why == Why::Work || (mark.why != Why::Work && mark.turn == turn && why != Why::BeforeRewind)
+        };
+        let is_news = taken.is_some() || !last.as_ref().is_some_and(is_marked);
+        let checkpoint =
+            taken.or_else(|| newest.clone()).ok_or_else(|| Error::Failed("no checkpoint was made".into()))?;
+        if is_news {
+            // Later ones build on the first.
+            let why = if base.is_none() && why == Why::Work { Why::Asked } else { why };
+            let mark = Box::new(Mark { turn, why, at_ms, checkpoint: checkpoint.clone() });
+            self.journal(|_, journal| journal.append([Record::Checkpoint(mark)])).await?;
+        }
+        self.ship().await?;
+        if let Some((kept, replaced)) =
+            kept.zip(newest).filter(|(kept, old)| ![&kept.commit, &checkpoint.commit].contains(&&old.commit))
+        {
+            self.discard(&replaced, [kept, checkpoint.clone()]).await;
+        }
+        Ok(checkpoint)
+    }
+
+    /// A file that changes all through a long turn would else fill the store. What stays by a failure only takes room.
+    async fn discard(&self, replaced: &Checkpoint, keep: [Checkpoint; 2]) {
+        for pack in &replaced.packs {
+            if !pack.shared && !keep.iter().any(|kept| kept.packs.contains(pack)) {
+                remote::ask(
+                    &self.gateway,
+                    &names::pack(&self.place.session, "", pack),
+                    0,
+                    Verb::Discard(true),
+                )
+                .await
+                .ok();
+            }
+        }
+        let dir = self.place.vault();
+        self.sessions.heavy(move || Ok(Vault::open(&dir)?.prune(&keep.each_ref())?)).await.ok();
+    }
+
+    /// S6: gives the store what it has lost of the conversation and of the last tree.
+    pub(super) async fn refill(self: &Arc<Self>) -> Result<(), Error> {
+        let (scope, own) =
+            (&self.place.session, Point { epoch: self.plan.epoch, offset: locked(&self.seen).length });
+        let ends = conversation::ends(&self.gateway, scope).await?;
+        for part in self.plan.parts.iter().chain([&own]) {
+            let has = ends.iter().find(|end| end.epoch == part.epoch).map_or(0, |end| end.offset);
+            remote::upload(
+                &self.gateway,
+                &names::journal(scope, part.epoch),
+                &self.place.journal(part.epoch),
+                has,
+                part.offset,
+            )
+            .await?;
+        }
+        let _turn = self.vault.lock().await;
+        let last = self.journal(|_, journal| Ok(journal.last.clone())).await?;
+        let is_whole = match last {
+            Some(last) => self.trees().has(&self.gateway, &last.checkpoint.packs).await?,
+            None => false,
+        };
+        if !is_whole && self.plan.has_tree() {
+            self.journal(|_, journal| {
+                (journal.base, journal.last) = (None, None);
+                Ok(())
+            })
+            .await?;
+            Box::pin(self.take(Why::Asked)).await?;
+        }
+        Ok(())
+    }
+
+    /// Puts the tree of a turn in place of the present one, which is stored first.
+    pub(crate) async fn rewind(self: &Arc<Self>, turn: u32) -> Result<(), Error> {
+        let shares =
+            |other: &&Arc<Self>| other.tree() == self.tree() && other.place.session != self.place.session;
+        if let Some(other) = locked(&self.sessions.live).values().find(shares) {
+            return Err(Error::Failed(format!(
+                "session {} works in that directory, too",
+                other.plan.start.name
+            )));
+        }
+        if locked(&self.seen).busy == Some(true) {
+            return Err(Error::Failed(
+                "the agent is within a turn: wait for its end, or interrupt it".into(),
+            ));
+        }
+        let _turn = self.vault.lock().await;
+        let wanted = self.journal(move |stay, journal| {
+            let mut found = None;
+            for part in
+                stay.plan.parts.iter().chain([&Point { epoch: stay.plan.epoch, offset: journal.length }])
+            {
+                journal::read(&stay.place, *part, |record| {
+                    if let Record::Checkpoint(mark) = record
+                        && is_of_turn(&mark, turn)
+                    {
+                        found.get_or_insert(mark);
+                    }
+                    Ok(())
+                })?;
+            }
+            Ok(found.filter(|mark| mark.turn == turn))
+        });
+        let wanted =
+            wanted.await?.ok_or_else(|| Error::Failed(format!("there is no checkpoint of turn {turn}")))?;
+        let (present, tree) = (Box::pin(self.take(Why::BeforeRewind)).await?, self.tree().to_owned());
+        locked(&self.seen).summary.apart = true;
+        let rewind = move |vault: &Vault, to: &Checkpoint| Ok(vault.rewind(to, &present, &tree)?);
+        self.sessions
+            .with_fetched(&self.gateway, (&self.place, &self.plan), wanted.checkpoint, rewind)
+            .await?;
+        Box::pin(self.take(Why::Asked)).await?;
+        self.tell().await;
+        Ok(())
+    }
+}

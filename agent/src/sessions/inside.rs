@@ -1,0 +1,135 @@
+//! What runs outside of the agent's process: the beginning of a session's runner, and of an `exec`.
+
+use std::ffi::OsString;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use stratavore_checkpoint::Step;
+use stratavore_journal::progress::{Meter, Unit};
+
+use super::locked;
+use super::place::{self, Place, Plan};
+
+/// First arguments of `stratavore-agent`.
+pub const SESSION: &str = "session";
+pub const EXEC: &str = "session-exec";
+/// The binary that is running, even when an upgrade has replaced the file.
+pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
+const LOOK: Duration = Duration::from_millis(25);
+/// As `env` and shells end when they could not run the command.
+const NOT_STARTED: u8 = 125;
+const NOT_FOUND: u8 = 127;
+
+/// The command of a stay's runner.
+pub(super) fn command(place: &Place, epoch: u64) -> Vec<String> {
+    vec![OWN_PROGRAM.into(), SESSION.into(), place.plan(epoch).to_string_lossy().into()]
+}
+
+/// Waits for the stay's files, and becomes its program.
+#[must_use]
+pub fn session() -> ExitCode {
+    let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
+    awaited(&path).and_then(run).unwrap_or_else(|why| {
+        tell(&format!("error: the session cannot start\ncause: {}\n", why.replace("; next: ", "\nnext: ")));
+        NOT_STARTED.into()
+    })
+}
+
+fn awaited(path: &Path) -> Result<Plan, String> {
+    let mut shown = 0;
+    loop {
+        let plan = place::read(path).ok_or_else(|| format!("{} cannot be read", path.display()))?;
+        let said = fs::read_to_string(path.with_extension("said")).unwrap_or_default();
+        tell(said.get(shown..).unwrap_or_default());
+        shown = shown.max(said.len());
+        match plan.failed {
+            Some(why) => return Err(why),
+            None if plan.ready => return Ok(plan),
+            None => std::thread::sleep(LOOK),
+        }
+    }
+}
+
+fn run(Plan { mut start, setup, .. }: Plan) -> Result<ExitCode, String> {
+    std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
+    if let Some(setup) = setup {
+        tell(&format!("stratavore: setting up: {setup}\n"));
+        let status = Command::new("/bin/sh")
+            .args(["-c", &setup])
+            .stdin(Stdio::null())
+            .stdout(std::io::stderr())
+            .status();
+        if !status.is_ok_and(|status| status.success()) {
+            tell("stratavore: workspace.setup of .stratavore.yaml has failed; the session goes on\n");
+        }
+    }
+    if start.command.is_empty() {
+        start.command.push(shell().to_string_lossy().into());
+    }
+    stratavore_adapter::run(&start).map_err(|error| error.to_string())
+}
+
+/// Becomes the command in its arguments, in a process session of its own, with stdin as its terminal if that is one.
+#[must_use]
+pub fn exec() -> ExitCode {
+    rustix::process::setsid().ok();
+    rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).ok();
+    let mut words = std::env::args_os().skip(2);
+    let program = words.next().unwrap_or_else(shell);
+    let error = Command::new(&program).args(words).exec();
+    tell(&format!("{}: {error}\n", program.display()));
+    NOT_FOUND.into()
+}
+
+fn shell() -> OsString {
+    std::env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into())
+}
+
+fn tell(text: &str) {
+    std::io::stderr().write_all(text.as_bytes()).ok();
+}
+
+/// The agent's way to the terminal of a runner that waits for its files. The default one is mute.
+#[derive(Debug, Default)]
+pub(super) struct Voice {
+    file: Option<PathBuf>,
+    /// With the last reason of a wait.
+    meter: Mutex<(Meter, String)>,
+}
+
+impl Voice {
+    pub(super) fn of(place: &Place, epoch: u64) -> Self {
+        Self { file: Some(place.plan(epoch).with_extension("said")), meter: Mutex::default() }
+    }
+
+    pub(super) fn say(&self, text: &str) {
+        if let Some(Ok(mut file)) =
+            self.file.as_ref().map(|path| OpenOptions::new().create(true).append(true).open(path))
+        {
+            file.write_all(format!("stratavore: {}\n", text.replace(char::is_control, " ")).as_bytes()).ok();
+        }
+    }
+
+    pub(super) fn waits(&self, why: &str) {
+        let (meter, last) = &mut *locked(&self.meter);
+        if last != why && meter.is_due(Instant::now()) {
+            why.clone_into(last);
+            self.say(&format!("waiting: {why}"));
+        }
+    }
+
+    pub(super) fn progress(&self, what: &str, unit: Unit, done: u64, total: u64) {
+        if let Some(line) = locked(&self.meter).0.line(Instant::now(), what, unit, done, total) {
+            self.say(&line);
+        }
+    }
+
+    pub(super) fn step(&self, step: Step) {
+        self.progress(step.what, Unit::Files, step.done, step.total);
+    }
+}

@@ -1,0 +1,152 @@
+//! One memory for each person and project. A session begins with all of it and stores its own changes; changes of two
+//! sessions to one file are merged by lines.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use stratavore_adapter::MEMORY;
+use stratavore_journal::{names, remote};
+
+use super::journal::without;
+use super::{Error, Gateway, Place, Plan, blocking, place};
+
+/// Larger files are no notes.
+const FILE_BYTES_MAX: u64 = 256 * 1024;
+
+type Files = BTreeMap<String, String>;
+
+/// What a session has changed. `order` is one more than that of all that it had seen.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Change {
+    order: u64,
+    before: Files,
+    after: Files,
+}
+
+/// What the session's folder holds as far as the store knows.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Known {
+    order: u64,
+    files: Files,
+}
+
+impl Known {
+    fn apply(&mut self, Change { order, before, after }: Change) {
+        self.order = self.order.max(order);
+        self.files.retain(|name, text| after.contains_key(name) || before.get(name) != Some(text));
+        for (name, new) in after {
+            let old = before.get(&name).map_or("", String::as_str);
+            let merged = self
+                .files
+                .get(&name)
+                .filter(|present| *present != old)
+                .map(|present| merge(present, old, &new));
+            self.files.insert(name, merged.unwrap_or(new));
+        }
+    }
+}
+
+/// `present` without the lines that went from `old` to `new`, and with those that came.
+fn merge(present: &str, old: &str, new: &str) -> String {
+    let [in_present, in_old, in_new] = [present, old, new].map(|text| text.lines().collect::<BTreeSet<_>>());
+    let kept = present.lines().filter(|line| in_new.contains(line) || !in_old.contains(line));
+    let added = new.lines().filter(|line| !in_old.contains(line) && !in_present.contains(line));
+    kept.chain(added).flat_map(|line| [line, "\n"]).collect()
+}
+
+fn paths(place: &Place) -> (PathBuf, PathBuf) {
+    (place.agent().join(MEMORY), place.root.join("memory.json"))
+}
+
+/// Replaces the session's folder by the memory as the store has it, and what this host has not stored yet.
+pub(super) async fn install(gateway: &Gateway, place: &Place, plan: &Plan) -> Result<(), Error> {
+    let objects =
+        remote::get_all(gateway, &names::shared(&plan.project, &names::memory(&plan.person))).await?;
+    let (dir, record) = paths(place);
+    blocking(move || {
+        let mut changes: Vec<Change> =
+            objects.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect();
+        changes.sort_by_key(|change| change.order);
+        let mut known = Known::default();
+        changes.into_iter().for_each(|change| known.apply(change));
+        let (stored, (unstored, present)) = (serde_json::to_vec(&known)?, changed(&dir, &record, &[]));
+        known.apply(unstored);
+        present
+            .files
+            .keys()
+            .filter(|name| !known.files.contains_key(*name))
+            .try_for_each(|name| fs::remove_file(dir.join(name)))?;
+        for (path, text) in
+            known.files.iter().filter_map(|(name, text)| Some((place::below(&dir, name)?, text)))
+        {
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            fs::write(path, text)?;
+        }
+        Ok(fs::write(record, stored)?)
+    })
+    .await
+}
+
+/// Stores what has changed in the session's folder.
+pub(super) async fn publish(
+    gateway: &Gateway,
+    place: &Place,
+    plan: &Plan,
+    secrets: &[String],
+) -> Result<(), Error> {
+    let ((dir, record), secrets) = (paths(place), secrets.to_vec());
+    let (change, known) = blocking(move || Ok(changed(&dir, &record, &secrets))).await?;
+    if change.before.is_empty() && change.after.is_empty() {
+        return Ok(());
+    }
+    let content = serde_json::to_vec(&change)?;
+    let name = names::by_content(&names::memory(&plan.person), &content);
+    remote::put(gateway, &names::shared(&plan.project, &name), &content).await?;
+    Ok(tokio::fs::write(paths(place).1, serde_json::to_vec(&known)?).await?)
+}
+
+/// The change since the record was written, and the record after it.
+fn changed(dir: &Path, record: &Path, secrets: &[String]) -> (Change, Known) {
+    let known: Known =
+        fs::read(record).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+    let (mut files, mut open) = (Files::new(), vec![dir.to_owned()]);
+    while let Some(folder) = open.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            let (path, Ok(meta)) = (entry.path(), entry.metadata()) else { continue };
+            if meta.is_dir() {
+                open.push(path);
+            } else if meta.is_file() && meta.len() <= FILE_BYTES_MAX {
+                let name = path.strip_prefix(dir).ok().and_then(Path::to_str).map(str::to_owned);
+                files.extend(name.zip(fs::read_to_string(&path).ok().map(|text| without(secrets, text))));
+            }
+        }
+    }
+    let only = |of: &Files, other: &Files| {
+        of.clone().into_iter().filter(|(name, text)| other.get(name) != Some(text)).collect()
+    };
+    let order = known.order.saturating_add(1);
+    (
+        Change { order, before: only(&known.files, &files), after: only(&files, &known.files) },
+        Known { order, files },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_sessions_that_change_one_file_lose_nothing_of_each_other() {
+        let file = |text: &str| Files::from([("MEMORY.md".to_owned(), text.to_owned())]);
+        let mut known = Known { order: 1, files: file("a\nb\n") };
+        known.apply(Change { order: 2, before: file("a\nb\n"), after: file("a\nb\none\n") });
+        known.apply(Change { order: 2, before: file("a\nb\n"), after: file("b\ntwo\n") });
+        assert_eq!(known.files, file("b\none\ntwo\n"));
+        known.apply(Change { order: 2, before: file("a\nb\n"), after: Files::new() });
+        assert_eq!(known.files, file("b\none\ntwo\n"), "who removed it had not seen the new lines");
+        known.apply(Change { order: 3, before: known.files.clone(), after: Files::new() });
+        assert!(known.files.is_empty());
+    }
+}

@@ -1,0 +1,219 @@
+//! Sessions on a host. A stay is one epoch of a session here: its files are laid out, its transcripts go into a journal
+//! and on to the store, its tree into checkpoints.
+//!
+//! The supervisor knows nothing of this. The runner starts at once, as [`inside`], which waits until its files are there:
+//! so it is fenced, can be stopped, and shows its progress like any other command.
+
+mod checkpoints;
+mod gateway;
+pub mod inside;
+mod journal;
+mod memory;
+mod notes;
+mod place;
+mod prepare;
+mod stay;
+mod tend;
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use stratavore_journal::names;
+use stratavore_proto::v1;
+use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
+use tokio_util::task::TaskTracker;
+use tracing::warn;
+
+pub(crate) use gateway::Error;
+use gateway::Gateway;
+use notes::Notes;
+use place::{Place, Plan};
+use stay::Stay;
+pub(crate) use tend::features;
+
+use crate::config::AgentSection;
+use crate::epoch::RunnerKey;
+use crate::registry::Registry;
+
+/// Ten ports for each session, below the range from which the kernel takes those of outgoing connections.
+const PORTS_FROM: u16 = 20_000;
+const PORTS_EACH: u16 = 10;
+const PORT_BLOCKS: u16 = 1276;
+/// Checkpoints and restores at a time. They share their threads with the agent's other files.
+const HEAVY_MAX: usize = 4;
+/// How long an agent that has stopped its runners stays to store their ends.
+const LAST_WORDS: Duration = Duration::from_secs(25);
+const VISIT_LOOK: Duration = Duration::from_millis(50);
+
+/// All sessions of this host.
+#[derive(Debug)]
+pub(crate) struct Sessions {
+    pub(crate) registry: Arc<Registry>,
+    config: AgentSection,
+    link: watch::Sender<Option<quinn::Connection>>,
+    notes: Notes,
+    /// Whoever works on a session's directory holds its lock, a stay for all its life. Projects have one, too.
+    locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// Stays whose program runs, by session.
+    live: Mutex<BTreeMap<String, Arc<Stay>>>,
+    /// The first port of each stay that is not over.
+    ports: Mutex<BTreeMap<String, u16>>,
+    heavy: Semaphore,
+    /// Keeps the plan of a new stay out of a directory that is being removed.
+    beginning: tokio::sync::RwLock<()>,
+    stays: TaskTracker,
+}
+
+impl Sessions {
+    /// Takes up the stays that the last agent has left.
+    pub(crate) fn start(registry: Arc<Registry>, config: AgentSection, features: Vec<String>) -> Arc<Self> {
+        let sessions = Arc::new(Self {
+            registry,
+            config,
+            link: watch::Sender::new(None),
+            notes: Notes::default(),
+            locks: Mutex::default(),
+            live: Mutex::default(),
+            ports: Mutex::default(),
+            heavy: Semaphore::new(HEAVY_MAX),
+            beginning: ().into(),
+            stays: TaskTracker::new(),
+        });
+        for place in Place::all(sessions.registry.dir()) {
+            for plan in place.plans().into_iter().filter(|plan| plan.ended_ms == 0) {
+                locked(&sessions.ports).insert(plan.runner.clone(), plan.port);
+                sessions.stays.spawn(stay::live(Arc::clone(&sessions), place.clone(), plan));
+            }
+        }
+        tokio::spawn(notes::send(Arc::clone(&sessions)));
+        tokio::spawn(tend::run(Arc::clone(&sessions), features));
+        sessions
+    }
+
+    /// Calls go over this connection from now on.
+    pub(crate) fn connected(&self, connection: quinn::Connection) {
+        self.link.send_replace(Some(connection));
+    }
+
+    /// Begins the stay of a runner that owns a session, and changes its order so that it waits for that. May be repeated.
+    pub(crate) async fn begin(
+        self: &Arc<Self>,
+        key: &RunnerKey,
+        start: &mut v1::RunnerStart,
+    ) -> Result<(), Error> {
+        let Some(spec) = &start.session else { return Ok(()) };
+        let place = Place::of(self.registry.dir(), &spec.id)?;
+        let epoch = names::number(key.epoch().into());
+        let (port, is_new) = self.port(key, &spec.id)?;
+        if is_new {
+            let _no_removal = self.beginning.read().await;
+            let plan = Plan::new(key, epoch, start, spec, port);
+            place.save(&plan).await.inspect_err(|_| {
+                locked(&self.ports).remove(&plan.runner);
+            })?;
+            self.stays.spawn(stay::live(Arc::clone(self), place.clone(), plan));
+        }
+        start.env.splice(0..0, variables(&spec.id, port));
+        start.command = inside::command(&place, epoch);
+        start.workdir = "/".into();
+        Ok(())
+    }
+
+    /// The search begins where the id says: a session keeps its ports when it moves, and two agents of one machine rarely meet.
+    fn port(&self, key: &RunnerKey, session: &str) -> Result<(u16, bool), Error> {
+        let mut ports = locked(&self.ports);
+        if let Some(port) = ports.get(&key.to_string()) {
+            return Ok((*port, false));
+        }
+        let first =
+            session.get(..4).and_then(|hex| u16::from_str_radix(hex, 16).ok()).unwrap_or(0) % PORT_BLOCKS;
+        let is_free = |from: &u16| {
+            !ports.values().any(|taken| taken == from)
+                && (*from..from + PORTS_EACH)
+                    .all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
+        };
+        let port =
+            (0..PORT_BLOCKS).map(|step| PORTS_FROM + (first + step) % PORT_BLOCKS * PORTS_EACH).find(is_free);
+        let port =
+            port.ok_or_else(|| Error::Failed(format!("no ten ports from {PORTS_FROM} on are free")))?;
+        ports.insert(key.to_string(), port);
+        Ok((port, true))
+    }
+
+    /// After every runner has ended: waits a while for their ends to be stored. The next agent does what is left.
+    pub(crate) async fn finish(&self) {
+        self.stays.close();
+        let Some(link) = self.link.borrow().clone() else { return };
+        tokio::select! {
+            biased;
+            () = self.stays.wait() => {}
+            _ = tokio::time::timeout(LAST_WORDS, link.closed()) => warn!("the ends of some sessions are stored at the next start"),
+        }
+    }
+
+    /// The newest stay of a session, for a person who works beside the agent. One that rests is locked meanwhile.
+    pub(crate) async fn visit(
+        self: &Arc<Self>,
+        session: &str,
+    ) -> Result<(Arc<Stay>, Option<OwnedMutexGuard<()>>), Error> {
+        let place = Place::of(self.registry.dir(), session)?;
+        loop {
+            if let Some(stay) = locked(&self.live).get(session) {
+                return Ok((Arc::clone(stay), None));
+            }
+            if let Ok(guard) = self.lock_of(session).try_lock_owned() {
+                let plan = place.plans().into_iter().rfind(Plan::has_tree);
+                let plan = plan.ok_or_else(|| {
+                    Error::Failed("its last host has its files no longer: resume it first".into())
+                })?;
+                return Ok((Stay::load(self, &place, plan).await?, Some(guard)));
+            }
+            tokio::time::sleep(VISIT_LOOK).await;
+        }
+    }
+
+    fn lock_of(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = locked(&self.locks);
+        if !locks.contains_key(name) {
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        }
+        Arc::clone(locks.entry(name.to_owned()).or_default())
+    }
+
+    fn gateway(&self, session: &str, epoch: u64) -> Gateway {
+        Gateway::new(self.link.subscribe(), session, epoch)
+    }
+
+    /// Work on a whole tree.
+    async fn heavy<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let _turn = self.heavy.acquire().await;
+        blocking(work).await
+    }
+}
+
+/// What the processes of a session have in their environment.
+fn variables(session: &str, port: u16) -> [v1::EnvVar; 2] {
+    [("PORT", port.to_string()), ("STRATAVORE_SESSION_ID", session.into())]
+        .map(|(name, value)| v1::EnvVar { name: name.into(), value })
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn now_ms() -> u64 {
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(1, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}

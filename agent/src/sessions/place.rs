@@ -1,0 +1,179 @@
+//! The directory of a session on a host, and what it says of each stay.
+//!
+//! ```text
+//! sessions/ID/agent/             the program's own home      stays/EPOCH.json     the plan
+//!             tree/              its work tree, if its own   stays/EPOCH.said     lines for the runner's terminal
+//!             vault/             the objects of checkpoints  stays/EPOCH.journal  also those of earlier hosts
+//! ```
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use stratavore_adapter::{Kind, Mode, Start};
+use stratavore_journal::Point;
+use stratavore_proto::v1;
+
+use super::{Error, blocking};
+use crate::data_dir::DataDir;
+use crate::epoch::RunnerKey;
+
+/// Paths only.
+#[derive(Debug, Clone)]
+pub(super) struct Place {
+    pub(super) session: String,
+    pub(super) root: PathBuf,
+}
+
+/// One stay. No secret is in it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Plan {
+    /// With its epoch.
+    pub(super) runner: String,
+    pub(super) epoch: u64,
+    pub(super) project: String,
+    pub(super) workdir: PathBuf,
+    /// A `v1::Workspace`.
+    pub(super) workspace: i32,
+    pub(super) home: String,
+    pub(super) port: u16,
+    /// Complete when it is `ready`.
+    pub(super) start: Start,
+    pub(super) person: String,
+    /// The journals before its own (S2).
+    pub(super) parts: Vec<Point>,
+    /// Runs in a tree that was just made.
+    pub(super) setup: Option<String>,
+    pub(super) ready: bool,
+    /// Why it never will be.
+    pub(super) failed: Option<String>,
+    /// 0 until its journal has its end.
+    pub(super) ended_ms: u64,
+    /// The store has that end, and the last tree.
+    pub(super) stored: bool,
+}
+
+impl Plan {
+    pub(super) fn new(
+        key: &RunnerKey,
+        epoch: u64,
+        order: &v1::RunnerStart,
+        spec: &v1::SessionSpec,
+        port: u16,
+    ) -> Self {
+        let kind = Kind::parse(&spec.agent).unwrap_or(Kind::Command);
+        let start = Start {
+            kind,
+            mode: if spec.chat { Mode::Chat } else { kind.mode(&order.command, false, order.tty) },
+            command: order.command.clone(),
+            session: spec.id.clone(),
+            own_id: None,
+            name: order.name.clone(),
+            model: None,
+            anew: false,
+            secrets: order.secrets.clone(),
+            dir: PathBuf::new(),
+            tree: PathBuf::new(),
+            message: Some(spec.message.clone()).filter(|message| !message.is_empty()),
+        };
+        Self {
+            runner: key.to_string(),
+            epoch,
+            project: order.project.clone(),
+            workdir: order.workdir.clone().into(),
+            workspace: spec.workspace,
+            home: spec.home.clone(),
+            port,
+            start,
+            person: String::new(),
+            parts: Vec::new(),
+            setup: None,
+            ready: false,
+            failed: None,
+            ended_ms: 0,
+            stored: false,
+        }
+    }
+
+    pub(super) fn has_tree(&self) -> bool {
+        self.ready && self.start.tree.is_dir()
+    }
+}
+
+impl Place {
+    pub(super) fn of(dir: &DataDir, session: &str) -> Result<Self, Error> {
+        let id: uuid::Uuid =
+            session.parse().map_err(|_| Error::Failed(format!("{session:?} is no session id")))?;
+        Ok(Self { session: id.to_string(), root: dir.sessions().join(id.to_string()) })
+    }
+
+    pub(super) fn all(dir: &DataDir) -> Vec<Self> {
+        let entries = fs::read_dir(dir.sessions()).into_iter().flatten().flatten();
+        entries.filter_map(|entry| Self::of(dir, entry.file_name().to_str()?).ok()).collect()
+    }
+
+    pub(super) fn agent(&self) -> PathBuf {
+        self.root.join("agent")
+    }
+
+    pub(super) fn tree(&self) -> PathBuf {
+        self.root.join("tree")
+    }
+
+    pub(super) fn vault(&self) -> PathBuf {
+        self.root.join("vault")
+    }
+
+    pub(super) fn plan(&self, epoch: u64) -> PathBuf {
+        self.root.join(format!("stays/{epoch}.json"))
+    }
+
+    pub(super) fn journal(&self, epoch: u64) -> PathBuf {
+        self.plan(epoch).with_extension("journal")
+    }
+
+    /// Whether a tree was made for the session, and is no person's directory.
+    pub(super) fn owns(&self, tree: &Path) -> bool {
+        tree.starts_with(&self.root)
+    }
+
+    /// The oldest first.
+    pub(super) fn plans(&self) -> Vec<Plan> {
+        let paths =
+            fs::read_dir(self.root.join("stays")).into_iter().flatten().flatten().map(|entry| entry.path());
+        let mut plans: Vec<_> = paths
+            .filter(|path| path.extension().is_some_and(|end| end == "json"))
+            .filter_map(|path| read(&path))
+            .collect();
+        plans.sort_by_key(|plan| plan.epoch);
+        plans
+    }
+
+    pub(super) async fn save(&self, plan: &Plan) -> Result<(), Error> {
+        let (path, content) = (self.plan(plan.epoch), serde_json::to_vec(plan)?);
+        blocking(move || Ok(stratavore_settings::write::replace_private(&path, &content)?)).await
+    }
+}
+
+pub(super) fn read(path: &Path) -> Option<Plan> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// `relative` below `dir`; none if it would lead elsewhere. Such names come from other machines.
+pub(super) fn below(dir: &Path, relative: &str) -> Option<PathBuf> {
+    let is_plain =
+        Path::new(relative).components().all(|part| matches!(part, std::path::Component::Normal(_)));
+    (is_plain && !relative.is_empty()).then(|| dir.join(relative))
+}
+
+/// Removes a directory, also one with write-protected folders, as Go's module cache has them.
+pub(super) fn remove(dir: &Path) -> std::io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            std::process::Command::new("chmod").args(["-R", "u+rwX"]).arg(dir).output()?;
+            fs::remove_dir_all(dir)
+        }
+        other => other,
+    }
+}

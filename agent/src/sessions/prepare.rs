@@ -1,0 +1,263 @@
+//! Before a stay's program starts: the conversation, the person's settings and the tree come to this host.
+//! An agent that is killed meanwhile begins again, so each step may find itself done.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use stratavore_adapter::{Home, Kind, Mode};
+use stratavore_checkpoint::{Checkpoint, Settings, Vault};
+use stratavore_journal::{Mark, Point, Record, Why, names, remote};
+use stratavore_proto::v1::host_call::Call;
+use stratavore_proto::v1::{OpenStay, Workspace};
+
+use super::journal::{self, Journal};
+use super::{Error, Gateway, Place, Plan, Sessions, Stay, blocking, memory, now_ms, place};
+
+/// How long the last host, while it answers, is given to store the end of its stay.
+const PATIENCE: Duration = Duration::from_secs(120);
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+const MOVED: &str = "Continue. The session was moved to another machine.";
+const INTERRUPTED: &str = "Continue. The session was interrupted and has been started again.";
+
+struct Preparation<'a> {
+    sessions: &'a Arc<Sessions>,
+    place: &'a Place,
+    gateway: &'a Gateway,
+    plan: Plan,
+    /// For the journal.
+    records: Vec<Record>,
+}
+
+/// The plan, ready.
+pub(super) async fn prepare(
+    sessions: &Arc<Sessions>,
+    place: &Place,
+    plan: Plan,
+    gateway: &Gateway,
+) -> Result<Plan, Error> {
+    // What this host has of it belongs in the store before that is asked where the conversation ends.
+    if let Err(error) = Box::pin(sessions.settle(place)).await {
+        gateway.voice.say(&format!("its last stay here is not stored whole: {error}"));
+    }
+    let mut work = Preparation { sessions, place, gateway, plan, records: Vec::new() };
+    let journal = work.conversation().await?;
+    let stays = Box::pin(work.tree(&journal)).await?;
+    work.home().await?;
+    work.first_message(&journal, stays);
+    let Preparation { plan, records, .. } = work;
+    let stay = Stay::load_with(sessions, place, gateway.clone(), plan.clone()).await?;
+    let has_checkpoint =
+        stay.journal(|_, journal| journal.append(records).map(|()| journal.last.is_some())).await?;
+    if !has_checkpoint && let Err(error) = stay.checkpoint(Why::Start).await {
+        gateway.voice.say(&format!("the files are not stored, so they exist on this host only: {error}"));
+    }
+    Ok(Plan { ready: true, ..plan })
+}
+
+impl Preparation<'_> {
+    /// Said at the terminal, and kept in the transcript.
+    fn note(&mut self, text: String) {
+        self.gateway.voice.say(&text);
+        self.records.push(Record::Said { role: "note".into(), text });
+    }
+
+    async fn conversation(&mut self) -> Result<Journal, Error> {
+        let began = Instant::now();
+        let first = loop {
+            match self.gateway.once(Call::Open(OpenStay { impatient: began.elapsed() > PATIENCE })).await {
+                Err(Error::Passing(why)) => self.gateway.voice.waits(&why),
+                answer => break answer?.data,
+            }
+            tokio::time::sleep(ASK_AGAIN + began.elapsed().min(PATIENCE) / 32).await;
+        };
+        let Some(Record::Begin(begin)) = Record::read(&first) else {
+            return Err(Error::Failed(
+                "the node's answer cannot be read; is this agent older than the nodes?".into(),
+            ));
+        };
+        let own = self.place.journal(self.plan.epoch);
+        if !own.metadata().is_ok_and(|meta| meta.len() >= first.len() as u64) {
+            tokio::fs::write(own, first).await?;
+        }
+        self.plan.person = begin.person;
+        let mut next = begin.after;
+        while let Some(part) = next {
+            let path = self.place.journal(part.epoch);
+            remote::download(
+                self.gateway,
+                &names::journal(&self.place.session, part.epoch),
+                &path,
+                part.offset,
+            )
+            .await?;
+            self.plan.parts.insert(0, part);
+            next = blocking(move || after(&path)).await?.filter(|before| before.epoch < part.epoch);
+        }
+        let (place, plan) = (self.place.clone(), self.plan.clone());
+        self.sessions
+            .heavy(move || {
+                journal::lay_out(&place, &plan)?;
+                stratavore_adapter::forget_state(&place.agent());
+                Ok(Journal::open(&place, &plan)?)
+            })
+            .await
+    }
+
+    /// Finds or makes the work tree; whether it is the one that the last stay has left.
+    async fn tree(&mut self, journal: &Journal) -> Result<bool, Error> {
+        let workspace = Workspace::try_from(self.plan.workspace).unwrap_or_default();
+        let in_place = matches!(workspace, Workspace::Unspecified | Workspace::Path);
+        let worked = journal.before.as_ref().map(|before| before.epoch);
+        let left = self.place.plans().into_iter().find(|plan| Some(plan.epoch) == worked && plan.has_tree());
+        if let Some(left) = left.filter(|left| in_place || self.place.owns(&left.start.tree)) {
+            self.plan.start.tree = left.start.tree;
+            return Ok(true);
+        }
+        Box::pin(self.make_room()).await?;
+        let (source, own) = (self.plan.workdir.clone(), self.place.tree());
+        let branch = format!("stratavore/{}", self.plan.start.name);
+        self.plan.start.tree.clone_from(&own);
+        self.say_what_is_missing(journal);
+        match journal.last.clone() {
+            Some(mark) => self.restore(mark.checkpoint, worked.is_none().then_some(branch)).await?,
+            None if workspace == Workspace::Scratch => tokio::fs::create_dir(&own).await?,
+            None if !source.is_dir() => {
+                self.gateway.voice.say(&format!("this host has no {}: fetching it", source.display()));
+                let checkpoint: Checkpoint =
+                    serde_json::from_slice(&self.gateway.ask(Call::Borrow(true)).await?.data)?;
+                self.restore(checkpoint.clone(), Some(branch)).await?;
+                self.records.push(Record::Checkpoint(Box::new(Mark {
+                    turn: journal.turns,
+                    why: Why::Start,
+                    at_ms: now_ms(),
+                    checkpoint,
+                })));
+            }
+            None if in_place || self.sessions.check_tree(&source).is_err() => {
+                self.plan.start.tree = source;
+                return Ok(false);
+            }
+            None => {
+                self.sessions
+                    .heavy(move || Ok(stratavore_checkpoint::worktree(&source, &own, &branch)?))
+                    .await?
+            }
+        }
+        match Settings::read(&self.plan.start.tree) {
+            Ok(settings) => self.plan.setup = settings.setup,
+            Err(error) => self.note(error.to_string()),
+        }
+        Ok(false)
+    }
+
+    /// Takes the tree of an earlier stay out of the way. It is removed only if the store has every file of it.
+    async fn make_room(&self) -> Result<(), Error> {
+        let own = self.place.tree();
+        let users: Vec<_> =
+            self.place.plans().into_iter().filter(|plan| plan.ready && plan.start.tree == own).collect();
+        let mut aside = PathBuf::new();
+        if let Some(last) = users.last().filter(|last| last.has_tree()) {
+            let stored = self.sessions.last_stored(self.place, last.clone()).await;
+            if !stored.is_ok_and(|checkpoint| checkpoint.left_out.is_empty()) {
+                aside = own.with_extension(last.epoch.to_string());
+                tokio::fs::rename(&own, &aside).await?;
+            }
+        }
+        for mut plan in users {
+            plan.start.tree.clone_from(&aside);
+            self.place.save(&plan).await?;
+        }
+        // With what an agent that was killed in a restore has left.
+        let entries = self.place.root.read_dir()?.flatten();
+        let torn: Vec<_> = entries
+            .filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"))
+            .map(|entry| entry.path())
+            .collect();
+        self.sessions
+            .heavy(move || Ok(torn.iter().chain([&own]).try_for_each(|dir| place::remove(dir))?))
+            .await
+    }
+
+    async fn restore(&mut self, checkpoint: Checkpoint, branch: Option<String>) -> Result<(), Error> {
+        if !checkpoint.left_out.is_empty() {
+            self.note(format!("not brought along: {}", checkpoint.left_out.join(", ")));
+        }
+        let (place, voice) = (self.place.clone(), Arc::clone(&self.gateway.voice));
+        let restore = move |vault: &Vault, checkpoint: &Checkpoint| {
+            vault.restore(checkpoint, &place.tree(), &|step| voice.step(step))?;
+            vault.restore_agent_files(checkpoint, &place.agent())?;
+            Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::branch(&place.tree(), &branch))?)
+        };
+        self.sessions.with_fetched(self.gateway, (self.place, &self.plan), checkpoint, restore).await
+    }
+
+    fn say_what_is_missing(&mut self, journal: &Journal) {
+        let Some(before) = &journal.before else { return };
+        let Some(mark) = &journal.last else {
+            return self
+                .note("no checkpoint was stored: what the session has done to files is missing here".into());
+        };
+        if before.cut.is_none() || mark.why == Why::Work || mark.turn < journal.turns {
+            let when = humantime::format_rfc3339_seconds(
+                std::time::UNIX_EPOCH + Duration::from_millis(mark.at_ms.min(now_ms())),
+            );
+            let (turn, turns) = (mark.turn, journal.turns);
+            self.note(format!(
+                "its last host did not store the end: the files are those of {when}, after {turn} of {turns} turns; later changes are missing"
+            ));
+        }
+    }
+
+    async fn home(&mut self) -> Result<(), Error> {
+        if !self.plan.home.is_empty() {
+            let content = remote::get_all(self.gateway, &names::shared(&self.plan.project, &self.plan.home))
+                .await?
+                .pop();
+            let dir = self.place.agent();
+            let installed = blocking(move || {
+                Ok(Home::from_bytes(&content.unwrap_or_default()).and_then(|home| home.install(&dir)))
+            });
+            if let Err(error) = installed.await? {
+                self.note(format!("it goes on without your own settings: {error}"));
+            }
+        }
+        if self.plan.start.kind == Kind::Command {
+            Ok(())
+        } else {
+            memory::install(self.gateway, self.place, &self.plan).await
+        }
+    }
+
+    fn first_message(&mut self, journal: &Journal, stays: bool) {
+        let summary = journal.reader.summary();
+        let start = &mut self.plan.start;
+        (start.dir, start.own_id, start.model) = (self.place.agent(), summary.own_id, summary.model);
+        let Some(before) = journal.before.as_ref().filter(|_| start.own_id.is_some()) else { return };
+        let is_same_runner = self.plan.runner.starts_with(&before.runner);
+        if is_same_runner {
+            start.message = None;
+        }
+        if start.message.is_none() && before.cut.unwrap_or(summary.in_turn) {
+            let doubt = if stays || before.cut.is_some() {
+                ""
+            } else {
+                " Your last changes to files may be missing: check them."
+            };
+            start.message = Some([if stays { INTERRUPTED } else { MOVED }, doubt].concat());
+        } else if is_same_runner && start.mode == Mode::Task && before.by_itself {
+            // `restart` and `--restart` of a task that is over do it again, in a new conversation.
+            (start.anew, start.session) = (true, uuid::Uuid::new_v4().to_string());
+        }
+    }
+}
+
+/// Where the journal in this file takes up the conversation.
+fn after(path: &std::path::Path) -> Result<Option<Point>, Error> {
+    let mut line = Vec::new();
+    std::io::BufRead::read_until(&mut std::io::BufReader::new(std::fs::File::open(path)?), b'\n', &mut line)?;
+    match Record::read(&line) {
+        Some(Record::Begin(begin)) => Ok(begin.after),
+        _ => Err(Error::Failed(format!("{} does not begin like a journal", path.display()))),
+    }
+}

@@ -1,0 +1,392 @@
+//! The life of a stay: three loops while the program runs (look, tell, take checkpoints), then its end.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use stratavore_adapter::{Activity, Kind};
+use stratavore_journal::{Record, Why, names, remote};
+use stratavore_proto::v1::host_call::Call;
+use stratavore_proto::v1::{self, RunnerState, SessionSummary};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::inside::Voice;
+use super::journal::{Journal, SECRET_BYTES_MIN, without};
+use super::{Error, Gateway, Place, Plan, Sessions, blocking, locked, memory, now_ms, prepare, variables};
+use crate::epoch::RunnerKey;
+use crate::ledger::unstarted;
+use crate::shim::exit;
+
+const LOOK: Duration = Duration::from_millis(200);
+/// Tokens and sentences within a turn are worth an entry in the log this often.
+const TELL_PROGRESS: Duration = Duration::from_secs(15);
+const RETRY: Duration = Duration::from_secs(5);
+/// An idle agent's tree changes only by what it has left running, so it is looked at so many times less often.
+const IDLE_FACTOR: u32 = 20;
+
+/// One epoch of a session, with its files laid out.
+#[derive(Debug)]
+pub(crate) struct Stay {
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) place: Place,
+    pub(super) plan: Plan,
+    pub(super) gateway: Gateway,
+    pub(super) secrets: Vec<String>,
+    /// Locked on blocking threads only.
+    journal: Mutex<Journal>,
+    pub(super) seen: Mutex<Seen>,
+    /// So much of the journal is acknowledged.
+    pub(super) shipped: tokio::sync::Mutex<u64>,
+    /// One checkpoint at a time.
+    pub(super) vault: tokio::sync::Mutex<()>,
+    pub(super) news: Notify,
+}
+
+/// The stay at one length of its journal.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Seen {
+    pub(super) length: u64,
+    pub(super) summary: SessionSummary,
+    /// It was within a turn when it was last seen undisturbed; none if it never was.
+    pub(super) busy: Option<bool>,
+    /// The turn of the last checkpoint that the store keeps.
+    kept_turn: u32,
+}
+
+/// From the order to start until the end is stored.
+pub(super) async fn live(sessions: Arc<Sessions>, place: Place, plan: Plan) {
+    let lock = sessions.lock_of(&place.session);
+    let runner = plan.runner.clone();
+    let _turn = loop {
+        let turn = lock.lock().await;
+        // An earlier stay still has to take its last lines from the transcripts.
+        if !place.plans().iter().any(|earlier| earlier.epoch < plan.epoch && earlier.ended_ms == 0) {
+            break turn;
+        }
+        drop(turn);
+        tokio::time::sleep(LOOK).await;
+    };
+    while let Some(plan) = super::place::read(&place.plan(plan.epoch))
+        && let Err(error) = Box::pin(attend(&sessions, &place, plan)).await
+    {
+        warn!(session = place.session, %error, "the session cannot be followed; this is tried again");
+        tokio::time::sleep(RETRY).await;
+    }
+    locked(&sessions.ports).remove(&runner);
+}
+
+async fn attend(sessions: &Arc<Sessions>, place: &Place, mut plan: Plan) -> Result<(), Error> {
+    if !plan.ready && plan.failed.is_none() {
+        let mut gateway = sessions.gateway(&place.session, plan.epoch);
+        gateway.voice = Arc::new(Voice::of(place, plan.epoch));
+        let watched = async {
+            while state(sessions, &plan).is_some() {
+                tokio::time::sleep(LOOK).await;
+            }
+            gateway.abandon.cancel();
+            std::future::pending().await
+        };
+        let prepared = tokio::select! {
+            prepared = Box::pin(prepare::prepare(sessions, place, plan.clone(), &gateway)) => prepared,
+            never = watched => never,
+        };
+        match prepared {
+            Ok(ready) => plan = ready,
+            Err(Error::Abandoned) => {}
+            Err(error) => plan.failed = Some(error.to_string()),
+        }
+        place.save(&plan).await?;
+    }
+    if plan.ready {
+        let stay = Stay::load(sessions, place, plan.clone()).await?;
+        locked(&sessions.live).insert(place.session.clone(), Arc::clone(&stay));
+        let over = CancellationToken::new();
+        tokio::join!(
+            stay.looking(&over),
+            over.run_until_cancelled(stay.telling()),
+            Box::pin(stay.checkpointing(&over))
+        );
+        locked(&sessions.live).remove(&place.session);
+        plan.stored = Box::pin(stay.end()).await?;
+    } else {
+        let activity = if plan.failed.is_some() { "failed" } else { "starting" }.into();
+        let summary = SessionSummary {
+            activity,
+            detail: plan.failed.clone().unwrap_or_default(),
+            closed: true,
+            ..Default::default()
+        };
+        sessions.notes.tell(&place.session, plan.epoch, summary).await;
+        plan.stored = true;
+    }
+    place.save(&Plan { ended_ms: now_ms(), ..plan }).await
+}
+
+/// Of its runner; none when that has ended.
+fn state(sessions: &Sessions, plan: &Plan) -> Option<RunnerState> {
+    let (key, data): (RunnerKey, _) = (plan.runner.parse().ok()?, sessions.registry.dir());
+    if let Some(client) = sessions.registry.client(&key) {
+        return Some(client.observation().state())
+            .filter(|state| !matches!(state, RunnerState::Terminated | RunnerState::Failed));
+    }
+    let dir = data.runner(&key);
+    let has_ended =
+        !dir.exists() || matches!(exit::read(&dir), Ok(Some(_))) || unstarted(data, &key).is_some();
+    (!has_ended).then_some(RunnerState::Starting)
+}
+
+impl Stay {
+    pub(super) async fn load(
+        sessions: &Arc<Sessions>,
+        place: &Place,
+        plan: Plan,
+    ) -> Result<Arc<Self>, Error> {
+        Self::load_with(sessions, place, sessions.gateway(&place.session, plan.epoch), plan).await
+    }
+
+    pub(super) async fn load_with(
+        sessions: &Arc<Sessions>,
+        place: &Place,
+        gateway: Gateway,
+        plan: Plan,
+    ) -> Result<Arc<Self>, Error> {
+        let mut secrets = gateway.ask(Call::Secrets(true)).await?.words;
+        secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
+        let (sessions, place) = (Arc::clone(sessions), place.clone());
+        let stay = blocking(move || {
+            let journal = Journal::open(&place, &plan)?;
+            let tree = plan.start.tree.to_string_lossy().into();
+            let summary = SessionSummary {
+                tree,
+                port: plan.port.into(),
+                closed: plan.ended_ms != 0,
+                ..Default::default()
+            };
+            let seen = Mutex::new(Seen { summary, ..Seen::default() });
+            // The first piece asks the store how much it has.
+            let shipped = journal.length.saturating_sub(1).into();
+            Ok(Arc::new(Self {
+                sessions,
+                place,
+                plan,
+                gateway,
+                secrets,
+                journal: journal.into(),
+                seen,
+                shipped,
+                vault: ().into(),
+                news: Notify::new(),
+            }))
+        })
+        .await?;
+        stay.journal(|_, _| Ok(())).await?;
+        Ok(stay)
+    }
+
+    pub(crate) fn tree(&self) -> &Path {
+        &self.plan.start.tree
+    }
+
+    pub(crate) fn variables(&self) -> [v1::EnvVar; 2] {
+        variables(&self.place.session, self.plan.port)
+    }
+
+    /// Works on the journal, and notes what it says afterwards.
+    pub(super) async fn journal<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self, &mut Journal) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let stay = Arc::clone(self);
+        blocking(move || {
+            let mut journal = locked(&stay.journal);
+            let done = work(&stay, &mut journal)?;
+            locked(&stay.seen).take(&journal);
+            stay.news.notify_one();
+            Ok(done)
+        })
+        .await
+    }
+
+    async fn look(self: &Arc<Self>) -> Result<(), Error> {
+        self.journal(|stay, journal| {
+            let (kind, dir) = (stay.plan.start.kind, stay.place.agent());
+            let status = kind.status(&dir);
+            let followed = journal.follow(&dir, &stay.secrets);
+            let (word, detail, until_ms) = match journal.reader.activity(&status) {
+                Activity::Unknown => ("", String::new(), 0),
+                Activity::Working => ("working", String::new(), 0),
+                Activity::Waiting { what } => ("waiting", what, 0),
+                Activity::Idle => ("idle", String::new(), 0),
+                Activity::Throttled { until_ms } => ("throttled", String::new(), until_ms.unwrap_or(0)),
+                Activity::Failed { error } => ("failed", error, 0),
+            };
+            // Asked after the status: being stopped ends a turn, too.
+            let undisturbed = state(&stay.sessions, &stay.plan) == Some(RunnerState::Running);
+            let mut seen = locked(&stay.seen);
+            seen.take(journal);
+            if undisturbed && !word.is_empty() {
+                seen.busy = Some(matches!(word, "working" | "waiting" | "throttled"));
+            }
+            let summary = &mut seen.summary;
+            (summary.activity, summary.detail, summary.until_ms) =
+                (word.into(), without(&stay.secrets, detail), until_ms);
+            followed
+        })
+        .await
+    }
+
+    async fn looking(self: &Arc<Self>, over: &CancellationToken) {
+        while state(&self.sessions, &self.plan).is_some() {
+            if let Err(error) = self.look().await {
+                self.report(Err(error));
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        over.cancel();
+    }
+
+    /// Sends the journal, and after it what it says (S6).
+    async fn telling(&self) {
+        let (mut told, mut when) = (SessionSummary::default(), Instant::now());
+        let gist = |summary: &SessionSummary| match summary.activity.as_str() {
+            "working" => SessionSummary {
+                input_tokens: 0,
+                output_tokens: 0,
+                cache_tokens: 0,
+                last_sentence: String::new(),
+                ..summary.clone()
+            },
+            _ => summary.clone(),
+        };
+        let mut link = self.sessions.link.subscribe();
+        loop {
+            self.news.notified().await;
+            let mut summary = locked(&self.seen).summary.clone();
+            let shipped = self.ship().await;
+            if let Err(error) = &shipped {
+                summary.problem = format!("the transcript is not stored: {error}");
+            }
+            let is_new_link = link.borrow_and_update().has_changed();
+            if is_new_link
+                || gist(&summary) != gist(&told)
+                || (summary != told && when.elapsed() > TELL_PROGRESS)
+            {
+                self.sessions.notes.tell(&self.place.session, self.plan.epoch, summary.clone()).await;
+                (told, when) = (summary, Instant::now());
+            }
+            if shipped.is_err() {
+                tokio::time::sleep(RETRY).await;
+            }
+        }
+    }
+
+    /// Returns when a majority has the journal as it is now.
+    pub(super) async fn ship(&self) -> Result<(), Error> {
+        let mut shipped = self.shipped.lock().await;
+        let (length, epoch) = (locked(&self.seen).length, self.plan.epoch);
+        if *shipped < length {
+            let key = names::journal(&self.place.session, epoch);
+            remote::upload(&self.gateway, &key, &self.place.journal(epoch), *shipped, length).await?;
+            *shipped = length;
+        }
+        Ok(())
+    }
+
+    async fn checkpointing(self: &Arc<Self>, over: &CancellationToken) {
+        let period = Duration::from_secs(self.sessions.config.checkpoint_seconds.max(1).into());
+        let (mut last, mut tried_turn) = (Instant::now(), 0);
+        let mut link = self.sessions.link.subscribe();
+        link.mark_changed();
+        while over.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
+            let Seen { summary, busy, kept_turn, .. } = locked(&self.seen).clone();
+            let why = if summary.turns > kept_turn { Why::Turn } else { Why::Work };
+            let is_idle = busy == Some(false) && summary.problem.is_empty();
+            let is_new_link = link.borrow_and_update().has_changed();
+            if is_new_link && let Err(error) = Box::pin(self.refill()).await {
+                self.report(Err(error));
+            }
+            if (why == Why::Turn && summary.turns > tried_turn)
+                || last.elapsed() >= period * if is_idle { IDLE_FACTOR } else { 1 }
+            {
+                (last, tried_turn) = (Instant::now(), summary.turns);
+                let stored = self.checkpoint(why).await;
+                self.report(stored.and(self.share_memory().await));
+            }
+        }
+    }
+
+    async fn share_memory(&self) -> Result<(), Error> {
+        match self.plan.start.kind {
+            Kind::Command => Ok(()),
+            _ => memory::publish(&self.gateway, &self.place, &self.plan, &self.secrets).await,
+        }
+    }
+
+    /// Shows why something is not stored, until the next checkpoint is. The program goes on.
+    pub(super) fn report(&self, outcome: Result<(), Error>) {
+        let problem = outcome.err().map(|error| format!("not stored: {error}")).unwrap_or_default();
+        let before = std::mem::replace(&mut locked(&self.seen).summary.problem, problem.clone());
+        if !problem.is_empty() && problem != before {
+            warn!(session = self.place.session, problem);
+        }
+        self.news.notify_one();
+    }
+
+    /// After the program: its last lines, its tree, and a note that the next host waits for. Whether all of it is stored.
+    async fn end(self: &Arc<Self>) -> Result<bool, Error> {
+        self.look().await?;
+        self.journal(|stay, journal| {
+            let dir = stay.plan.runner.parse().map(|key| stay.sessions.registry.dir().runner(&key));
+            let exit = dir.ok().and_then(|dir| exit::read(&dir).ok()??.observation?.exit);
+            let by_itself = exit.is_some_and(|exit| exit.reason == "exited");
+            let cut =
+                !by_itself && (locked(&stay.seen).busy == Some(true) || journal.reader.summary().in_turn);
+            if journal.has_end { Ok(()) } else { journal.append([Record::End { cut, by_itself }]) }
+        })
+        .await?;
+        let lines = Box::pin(self.refill()).await;
+        let stored = lines.and(self.checkpoint(Why::End).await).and(self.share_memory().await);
+        let is_stored = stored.is_ok();
+        self.report(stored);
+        locked(&self.seen).summary.closed = true;
+        self.tell().await;
+        Ok(is_stored)
+    }
+
+    /// Returns when the row says what is seen now.
+    pub(super) async fn tell(&self) {
+        let summary = locked(&self.seen).summary.clone();
+        self.sessions.notes.tell(&self.place.session, self.plan.epoch, summary).await;
+    }
+}
+
+impl Seen {
+    fn take(&mut self, journal: &Journal) {
+        if self.length == journal.length {
+            return;
+        }
+        let (totals, last) = (journal.totals(), journal.last.as_ref());
+        self.length = journal.length;
+        self.kept_turn = journal.base.as_ref().map_or(0, |mark| mark.turn);
+        self.summary = SessionSummary {
+            own_id: totals.own_id,
+            title: totals.title,
+            model: journal.reader.summary().model.unwrap_or_default(),
+            turns: totals.turns,
+            last_sentence: totals.last_sentence,
+            input_tokens: totals.input_tokens,
+            output_tokens: totals.output_tokens,
+            cache_tokens: totals.cache_tokens,
+            files_changed: totals.files_changed,
+            checkpoint: last.map(|mark| mark.checkpoint.commit.clone()).unwrap_or_default(),
+            checkpoint_turn: last.map_or(0, |mark| mark.turn),
+            checkpoint_bytes: last
+                .map_or(0, |mark| mark.checkpoint.packs.iter().map(|pack| pack.bytes).sum()),
+            checkpoint_at_ms: last.map_or(0, |mark| mark.at_ms),
+            left_out: last.map(|mark| mark.checkpoint.left_out.clone()).unwrap_or_default(),
+            ..std::mem::take(&mut self.summary)
+        };
+    }
+}

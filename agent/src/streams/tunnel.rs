@@ -1,0 +1,219 @@
+//! A person beside the agent: a command in the session's tree, a connection to one of its ports, a checkpoint, a rewind.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::process::ExitStatusExt;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quinn::RecvStream;
+use rustix::process::{Pid, Signal};
+use rustix::pty::OpenptFlags;
+use rustix::termios::Winsize;
+use stratavore_proto::frame::FrameReader;
+use stratavore_proto::v1::attach_request::Message as Typed;
+use stratavore_proto::v1::attach_response::Message;
+use stratavore_proto::v1::host_stream_reply::Reply;
+use stratavore_proto::v1::tunnel_open::Purpose;
+use stratavore_proto::v1::{self, AttachRequest};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::{StreamFailure, Writer};
+use crate::runner::base_environment;
+use crate::sessions::{self, Sessions, inside};
+
+const CHUNK_BYTES: usize = 64 * 1024;
+/// After a command's end: what it has left in the background may hold its output open.
+const QUIET: Duration = Duration::from_millis(200);
+
+type Served = Result<(), StreamFailure>;
+
+impl From<sessions::Error> for StreamFailure {
+    fn from(error: sessions::Error) -> Self {
+        Self::refused("session", &error.to_string())
+    }
+}
+
+fn reply(message: Message) -> Reply {
+    Reply::Attach(v1::AttachResponse { message: Some(message) })
+}
+
+fn output(data: Bytes, stderr: bool) -> Reply {
+    reply(Message::Output(v1::AttachOutput { data, offset: 0, stderr }))
+}
+
+pub(super) async fn lend(wish: v1::LendStream, writer: &mut Writer, sessions: &Sessions) -> Served {
+    writer.write(output(sessions.lend(wish).await?.into(), false)).await
+}
+
+pub(super) async fn serve(
+    tunnel: v1::TunnelStream,
+    writer: &mut Writer,
+    reader: FrameReader<RecvStream>,
+    sessions: &Arc<Sessions>,
+) -> Served {
+    let open = tunnel.open.unwrap_or_default();
+    writer.write(reply(Message::Ready(v1::AttachReady::default()))).await?;
+    let (stay, resting) = sessions.visit(&open.session_id).await?;
+    let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
+    let may_change = matches!(open.purpose, Some(Purpose::Exec(_)));
+    match open.purpose {
+        Some(Purpose::Checkpoint(_)) => stay.store_now().await?,
+        Some(Purpose::Rewind(turn)) => stay.rewind(turn).await?,
+        Some(Purpose::Port(port)) => {
+            drop(resting);
+            connect(port, writer, reader).await?;
+        }
+        Some(Purpose::Exec(exec)) => {
+            drop(resting);
+            let env = base_environment().into_iter().chain(stay.variables()).chain(tunnel.env);
+            let mut command = Command::new(inside::OWN_PROGRAM);
+            command.arg(inside::EXEC).args(exec.command).current_dir(stay.tree());
+            command.env_clear().envs(env.map(|var| (var.name, var.value)));
+            exit = run(command, exec.size, writer, reader).await?;
+        }
+        None => {
+            return Err(StreamFailure::refused("session", "this agent does not know that kind of tunnel"));
+        }
+    }
+    writer.write(reply(Message::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
+    if may_change && let Ok((stay, _resting)) = sessions.visit(&open.session_id).await {
+        // A failure shows at the next checkpoint, and keeps the tree from being removed.
+        stay.store_now().await.ok();
+    }
+    Ok(())
+}
+
+async fn connect(port: u32, writer: &mut Writer, reader: FrameReader<RecvStream>) -> Served {
+    let number = u16::try_from(port).unwrap_or(0);
+    let loopback =
+        [(std::net::Ipv4Addr::LOCALHOST, number).into(), (std::net::Ipv6Addr::LOCALHOST, number).into()];
+    let refused =
+        |_| StreamFailure::refused("session", &format!("nothing listens on port {port} of its host"));
+    let stream = TcpStream::connect::<&[std::net::SocketAddr]>(&loopback).await.map_err(refused)?;
+    stream.set_nodelay(true).ok();
+    let ((from, to), writer, never) = (stream.into_split(), Mutex::new(writer), CancellationToken::new());
+    tokio::select! {
+        shown = show(Some(from), false, &writer, &never) => shown,
+        () = feed(reader, to, None) => Err(StreamFailure::Closed),
+    }
+}
+
+/// Our ends of a command's terminal or pipes.
+struct Ends {
+    input: pipe::Sender,
+    output: pipe::Receiver,
+    errors: Option<pipe::Receiver>,
+    terminal: Option<OwnedFd>,
+}
+
+fn spawn(mut command: Command, size: Option<v1::WindowSize>) -> io::Result<(Child, Ends)> {
+    let ends = if let Some(size) = size {
+        let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+        let master = rustix::pty::openpt(flags)?;
+        rustix::pty::grantpt(&master)?;
+        rustix::pty::unlockpt(&master)?;
+        let slave = rustix::pty::ioctl_tiocgptpeer(&master, flags)?;
+        resize(&master, size);
+        rustix::io::ioctl_fionbio(&master, true)?;
+        command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
+        let input = pipe::Sender::from_owned_fd_unchecked(master.try_clone()?)?;
+        let output = pipe::Receiver::from_owned_fd_unchecked(master.try_clone()?)?;
+        Ends { input, output, errors: None, terminal: Some(master) }
+    } else {
+        let ((input, stdin), (stdout, output), (stderr, errors)) =
+            (pipe::pipe()?, pipe::pipe()?, pipe::pipe()?);
+        command
+            .stdin(Stdio::from(stdin.into_blocking_fd()?))
+            .stdout(stdout.into_blocking_fd()?)
+            .stderr(stderr.into_blocking_fd()?);
+        Ends { input, output, errors: Some(errors), terminal: None }
+    };
+    Ok((command.spawn()?, ends))
+}
+
+async fn run(
+    command: Command,
+    size: Option<v1::WindowSize>,
+    writer: &mut Writer,
+    reader: FrameReader<RecvStream>,
+) -> Result<v1::Exit, StreamFailure> {
+    let failed =
+        |error: io::Error| StreamFailure::refused("session", &format!("the command cannot be run: {error}"));
+    let (mut child, ends) = spawn(command, size).map_err(failed)?;
+    let abandoned = writer.send.stopped();
+    let (writer, ended) = (Mutex::new(writer), CancellationToken::new());
+    let waiting = async {
+        let status = child.wait().await;
+        ended.cancel();
+        status.map_err(failed)
+    };
+    let running = async {
+        tokio::try_join!(
+            waiting,
+            show(Some(ends.output), false, &writer, &ended),
+            show(ends.errors, true, &writer, &ended)
+        )
+    };
+    let ran = tokio::select! {
+        ran = running => ran,
+        () = feed(reader, ends.input, ends.terminal) => Err(StreamFailure::Closed),
+        _ = abandoned => Err(StreamFailure::Closed),
+    };
+    // The person has gone, as at the end of an ssh connection.
+    if let Some(group) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+        rustix::process::kill_process_group(group, Signal::HUP).ok();
+    }
+    let (status, ..) = ran?;
+    Ok(v1::Exit { code: status.code(), signal: status.signal(), ..v1::Exit::default() })
+}
+
+async fn show(
+    from: Option<impl AsyncRead + Unpin>,
+    stderr: bool,
+    writer: &Mutex<&mut Writer>,
+    ended: &CancellationToken,
+) -> Served {
+    let (Some(mut from), mut chunk) = (from, vec![0; CHUNK_BYTES]) else { return Ok(()) };
+    loop {
+        let quiet = async {
+            ended.cancelled().await;
+            tokio::time::sleep(QUIET).await;
+        };
+        // A terminal says its end by an error.
+        let length = tokio::select! {
+            biased;
+            read = from.read(&mut chunk) => read.unwrap_or(0),
+            () = quiet => 0,
+        };
+        if length == 0 {
+            return Ok(());
+        }
+        writer.lock().await.write(output(Bytes::copy_from_slice(&chunk[..length]), stderr)).await?;
+    }
+}
+
+/// Returns when the person has gone.
+async fn feed(mut reader: FrameReader<RecvStream>, to: impl AsyncWrite + Unpin, terminal: Option<OwnedFd>) {
+    let mut to = Some(to);
+    while let Ok(Some(AttachRequest { message })) = reader.next().await {
+        match (message, &mut to) {
+            (Some(Typed::Input(data)), Some(to)) => drop(to.write_all(&data).await),
+            (Some(Typed::CloseInput(_)), to) => *to = None,
+            (Some(Typed::Resize(size)), _) => terminal.iter().for_each(|master| resize(master, size)),
+            _ => {}
+        }
+    }
+}
+
+fn resize(master: &OwnedFd, size: v1::WindowSize) {
+    let [ws_row, ws_col] = [size.rows, size.cols].map(|cells| u16::try_from(cells).unwrap_or(u16::MAX));
+    rustix::termios::tcsetwinsize(master, Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 }).ok();
+}

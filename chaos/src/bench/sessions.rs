@@ -1,0 +1,174 @@
+//! Sessions, timed through the command line: each figure includes a command's start and its handshake.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use stratavore_checkpoint::{Take, Vault};
+
+use crate::bench::Figure;
+use crate::bench::samples::Samples;
+use crate::eventually::eventually_true;
+use crate::farm::{Plan, text};
+use crate::processes;
+use crate::sessions::{PATIENCE, SessionFarm};
+
+const IDLE: [&str; 2] = ["sleep", "100000"];
+
+fn place(farm: &SessionFarm, name: &str) -> PathBuf {
+    farm.agents[farm.host_of(name)].data.join("sessions").join(text(&farm.session(name), "id"))
+}
+
+fn append(file: &Path, line: &str) {
+    let mut file = OpenOptions::new().append(true).open(file).expect("open a file");
+    file.write_all(format!("{line}\n").as_bytes()).expect("append a line");
+}
+
+fn answer(session: &str, n: u64, words: &str) -> Value {
+    let message =
+        json!({"id": format!("m{n}"), "role": "assistant", "content": [{"type": "text", "text": words}]});
+    json!({"type": "assistant", "sessionId": session, "uuid": format!("u{n}"), "message": message})
+}
+
+/// From a line in the transcript until the row shows it, which follows the acknowledgement (S6); moves; memory.
+#[must_use]
+pub fn conversation() -> Vec<Figure> {
+    let farm = SessionFarm::start(Plan::default().nodes(3), 2);
+    farm.repository();
+    farm.project("web");
+    let name = farm.chat(&[]);
+    let own_id = text(&farm.turn(&name, "hello"), "own_id");
+    let (mut moves, mut lines) = (Samples::default(), Samples::default());
+    for _ in 0..10 {
+        let (to, began) = (format!("host-{}", 1 - farm.host_of(&name)), Instant::now());
+        farm.cli(&["move", &name, "--to", &to]).ok();
+        farm.await_session(&name, "idle", |session| session["state"] == "idle");
+        moves.push(began.elapsed());
+    }
+    let file = farm.laptop(&format!("ls {}/agent/projects/*/*.jsonl", place(&farm, &name).display()));
+    for n in 0..100 {
+        // Out of step with the agent's looks.
+        std::thread::sleep(Duration::from_millis(n * 37 % 200));
+        let (words, began) = (format!("line {n}"), Instant::now());
+        append(file.trim().as_ref(), &answer(&own_id, n, &words).to_string());
+        farm.await_session(&name, "stored", |session| session["last_sentence"] == words.as_str());
+        lines.push(began.elapsed());
+    }
+    let ours = || {
+        let is_ours = |pid: &i32| {
+            fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.ends_with("stratavore-agent"))
+        };
+        farm.processes()
+            .iter()
+            .map(|process| process.pid)
+            .filter(is_ours)
+            .map(|pid| processes::memory_kib(pid).1)
+            .sum::<u64>()
+    };
+    let before = ours();
+    (0..10).for_each(|_| drop(farm.turn(&farm.chat(&[]), "hello")));
+    vec![
+        Figure::new("session_line_durable_p50", lines.p50(), "ms", "< 1000 ms"),
+        Figure::new("session_line_durable_p99", lines.p99(), "ms", "< 3000 ms"),
+        Figure::new("session_move_p50", moves.p50(), "ms", "< 5000 ms"),
+        Figure::new("session_memory", ours().saturating_sub(before) as f64 / 10.0 / 1024.0, "MiB", "< 6 MiB"),
+    ]
+}
+
+/// One changed file among 50,000, until a majority has it; and a hundred sessions of one repository.
+#[must_use]
+pub fn checkpoints() -> Vec<Figure> {
+    let farm = SessionFarm::start(Plan::default().nodes(3), 2);
+    farm.laptop("git config --global gc.auto 0; for d in $(seq 500); do mkdir d$d; for f in $(seq 100); do echo $d $f >d$d/f$f; done; done");
+    farm.repository();
+    farm.running("web", &["--from", "."], &IDLE);
+    let store = || farm.cli(&["sessions", "export", "web-1"]).ok().took;
+    let bytes = || farm.session("web-1")["checkpoint"]["bytes"].as_f64().unwrap_or(0.0);
+    farm.await_session("web-1", "running", |session| session["state"] == "running");
+    store();
+    let (tree, before, mut times) = (place(&farm, "web-1").join("tree"), bytes(), Samples::default());
+    for n in 1..=10 {
+        append(&tree.join(format!("d{n}/f1")), "changed");
+        times.push(store());
+    }
+    let sent = (bytes() - before) / 10.0;
+
+    farm.laptop("rm -rf .git ./*; head -c 20000000 /dev/urandom >large");
+    farm.repository();
+    farm.laptop("cp -a . ../disk-0/work; cp -a . ../disk-1/work");
+    farm.project("many");
+    let stored = || farm.metric(0, "stratavore_store_bytes").expect("the store's size");
+    let before = stored();
+    farm.cli(&["launch", "many", "--count", "100", "--workspace", "worktree", "--", "true"]).ok();
+    (1..=100).for_each(|n| {
+        drop(farm.await_session(&format!("many-{n}"), "stored", |session| session["checkpoint"].is_object()))
+    });
+    vec![
+        Figure::new("checkpoint_one_of_50000_p50", times.p50(), "ms", "< 600 ms"),
+        Figure::new("checkpoint_one_of_50000_sent", sent, "B", "< 4000 B"),
+        Figure::new("repository_copies_of_100_sessions", (stored() - before) / 20e6, "ratio", "about 1"),
+    ]
+}
+
+/// A packed repository of 500 MB, ten versions of 2,500 files: its first checkpoint beside `git bundle`.
+#[must_use]
+pub fn first_checkpoint() -> Vec<Figure> {
+    let farm = SessionFarm::start(Plan::default().nodes(3), 0);
+    farm.repository();
+    for _ in 0..10 {
+        farm.laptop("head -c 50000000 /dev/urandom | split -a 4 -b 20000; git -c core.compression=0 add .; git -c gc.auto=0 commit -qm next");
+    }
+    farm.laptop("git -c pack.compression=0 repack -qad --window=0; sync");
+    let (mut bundles, mut firsts) = (Samples::default(), Samples::default());
+    for _ in 0..3 {
+        let began = Instant::now();
+        farm.laptop("git bundle create -q ../bundle --all");
+        bundles.push(began.elapsed());
+        let began = Instant::now();
+        let take = Take {
+            tree: &farm.work(),
+            agent_dir: None,
+            agent_files: &[],
+            base: None,
+            last: None,
+            histories: &[],
+            secrets: &[],
+        };
+        Vault::open(&farm.path("vault")).and_then(|vault| vault.take(&take, &drop)).expect("a checkpoint");
+        firsts.push(began.elapsed());
+        farm.laptop("rm -rf ../bundle ../vault");
+    }
+    let launch = farm.cli(&["launch", "--from", ".", "--", "true"]).ok().took;
+    vec![
+        Figure::new("git_bundle_500mb", bundles.p50(), "ms", ""),
+        Figure::new("first_checkpoint_500mb_ratio", firsts.p50() / bundles.p50(), "ratio", "at most 1.5"),
+        Figure::new("first_checkpoint_500mb_on_three_nodes", launch.as_secs_f64() * 1000.0, "ms", ""),
+    ]
+}
+
+/// A hundred imported conversations of 10,000 lines, with frequent and rare words.
+#[must_use]
+pub fn search() -> Vec<Figure> {
+    let farm = SessionFarm::start(Plan::default(), 0);
+    let mut dice = 1_u64;
+    let mut word = || {
+        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        format!("w{} ", (dice >> 48) >> ((dice >> 32) % 16))
+    };
+    for _ in 0..100 {
+        let id = uuid::Uuid::new_v4().to_string();
+        let said = (0..10_000)
+            .map(|n| if n == 9999 { "finally".into() } else { (0..12).map(|_| word()).collect::<String>() });
+        let lines: Vec<_> = (0..).zip(said).map(|(n, words)| answer(&id, n, &words).to_string()).collect();
+        let file = farm.path(&format!("{id}.jsonl"));
+        fs::write(&file, lines.join("\n") + "\n").expect("write a conversation");
+        farm.cli(&["sessions", "import", "--no-files", &file.to_string_lossy()]).ok();
+    }
+    let search = |words: &str| farm.cli(&["sessions", "--search", words, "-o", "json"]).ok();
+    eventually_true("the index", PATIENCE, || search("finally").items("SessionList").len() == 100);
+    let mut times = Samples::default();
+    (0..200).for_each(|n| times.push(search(&(0..=n % 3).map(|_| word()).collect::<String>()).took));
+    vec![Figure::new("search_million_lines_p95", times.percentile(0.95), "ms", "< 200 ms")]
+}

@@ -1,0 +1,238 @@
+//! A farm for agent sessions: hosts that share no files, the real agent programs, and a stub of their APIs.
+//! The farm's work directory is the laptop; no host sees it.
+
+use std::fs;
+use std::io::Write;
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde_json::Value;
+use stratavore_stub::Stub;
+
+use crate::eventually::{SOON, eventually, eventually_true};
+use crate::farm::{LocalFarm, Plan, text};
+use crate::processes;
+use crate::ran::run;
+use crate::spawned::Spawned;
+
+/// Made up.
+pub const KEY: &str = "sk-ant-made-up-0123456789-for-tests-only";
+/// Claude Code that may run commands.
+pub const CLAUDE: [&str; 4] = ["claude", "--permission-mode", "manual", "--allowedTools=Bash"];
+/// For whatever includes the start of an agent program on a busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(240);
+const MACHINE: &str = include_str!("../machine.sh");
+
+/// See the module.
+#[derive(Debug)]
+pub struct SessionFarm {
+    farm: LocalFarm,
+    pub stub: Stub,
+}
+
+impl Deref for SessionFarm {
+    type Target = LocalFarm;
+
+    fn deref(&self) -> &LocalFarm {
+        &self.farm
+    }
+}
+
+impl DerefMut for SessionFarm {
+    fn deref_mut(&mut self) -> &mut LocalFarm {
+        &mut self.farm
+    }
+}
+
+impl SessionFarm {
+    /// The stub's address is among the administrator's secrets, so no runner can lack it.
+    #[must_use]
+    pub fn start(plan: Plan, hosts: usize) -> Self {
+        let mut farm = Self { farm: plan.agents(0).start(), stub: Stub::start().expect("start the stub") };
+        for (name, value) in farm.login() {
+            farm.secret(&name, &value);
+        }
+        farm.laptop(
+            "git config --global user.name Tester; git config --global user.email tester@example.invalid",
+        );
+        for _ in 0..hosts {
+            farm.add_host();
+        }
+        farm
+    }
+
+    /// What points the programs at the stub.
+    #[must_use]
+    pub fn login(&self) -> Vec<(String, String)> {
+        let keys = ["ANTHROPIC_API_KEY", "OPENAI_API_KEY"].map(|name| (name.to_owned(), KEY.to_owned()));
+        self.stub.environment().into_iter().chain(keys).collect()
+    }
+
+    pub fn secret(&self, name: &str, value: &str) {
+        let mut command = self.cli_command(&["secrets", "set", name]);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("start the command line");
+        child.stdin.take().expect("a pipe").write_all(value.as_bytes()).expect("give the value");
+        assert!(child.wait().expect("its end").success(), "secrets set {name}");
+    }
+
+    /// All files of a host. It sees them where the farm's directory is.
+    #[must_use]
+    pub fn disk(&self, at: usize) -> PathBuf {
+        self.path(&format!("disk-{at}"))
+    }
+
+    /// Joins and boots `host-N`, with the agent programs in `bin`.
+    pub fn add_host(&mut self) {
+        let at = self.agents.len();
+        let (disk, name) = (self.disk(at), format!("host-{at}"));
+        ["home", "tmp"]
+            .iter()
+            .for_each(|dir| fs::create_dir_all(disk.join(dir)).expect("make a host's directories"));
+        std::os::unix::fs::symlink(stratavore_stub::programs(), disk.join("bin"))
+            .expect("install the programs");
+        self.join_agent(&name, &disk.join(&name));
+        self.boot(at);
+    }
+
+    pub fn boot(&mut self, at: usize) {
+        let name = self.agents[at].name.clone();
+        let mut command = self.command_at(self.network.as_ref().map(|_| name.as_str()), Path::new("sh"));
+        command.args(["-c", MACHINE, "machine"]).arg(self.disk(at)).arg(self.root());
+        command.arg(self.binaries().agent()).args(["run", "--data-dir"]).arg(self.path(&name));
+        command.env("PATH", format!("{}:/usr/local/bin:/usr/bin:/bin", self.path("bin").display()));
+        let log = self.path(&format!("logs/agent-{at}.log"));
+        self.agents[at].process = Some(Spawned::start("machine", &mut command, &log));
+        self.await_host(&name, "ready");
+    }
+
+    /// All processes of a host end at once, and its files are gone.
+    pub fn destroy(&mut self, at: usize) {
+        let doomed = processes::family_of(&self.disk(at).to_string_lossy());
+        self.kill_agent(at);
+        eventually_true("the host's processes to be gone", SOON, || {
+            !doomed.iter().any(|process| processes::is_alive(process.pid))
+        });
+        fs::remove_dir_all(self.disk(at)).expect("remove the host's files");
+    }
+
+    /// The process of a host's agent.
+    #[must_use]
+    pub fn agent_pid(&self, at: usize) -> i32 {
+        let data = self.path(&self.agents[at].name);
+        let is_agent = |process: &processes::Seen| process.arguments.get(1).is_some_and(|word| word == "run");
+        eventually("the agent", SOON, || {
+            processes::with_argument(&data.to_string_lossy()).into_iter().find(is_agent).ok_or("none")
+        })
+        .pid
+    }
+
+    /// A shell script in the laptop's directory; its output.
+    #[track_caller]
+    pub fn laptop(&self, script: &str) -> String {
+        run(self.command(Path::new("sh")).args(["-ec", script])).ok().stdout
+    }
+
+    /// Makes the laptop's directory a repository with one commit.
+    pub fn repository(&self) {
+        self.laptop("git init -qb main; echo first >README; git add .; git commit -qm first");
+    }
+
+    /// A shell script in a session's tree; its output.
+    #[track_caller]
+    pub fn beside(&self, session: &str, script: &str) -> String {
+        self.cli(&["exec", session, "--", "sh", "-ec", script]).ok().stdout
+    }
+
+    /// A chat with Claude Code on the laptop's tree, once it is idle; its name.
+    #[track_caller]
+    pub fn chat(&self, flags: &[&str]) -> String {
+        let name = text(&self.launch("web", &[&["--from", ".", "--chat"], flags].concat(), &CLAUDE), "name");
+        self.await_session(&name, "idle", |session| session["state"] == "idle");
+        name
+    }
+
+    #[track_caller]
+    pub fn session(&self, name: &str) -> Value {
+        self.await_session(name, "known", |_| true)
+    }
+
+    /// Position of the host that a session is on.
+    #[track_caller]
+    pub fn host_of(&self, name: &str) -> usize {
+        let session = self.session(name);
+        self.agents
+            .iter()
+            .position(|agent| session["host"] == agent.name.as_str())
+            .expect("a host of the farm")
+    }
+
+    #[track_caller]
+    pub fn await_session(&self, name: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+        let began = std::time::Instant::now();
+        eventually(&format!("session {name} to be {what}"), PATIENCE, || {
+            let ran = self.cli(&["sessions", "show", name, "-o", "json"]);
+            let session =
+                if ran.code == Some(0) { ran.items("SessionList").swap_remove(0) } else { Value::Null };
+            if !session.is_null() && is_so(&session) {
+                return Ok(session);
+            }
+            let told = || format!("{ran}\n{}", self.cli(&["logs", name, "--tail", "40"]));
+            assert!(session["state"] != "failed" || session["live"] == true, "not {what}: {}", told());
+            Err(if began.elapsed() > PATIENCE * 3 / 4 { told() } else { String::new() })
+        })
+    }
+
+    /// Stops it, and waits until its host has stored what it can.
+    #[track_caller]
+    pub fn rest(&self, name: &str) {
+        self.cli(&["kill", name]).ok();
+        self.await_session(name, "closed", |session| session["closed"] == true);
+    }
+
+    /// Types a line into a chat.
+    #[track_caller]
+    pub fn say(&self, name: &str, message: &str) {
+        self.cli_until_ok(&["send", name, &format!("{message}\n")]);
+    }
+
+    /// Says something, and waits until that turn is stored with its checkpoint.
+    #[track_caller]
+    pub fn turn(&self, name: &str, message: &str) -> Value {
+        let before = self.session(name)["turns"].as_u64().unwrap_or(0);
+        self.say(name, message);
+        self.await_turn(name, before + 1)
+    }
+
+    #[track_caller]
+    pub fn await_turn(&self, name: &str, turn: u64) -> Value {
+        let is_over = |session: &Value| {
+            session["checkpoint"]["turn"].as_u64() >= Some(turn) && session["state"] != "working"
+        };
+        self.await_session(name, &format!("through turn {turn}"), is_over)
+    }
+
+    /// What the store has of a role's words; `part` is `transcript` or `late`.
+    #[track_caller]
+    pub fn said(&self, name: &str, part: &str, role: &str) -> Vec<String> {
+        let shown =
+            self.cli_until_ok(&["sessions", "show", name, "--transcript", "-o", "json"]).items("SessionList");
+        shown[0][part]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|said| said["role"] == role)
+            .map(|said| text(said, "text"))
+            .collect()
+    }
+
+    /// The body of the newest request that holds these words, once there is one.
+    #[track_caller]
+    pub fn request_with(&self, words: &str) -> String {
+        let find =
+            || self.stub.requests().into_iter().rfind(|request| request.body.contains(words)).ok_or("none");
+        eventually(&format!("a request with {words:?}"), PATIENCE, find).body
+    }
+}

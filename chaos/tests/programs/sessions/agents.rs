@@ -1,0 +1,120 @@
+//! What each program does shows in the cluster, and its conversation moves.
+
+use stratavore_chaos::eventually::{eventually, eventually_true};
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::sessions::{KEY, PATIENCE, SessionFarm};
+
+fn goes_on_elsewhere(flags: &[&str], command: &[&str]) {
+    let farm = SessionFarm::start(Plan::default(), 2);
+    farm.repository();
+    farm.running("web", &[&["--from", ".", "--host", "host-0"], flags].concat(), command);
+    farm.await_session("web-1", "idle", |session| session["state"] == "idle");
+    farm.turn("web-1", "run: echo medlar >fruit");
+    farm.cli(&["move", "web-1", "--to", "host-1"]).ok();
+    farm.await_session("web-1", "idle", |session| session["state"] == "idle");
+    let session = farm.turn("web-1", "and then");
+    assert!(farm.request_with("and then").contains("medlar"));
+    assert_eq!(
+        (&session["last_sentence"], farm.beside("web-1", "cat fruit").as_str()),
+        (&"Heard: and then".into(), "medlar\n")
+    );
+}
+
+#[test]
+fn codex_goes_on_elsewhere() {
+    goes_on_elsewhere(&["--chat"], &["codex", "--sandbox", "danger-full-access"]);
+}
+
+#[test]
+fn opencode_goes_on_elsewhere() {
+    goes_on_elsewhere(&[], &["opencode", "acp"]);
+}
+
+#[test]
+fn what_claude_waits_for_is_shown_and_a_typed_line_answers() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.running("web", &["--from", ".", "--chat"], &["claude"]);
+    farm.say("web-1", "run: touch asked-for");
+    let waiting = farm.await_session("web-1", "waiting", |session| session["state"] == "waiting");
+    assert!(waiting["detail"].as_str().unwrap().contains("touch asked-for"), "{waiting}");
+    assert!(farm.cli(&["runners"]).ok().stdout.contains("waiting: "));
+    assert_eq!(farm.metric(0, "stratavore_sessions{state=\"waiting\"}"), Ok(1.0));
+    let done = farm.turn("web-1", "y");
+    let counted: u64 = farm.stub.requests().iter().map(|request| request.output_tokens).sum();
+    assert_eq!((&done["files_changed"], &done["tokens"]["output"]), (&1.into(), &counted.into()));
+    farm.say("web-1", "status: 429 55");
+    farm.await_session("web-1", "throttled until a time", |session| {
+        session["state"] == "throttled" && session["until"].is_string()
+    });
+    let events = farm.events();
+    assert!(
+        ["created", "asked", "turn_ended"]
+            .iter()
+            .all(|kind| events.iter().any(|event| event["type"] == format!("session.{kind}")))
+    );
+}
+
+#[test]
+fn sub_agents_compaction_a_cleared_conversation_and_a_torn_line_survive_a_move() {
+    let farm = SessionFarm::start(Plan::default(), 2);
+    farm.repository();
+    let name = farm.chat(&["--host", "host-0"]);
+    let stored = || farm.cli(&["sessions", "export", &name, "-o", "json"]).ok().stdout;
+    let first = farm.turn(&name, "agent: look for gooseberries");
+    eventually_true("the sub-agent's transcript", PATIENCE, || stored().contains("/subagents/"));
+    farm.say(&name, "/compact");
+    eventually_true("the compaction", PATIENCE, || stored().contains("compact_boundary"));
+    farm.say(&name, "/clear");
+    farm.say(&name, "after the clearing");
+    let cleared = farm.await_session(&name, "in a new conversation", |session| {
+        session["last_sentence"] == "Heard: after the clearing" && session["state"] == "idle"
+    });
+    assert!(cleared["id"] == first["id"] && cleared["own_id"] != first["own_id"]);
+    farm.beside(&name, "for file in ../agent/projects/*/*.jsonl; do printf '{\"type\":\"us' >>$file; done");
+    farm.cli(&["kill", "--force", &name]).ok();
+    farm.cli(&["resume", &name, "--host", "host-1", "-m", "on the other host"]).ok();
+    let request = farm.request_with("on the other host");
+    assert!(request.contains("after the clearing") && !request.contains("gooseberries"));
+    farm.beside(&name, "ls ../agent/projects/*/*/subagents/*.jsonl");
+    let lines = farm.cli(&["sessions", "export", &name]).ok().json_lines();
+    assert!(lines.len() > 3, "each of them is whole");
+    let found = eventually("the search", PATIENCE, || {
+        farm.cli(&["sessions", "--search", "GOOSEBERRIES look", "-o", "json"])
+            .ok()
+            .items("SessionList")
+            .pop()
+            .ok_or("nothing")
+    });
+    assert_eq!(found["id"], first["id"]);
+}
+
+#[test]
+fn a_secret_reaches_the_program_and_nothing_that_is_stored_or_shown() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.secret("GIT_TOKEN", "made-up-git-token\n");
+    let name = farm.chat(&[]);
+    let session = farm.turn(&name, "run: echo $GIT_TOKEN | tee leaked");
+    farm.request_with("made-up-git-token");
+    assert!(
+        farm.stub.requests().iter().all(|request| request.headers.values().any(|value| value.contains(KEY)))
+    );
+    assert!(session["checkpoint"]["left_out"].to_string().contains("leaked"), "{session}");
+    farm.cli(&["sessions", "export", &name, "../out"]).ok();
+    let mut shown = farm.laptop("find ../out ../logs -type f ! -path '*/.git/*' -exec cat {} +; cat ../disk-0/host-0/sessions/*/stays/*");
+    for command in [
+        &["cluster", "export"][..],
+        &["secrets"],
+        &["events", "--since", "0", "--no-follow"],
+        &["audit", "list"],
+        &["describe", &name],
+        &["logs", &name],
+    ] {
+        shown += &farm.cli(command).ok().stdout;
+    }
+    shown.extend(farm.processes().into_iter().flat_map(|process| process.arguments));
+    let as_numbers = format!("{:?}", b"made-up").replace([' ', '[', ']'], "");
+    assert!(shown.contains("[secret]") && !shown.contains(&as_numbers));
+    assert_eq!(shown.lines().find(|line| line.contains("made-up")), None);
+}

@@ -1,0 +1,103 @@
+//! What is missing or full is said clearly, and the session goes on.
+
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::tmpfs::Tmpfs;
+
+use super::IDLE;
+
+#[test]
+fn a_missing_program_login_or_directory_is_named_with_the_next_step() {
+    let farm = SessionFarm::start(Plan::default(), 2);
+    farm.repository();
+    farm.laptop("mv ../disk-0/bin ../disk-0/away; mv ../disk-1/bin ../disk-1/away");
+    eventually_true("the hosts to notice", PATIENCE, || {
+        !farm.cli(&["hosts", "-o", "json"]).stdout.contains("program:claude")
+    });
+    farm.cli(&["secrets", "remove", "ANTHROPIC_API_KEY"]).ok();
+    drop(farm.launch("web", &["--from", "."], &["claude", "-p", "hello"]));
+    let explained = farm.cli(&["explain", "web-1"]).ok();
+    assert!(
+        explained.stdout.contains("has no claude") && explained.stderr.contains("npm install"),
+        "{explained}"
+    );
+    farm.laptop("mv ../disk-1/away ../disk-1/bin");
+    let failed = farm.await_session("web-1", "failed", |session| {
+        session["state"] == "failed" && session["closed"] == true
+    });
+    assert!(failed["host"] == "host-1" && text(&failed, "detail").contains("Not logged in"), "{failed}");
+    assert!(farm.cli(&["logs", "web-1"]).ok().stdout.contains("secrets set ANTHROPIC_API_KEY"));
+
+    farm.cli(&["new", "nowhere", "--path", "/no/such/directory"]).ok();
+    drop(farm.launch("nowhere", &[], &["claude"]));
+    let failed = farm.await_session("nowhere-1", "failed", |session| {
+        session["state"] == "failed" && session["closed"] == true
+    });
+    assert!(text(&failed, "detail").contains("--from ."), "{failed}");
+}
+
+#[test]
+fn a_tree_that_is_larger_than_the_store_stays_on_its_host_and_says_so() {
+    let mut farm = SessionFarm::start(Plan::default().configured("sessions: {bytes_max: 2000000}\n"), 0);
+    farm.environment.push(("STRATAVORE_AGENT__RETAIN_DAYS".into(), "0".into()));
+    farm.add_host();
+    farm.repository();
+    let name = farm.chat(&[]);
+    farm.say(&name, "run: head -c 5000000 /dev/urandom >large");
+    let full = farm.await_session(&name, "too large", |session| session["problem"].is_string());
+    assert!(text(&full, "problem").contains("sessions.bytes_max"), "{full}");
+    farm.say(&name, "still talking");
+    eventually_true("the transcript to be stored", PATIENCE, || {
+        farm.said(&name, "transcript", "agent").contains(&"Heard: still talking".into())
+    });
+    farm.rest(&name);
+    // A new agent looks for what it may remove.
+    stratavore_chaos::processes::signal(farm.agent_pid(0), rustix::process::Signal::KILL);
+    eventually_true("the agent to keep it", PATIENCE, || {
+        farm.agents[0].process.as_ref().unwrap().log().contains("so its files stay")
+    });
+    assert_eq!(farm.beside(&name, "wc -c <large; rm large; echo small >small"), "5000000\n");
+    farm.await_session(&name, "stored again", |session| {
+        session["files_changed"] == 1 && session["problem"].is_null()
+    });
+    farm.laptop("head -c 5000000 /dev/urandom >large");
+    farm.cli(&["launch", "web", "--from", "."]).refused(6, &["sessions.bytes_max"]);
+}
+
+#[test]
+fn a_disk_that_fills_loses_the_oldest_stored_tree_and_a_full_one_stops_no_session() {
+    let mut farm = SessionFarm::start(Plan::default(), 0);
+    std::fs::create_dir(farm.disk(0)).unwrap();
+    let disk = Tmpfs::mount(&farm.disk(0), 128).unwrap();
+    farm.environment.push(("STRATAVORE_AGENT__CHECKPOINT_SECONDS".into(), "1".into()));
+    farm.add_host();
+    farm.repository();
+    let [old, new] = ["web-1", "web-2"].map(|name| {
+        drop(farm.launch("web", &["--from", "."], &["sh", "-c", "head -c 12000000 /dev/zero >zeros"]));
+        let session = farm.await_session(name, "stored", |session| {
+            session["closed"] == true && session["files_changed"] == 1
+        });
+        farm.agents[0].data.join("sessions").join(text(&session, "id"))
+    });
+    farm.running("web", &["--from", "."], &IDLE);
+    farm.beside("web-3", "true");
+    farm.laptop("cd ../disk-0; fallocate -l $(($(df -B1 --output=avail . | tail -1) - 3000000)) ballast");
+    eventually_true("room", PATIENCE, || !old.exists());
+    assert!(new.exists(), "the oldest was enough");
+    farm.cli(&["salvage", "export", "web-1", "../saved"]).ok();
+    assert_eq!(farm.laptop("wc -c <../saved/zeros"), "12000000\n");
+
+    farm.cli(&["sessions", "delete", "web-2"]).ok();
+    eventually_true("the deletion", PATIENCE, || !new.exists());
+    farm.beside("web-3", "cat /dev/urandom >everything || true");
+    farm.await_session("web-3", "short of room", |session| {
+        session["problem"].to_string().contains("disk is full")
+    });
+    farm.beside("web-3", "truncate -s 5 everything; rm ~/../ballast");
+    farm.await_session("web-3", "stored", |session| {
+        session["problem"].is_null() && session["files_changed"] == 1 && session["live"] == true
+    });
+    farm.cut_power();
+    drop(disk);
+}

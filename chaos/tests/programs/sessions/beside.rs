@@ -1,0 +1,87 @@
+//! `exec`, `cp`, `forward`, and who works in which directory.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+
+use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::processes::with_argument;
+use stratavore_chaos::sessions::SessionFarm;
+use stratavore_chaos::spawned::Spawned;
+
+use super::IDLE;
+
+#[test]
+fn a_person_works_beside_the_agent_through_any_node() {
+    let farm = SessionFarm::start(Plan::default().nodes(3), 1);
+    farm.project("web");
+    farm.running("web", &["--workspace", "scratch"], &IDLE);
+    for node in 0..3 {
+        let ran = farm
+            .cli_through(node, &["exec", "web-1", "--", "sh", "-c", "cat; echo out; echo err >&2; exit 3"])
+            .exits(3);
+        assert_eq!((ran.stdout.as_str(), ran.stderr.as_str()), ("out\n", "err\n"));
+    }
+    let mut shell = farm.terminal(&["exec", "web-1"], 20, 70);
+    shell.shows("#");
+    let word = format!("{}.{}", 1_000_000, shell.pid());
+    shell.type_bytes(format!("stty size; sleep {word}\r").as_bytes());
+    shell.shows("20 70");
+    eventually_true("the command to run", SOON, || !with_argument(&word).is_empty());
+    shell.signal(rustix::process::Signal::TERM);
+    shell.wait();
+    eventually_true("the command to end with the person's connection", SOON, || {
+        with_argument(&word).is_empty()
+    });
+
+    let odd = "-a $(b) 'c'";
+    std::fs::write(farm.work().join(odd), (0..3_000_000_u32).map(|n| (n % 251) as u8).collect::<Vec<_>>())
+        .unwrap();
+    farm.laptop("chmod 755 ./-a*");
+    farm.cli(&["cp", &format!("./{odd}"), "web-1:new/"]).ok();
+    farm.cli(&["cp", &format!("web-1:new/{odd}"), "back"]).ok();
+    farm.cli(&["cp", "web-1:absent", "back"]).refused(1, &["no such file"]);
+    farm.laptop("cmp ./-a* back; test -x back");
+
+    // The hosts of this farm share the test's loopback.
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut command = farm.cli_command(&[
+        "forward",
+        "web-1",
+        &server.local_addr().unwrap().port().to_string(),
+        "-o",
+        "json",
+    ]);
+    let forward = Spawned::start("forward", &mut command, &farm.path("logs/forward"));
+    let told: serde_json::Value = eventually("its address", SOON, || serde_json::from_str(&forward.log()));
+    let mut client = TcpStream::connect(told["address"].as_str().unwrap()).unwrap();
+    client.write_all(b"question").unwrap();
+    client.shutdown(Shutdown::Write).unwrap();
+    let (mut served, mut heard) = (server.accept().unwrap().0, String::new());
+    served.read_to_string(&mut heard).unwrap();
+    served.write_all(b", answer").unwrap();
+    drop(served);
+    client.read_to_string(&mut heard).unwrap();
+    assert_eq!(heard, "question, answer");
+}
+
+#[test]
+fn the_first_session_works_in_the_directory_and_the_next_in_a_worktree_unless_it_asks() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.laptop(&format!("cp -a . {}", farm.disk(0).join("work").display()));
+    farm.cli(&["new", "web", "--agent", "claude"]).ok();
+    for flags in [&["--chat"][..], &["--chat"], &["--chat", "--workspace", "path"]] {
+        farm.running("web", flags, &[]);
+    }
+    let branches = ["web-1", "web-2", "web-3"].map(|name| farm.beside(name, "git branch --show-current"));
+    assert_eq!(branches, ["main\n", "stratavore/web-2\n", "main\n"]);
+    farm.cli(&["rewind", "web-1", "--to", "0"]).refused(5, &["web-3 works in that directory"]);
+    let plain = farm.launch("web", &["--agent", "command"], &["claude", "-p", "plain"]);
+    assert!(plain["session"].is_null() && plain["on_disconnect"] == "keep", "{plain}");
+    farm.cli(&["kill", "all"]).ok();
+    farm.cli(&["sessions", "delete", "web-1", "web-2", "web-3"]).ok();
+    let sessions = farm.agents[0].data.join("sessions");
+    eventually_true("the host to forget them", SOON, || sessions.read_dir().unwrap().count() == 0);
+    assert!(farm.disk(0).join("work/README").exists(), "a person's directory is never removed");
+}

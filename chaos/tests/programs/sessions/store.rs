@@ -1,0 +1,179 @@
+//! What was acknowledged stays, and what was deleted goes.
+
+use std::fs;
+
+use rustix::process::Signal;
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::processes;
+use stratavore_chaos::services::postgres::Postgres;
+use stratavore_chaos::sessions::{CLAUDE, PATIENCE, SessionFarm};
+use stratavore_chaos::survival::either;
+
+fn is_whole(farm: &SessionFarm) -> bool {
+    (0..farm.nodes.len()).all(|at| {
+        let ran = farm.cli_through(at, &["status", "-o", "json"]);
+        ran.code == Some(0) && !ran.stdout.contains("catching up")
+    })
+}
+
+#[test]
+fn s4_all_that_was_acknowledged_outlives_killed_nodes_agents_and_disks() {
+    let (mut farm, count) = (SessionFarm::start(Plan::default().nodes(3), 2), either(2, 20));
+    farm.repository();
+    farm.cli(
+        &[&["launch", "web", "--from", ".", "--chat", "--count", &count.to_string(), "--"], &CLAUDE[..]]
+            .concat(),
+    )
+    .ok();
+    let names: Vec<_> = (1..=count).map(|n| format!("web-{n}")).collect();
+    names
+        .iter()
+        .for_each(|name| drop(farm.await_session(name, "idle", |session| session["state"] == "idle")));
+    let (rounds, mut dice) = (either(3, 18), 0x2545_f491_u64);
+    for round in 1..=rounds {
+        names.iter().for_each(|name| {
+            farm.say(name, &format!("run: echo {round} >>count ;; wait: 1 ;; run: sha256sum count"))
+        });
+        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        let victim = (dice >> 40) as usize;
+        std::thread::sleep(std::time::Duration::from_millis(dice >> 54));
+        if round % 3 == 0 {
+            processes::signal(farm.agent_pid(victim % 2), Signal::KILL);
+        } else {
+            farm.kill_node_at(victim % 3);
+        }
+        names.iter().for_each(|name| drop(farm.await_turn(name, round)));
+        if round % 3 == 2 {
+            fs::remove_dir_all(farm.nodes[victim % 3].data.join("store")).unwrap();
+        }
+        if round % 3 != 0 {
+            farm.start_node_at(victim % 3);
+            eventually_true("three copies", PATIENCE, || is_whole(&farm));
+        }
+    }
+    names.iter().for_each(|name| farm.rest(name));
+    let sum = "cat count ../*/projects/*/*.jsonl | sha256sum";
+    let written: Vec<_> = names.iter().map(|name| farm.beside(name, sum)).collect();
+    // No host can fill a gap any more, and each disk of the store goes in turn.
+    (0..2).for_each(|host| farm.destroy(host));
+    for at in 0..3 {
+        farm.kill_node_at(at);
+        fs::remove_dir_all(farm.nodes[at].data.join("store")).unwrap();
+        farm.start_node_at(at);
+        eventually_true("three copies", PATIENCE, || is_whole(&farm));
+    }
+    for (name, written) in names.iter().zip(written) {
+        farm.cli(&["sessions", "export", name, &format!("../{name}")]).ok();
+        assert_eq!(
+            farm.laptop(&format!("cd ../{name}/tree; seq {rounds} | cmp - count; {sum}")),
+            written,
+            "{name}"
+        );
+    }
+}
+
+/// A resting session that has been on both hosts, and a backup from before it and its project.
+fn newer_than_the_backup(farm: &SessionFarm) -> String {
+    farm.cli(&["cluster", "snapshot", "../backup"]).ok();
+    farm.repository();
+    let name = farm.chat(&["--host", "host-0"]);
+    farm.turn(&name, "run: echo rhubarb >plant");
+    farm.cli(&["move", &name, "--to", "host-1"]).ok();
+    let id = text(&farm.turn(&name, "run: echo sorrel >>plant"), "id");
+    farm.rest(&name);
+    id
+}
+
+fn restore(farm: &mut SessionFarm) {
+    farm.kill_node();
+    fs::remove_dir_all(farm.node_data()).unwrap();
+    farm.try_restore(&farm.path("backup"), &[]).ok();
+    farm.start_node();
+}
+
+fn goes_on_at_a_new_host(farm: &mut SessionFarm, id: &str) {
+    farm.add_host();
+    farm.cli(&["resume", id, "--host", "host-2", "-m", "after the restore"]).ok();
+    let request = farm.request_with("after the restore");
+    assert!(request.contains("rhubarb") && request.contains("sorrel"));
+    assert_eq!(farm.beside(id, "cat plant"), "rhubarb\nsorrel\n");
+}
+
+#[test]
+fn s6_a_restored_cluster_gets_its_conversations_from_the_hosts() {
+    let mut farm = SessionFarm::start(Plan::default(), 2);
+    let id = newer_than_the_backup(&farm);
+    farm.destroy(0);
+    restore(&mut farm);
+    farm.await_session(&id, "found", |session| session["state"] == "found" && session["turns"] == 2);
+    eventually_true("its files", PATIENCE, || {
+        farm.cli(&["pull", &id, "--into", "../pulled"]).code == Some(0)
+    });
+    farm.destroy(1);
+    goes_on_at_a_new_host(&mut farm, &id);
+}
+
+#[test]
+fn s3_a_restored_cluster_gets_its_conversations_from_the_archive_and_a_deletion_reaches_everything() {
+    let (archive, postgres) = (tempfile::tempdir().unwrap(), Postgres::start());
+    let plan = Plan::default().configured(&format!(
+        "sessions: {{archive: 'file://{}'}}\n{}",
+        archive.path().display(),
+        postgres.configuration()
+    ));
+    let mut farm = SessionFarm::start(plan, 2);
+    let id = newer_than_the_backup(&farm);
+    let rows = format!(
+        "SELECT count(*) FROM sessions WHERE tokens_used > 0 AND ended_at IS NOT NULL AND transcript LIKE '%{id}/%'"
+    );
+    eventually_true("its row in Postgres", PATIENCE, || postgres.number(&rows) == 1);
+    eventually_true("the archive", PATIENCE, || {
+        farm.metric(0, "stratavore_store_unarchived_bytes") == Ok(0.0)
+    });
+    farm.destroy(1);
+    farm.kill_agent(0);
+    restore(&mut farm);
+    farm.await_session(&id, "found", |session| session["state"] == "found");
+    goes_on_at_a_new_host(&mut farm, &id);
+
+    farm.cli(&["kill", "all"]).ok();
+    farm.cli(&["sessions", "delete", &id]).ok();
+    // It was away, and has the first turn.
+    farm.boot(0);
+    let traces = format!(
+        "grep -rl rhubarb ../disk-* ../n/store || true; find ../disk-* ../n/store {} -path '*{id}*' -type f -size +1",
+        archive.path().display()
+    );
+    stratavore_chaos::eventually::eventually("no trace", PATIENCE, || {
+        Some(farm.laptop(&format!("{traces} || true"))).filter(|left| !left.is_empty()).map_or(Ok(()), Err)
+    });
+    assert!(farm.cli(&["sessions", "-o", "json"]).ok().items("SessionList").is_empty());
+    assert!(
+        farm.cli(&["sessions", "--search", "rhubarb", "-o", "json"]).ok().items("SessionList").is_empty()
+    );
+    eventually_true("Postgres to forget it", PATIENCE, || {
+        postgres.number("SELECT count(*) FROM sessions") == 0
+    });
+}
+
+#[test]
+fn a_tree_that_goes_back_and_forth_within_a_turn_is_stored_each_time_and_takes_room_once() {
+    let mut farm = SessionFarm::start(Plan::default(), 0);
+    farm.environment.push(("STRATAVORE_AGENT__CHECKPOINT_SECONDS".into(), "1".into()));
+    farm.add_host();
+    farm.repository();
+    farm.running("web", &["--from", "."], &super::IDLE);
+    let mut last = farm.await_session("web-1", "running", |session| session["state"] == "running");
+    farm.laptop("for name in a b; do head -c 1000000 /dev/urandom >../$name; done");
+    for name in ["a", "b", "a", "b", "a"] {
+        farm.laptop(&format!("cp ../{name} ../large; mv ../large ../disk-0/host-0/sessions/*/tree/"));
+        last = farm.await_session("web-1", "stored", |session| session["checkpoint"] != last["checkpoint"]);
+    }
+    farm.destroy(0);
+    eventually_true("the replaced ones to go", PATIENCE, || {
+        farm.metric(0, "stratavore_store_bytes").is_ok_and(|bytes| bytes < 2.5e6)
+    });
+    farm.cli(&["pull", "web-1", "--into", "../pulled"]).ok();
+    farm.laptop("cmp ../a ../pulled/large");
+}

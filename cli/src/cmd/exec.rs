@@ -1,0 +1,67 @@
+//! `exec`: a command or a shell in a session's tree.
+
+use std::io::IsTerminal;
+use std::process::ExitCode;
+
+use clap::Args;
+use stratavore_proto::v1::TunnelExec;
+use stratavore_proto::v1::attach_request::Message as Typed;
+use stratavore_proto::v1::tunnel_open::Purpose;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::app::App;
+use crate::complete;
+use crate::errors::Result;
+use crate::session::{self, tunnel};
+use crate::term::input::Input;
+use crate::term::raw::{self, LentTerminal, Sink};
+
+/// What shells add to the number of a signal.
+const SIGNALED: i32 = 128;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ExecArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "SESSION", add = complete::sessions())]
+    session: String,
+    /// The command; by default the host's $SHELL. Its exit code becomes this program's.
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+pub(crate) async fn run(app: &App, args: ExecArgs) -> Result<ExitCode> {
+    let session = session::adopted(app, &args.session).await?;
+    let size = (std::io::stdin().is_terminal() && std::io::stdout().is_terminal())
+        .then(|| raw::window_size().unwrap_or_default());
+    let (up, mut down) =
+        tunnel::open(app, &session, Purpose::Exec(TunnelExec { command: args.command, size })).await?;
+    let _terminal = size.map(|_| LentTerminal::lend()).transpose()?;
+    let (mut input, mut resized) = (Input::open()?, signal(SignalKind::window_change())?);
+    let typing = async {
+        loop {
+            let message = tokio::select! {
+                _ = resized.recv() => Typed::Resize(raw::window_size().unwrap_or_default()),
+                chunk = input.next() => match chunk {
+                    Ok(chunk) if !chunk.is_empty() => Typed::Input(chunk.into()),
+                    _ => {
+                        input = Input::Absent;
+                        Typed::CloseInput(true)
+                    }
+                },
+            };
+            up.send(message).await;
+        }
+    };
+    let showing = async {
+        let mut sinks = [Sink::stdout()?, Sink::stderr()?];
+        while let Some(output) = down.next().await? {
+            sinks[usize::from(output.stderr)].write(&output.data)?;
+        }
+        let code = down.exit.code.unwrap_or_else(|| SIGNALED + down.exit.signal.unwrap_or(0));
+        Ok(u8::try_from(code).unwrap_or(u8::MAX).into())
+    };
+    tokio::select! {
+        never = typing => never,
+        ended = showing => ended,
+    }
+}

@@ -1,0 +1,111 @@
+//! `pull`: a session's work comes to this machine, and no file that is here is touched.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use serde_json::json;
+use stratavore_adapter::Conversation;
+use stratavore_checkpoint::{Checkpoint, Error, Pulled};
+use stratavore_proto::v1::Session;
+
+use super::OK;
+use crate::app::App;
+use crate::errors::Result;
+use crate::session::tree::{self, Scratch};
+use crate::session::{self, cannot, content, variable};
+use crate::{complete, filter, view};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct PullArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "SESSION", add = complete::sessions())]
+    session: String,
+    /// The branch; by default stratavore/NAME.
+    #[arg(long, value_name = "BRANCH")]
+    branch: Option<String>,
+    /// Write the files into this new directory instead; outside of a repository by default one beside the present one.
+    #[arg(long, value_name = "DIR", conflicts_with = "branch")]
+    into: Option<PathBuf>,
+    /// Also bring the conversation, for the agent on this machine to resume.
+    #[arg(long)]
+    conversation: bool,
+}
+
+pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
+    let here = std::env::current_dir().map_err(cannot("tell the present directory"))?;
+    let session = session::get(app, &args.session).await?;
+    let mut content = content::read_fresh(app, &session, args.conversation).await?;
+    let (mut said, mut fields) = (
+        Vec::new(),
+        json!({"session": session.id, "branch": null, "commit": null, "directory": null, "resume": null}),
+    );
+    if !(args.conversation && content.marks.is_empty()) {
+        let checkpoint = content.mark(&session, None)?.checkpoint.clone();
+        let changed = format!(
+            "{} changed file{}",
+            checkpoint.files_changed,
+            if checkpoint.files_changed == 1 { "" } else { "s" }
+        );
+        let is_in_git = args.into.is_none() && here.ancestors().any(|dir| dir.join(".git").exists());
+        if is_in_git
+            && let Some(pulled) = as_branch(app, &session, checkpoint.clone(), &here, args.branch).await?
+        {
+            said.push(format!("branch {} has the work of {}: {changed}", pulled.branch, session.name));
+            (fields["branch"], fields["commit"]) = (pulled.branch.into(), pulled.commit.into());
+        } else {
+            let dir = args.into.unwrap_or_else(|| beside(&here, &session.name));
+            tree::restore(app, &session, checkpoint, &dir).await?;
+            said.push(format!("{} has the work of {}: {changed}", dir.display(), session.name));
+            fields["directory"] = dir.to_string_lossy().into();
+        }
+    }
+    if args.conversation {
+        let files = std::mem::take(&mut content.files)
+            .into_iter()
+            .map(|(name, text)| (name, text.into_bytes()))
+            .collect();
+        let own_id = session::summary(&session::get(app, &session.id).await?).own_id;
+        let conversation = Conversation { kind: session::kind(&session), own_id, files };
+        let command = conversation.install(&variable, &here).map_err(cannot("bring the conversation"))?;
+        said.push(format!("the conversation goes on here with: {command}"));
+        fields["resume"] = command.into();
+    }
+    view::session::outcome(app.output(), "Pulled", &said.join("; "), fields)?;
+    OK
+}
+
+/// None if `repository` is none.
+pub(crate) async fn as_branch(
+    app: &App,
+    session: &Session,
+    checkpoint: Checkpoint,
+    repository: &Path,
+    branch: Option<String>,
+) -> Result<Option<Pulled>> {
+    let (scratch, repository) = (Scratch::new()?, repository.to_owned());
+    // Without it everything is fetched.
+    scratch.vault.borrow_from(&repository).ok();
+    scratch.fetch(app, session, &checkpoint).await?;
+    tree::tell_left_out(&checkpoint);
+    let branch = branch.unwrap_or_else(|| format!("stratavore/{}", session.name));
+    let message = format!(
+        "Uncommitted work of session {}\n\n{}",
+        session.name,
+        filter::one_line(&session::summary(session).title)
+    );
+    let pulled = scratch.work("make the branch", move |vault, progress| {
+        match vault.pull(&checkpoint, &repository, &branch, message.trim(), progress) {
+            Err(Error::NoRepository { .. }) => Ok(None),
+            pulled => pulled.map(Some),
+        }
+    });
+    let pulled = pulled.await?;
+    pulled.iter().flat_map(|pulled| &pulled.notes).for_each(|note| view::tell(&filter::one_line(note)));
+    Ok(pulled)
+}
+
+fn beside(here: &Path, name: &str) -> PathBuf {
+    let numbered = (2..u32::MAX).map(|n| here.with_file_name(format!("{name}.{n}")));
+    std::iter::once(here.with_file_name(name)).chain(numbered).find(|dir| !dir.exists()).unwrap_or_default()
+}

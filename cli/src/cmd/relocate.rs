@@ -1,0 +1,98 @@
+//! `move`: a session goes on at another host, as a rule between two turns.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use stratavore_proto::v1::{MoveSessionRequest, Session};
+
+use super::{OK, describe};
+use crate::app::App;
+use crate::errors::{Exit, Failure, Result};
+use crate::{client, complete, read, session, view};
+
+const LOOK: Duration = Duration::from_millis(100);
+/// A wait is mentioned after so long.
+const QUIET: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct MoveArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "SESSION", add = complete::sessions())]
+    session: String,
+    /// The host.
+    #[arg(long, value_name = "HOST", add = complete::hosts())]
+    to: String,
+    /// Interrupt a turn instead of waiting for its end; the agent is told to continue.
+    #[arg(long)]
+    now: bool,
+}
+
+/// Returns when its program runs there.
+pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
+    let session = session::get(app, &args.session).await?;
+    let hosts = read::hosts(app, false, false).await?.hosts;
+    let host = hosts
+        .iter()
+        .find(|host| host.name == args.to)
+        .or_else(|| hosts.iter().find(|host| host.id.starts_with(&args.to)));
+    // What is no host is refused at once, below.
+    if !args.now && host.is_some_and(|host| host.name != session.host) {
+        let between_turns = async |now: &Session| {
+            Ok(!matches!(now.state.as_str(), "starting" | "working" | "waiting" | "throttled"))
+        };
+        until(app, &session, "the end of its turn (--now interrupts it)", between_turns).await?;
+    }
+    let doing = format!("move {}", session.name);
+    let call = async |channel, request_id| {
+        client::sessions(channel)
+            .move_session(MoveSessionRequest {
+                request_id,
+                session_id: session.id.clone(),
+                host: args.to.clone(),
+            })
+            .await
+    };
+    app.client()?.mutate(&doing, None, call).await?;
+    let has_arrived = async |now: &Session| {
+        let runner = describe::get(app, &now.runner).await?.runner.unwrap_or_default();
+        let runs = runner.state() == stratavore_proto::v1::RunnerState::Running && runner.host == now.host;
+        Ok(!now.live
+            || now.state == "lost"
+            || (runs && !matches!(now.state.as_str(), "starting" | "pending")))
+    };
+    let moved = Box::pin(until(app, &session, &format!("its start on {}", args.to), has_arrived)).await?;
+    if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
+        let cause = format!("it is {} on {}: {}", moved.state, moved.host, view::session::last(&moved));
+        return Err(Failure::new(Exit::Generic, format!("cannot {doing}"))
+            .cause(cause)
+            .next(format!("stratavore logs {}", moved.runner)));
+    }
+    view::session::print(app.output(), &[moved])?;
+    OK
+}
+
+async fn until(
+    app: &App,
+    session: &Session,
+    what: &str,
+    is_so: impl AsyncFn(&Session) -> Result<bool>,
+) -> Result<Session> {
+    let (began, mut told) = (Instant::now(), false);
+    loop {
+        let now = session::get(app, &session.id).await?;
+        if is_so(&now).await? {
+            return Ok(now);
+        }
+        if app.globals.timeout.is_some_and(|timeout| began.elapsed() > timeout) {
+            let failure = Failure::new(Exit::Timeout, format!("waited in vain for {what}"));
+            return Err(failure
+                .cause(format!("{} is {}", now.name, now.state))
+                .next(format!("stratavore sessions show {}", now.name)));
+        }
+        if began.elapsed() > QUIET && !std::mem::replace(&mut told, true) {
+            view::tell(&format!("{}: waiting for {what}", now.name));
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}

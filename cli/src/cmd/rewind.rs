@@ -1,0 +1,34 @@
+//! `rewind`: the files of an earlier turn, in place. The conversation stays.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use stratavore_proto::v1::tunnel_open::Purpose;
+
+use super::OK;
+use crate::app::App;
+use crate::errors::Result;
+use crate::session::{self, content, tunnel};
+use crate::{complete, view};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RewindArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "SESSION", add = complete::sessions())]
+    session: String,
+    /// The files as they were at the end of this turn; 0 is the beginning.
+    #[arg(long, value_name = "TURN")]
+    to: u32,
+}
+
+pub(crate) async fn run(app: &App, args: RewindArgs) -> Result<ExitCode> {
+    let session = session::adopted(app, &args.session).await?;
+    let turn = content::read_fresh(app, &session, false).await?.mark(&session, Some(args.to))?.turn;
+    tunnel::order(app, &session, Purpose::Rewind(turn)).await?;
+    view::session::print(app.output(), &[session::get(app, &session.id).await?])?;
+    view::tell(&format!(
+        "it has the files of turn {turn}; those from before: stratavore salvage list {}",
+        session.name
+    ));
+    OK
+}

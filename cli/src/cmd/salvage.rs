@@ -1,0 +1,160 @@
+//! `salvage`: work that no running session has in its tree.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use stratavore_journal::{Mark, Point, Why, names};
+use stratavore_proto::v1::{ListSessionsRequest, Session};
+
+use super::OK;
+use super::resume::{self, GoOnArgs};
+use crate::app::App;
+use crate::errors::{Exit, Failure, Result};
+use crate::session::{self, content, tree};
+use crate::view::table::Table;
+use crate::view::{self, time};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SalvageArgs {
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum Action {
+    /// Changed trees of resting sessions, late work of hosts that were cut off, and trees from before a rewind.
+    List {
+        /// Only of this one.
+        session: Option<String>,
+    },
+    /// Start a new session with it.
+    Restore {
+        /// As `list` names it.
+        item: String,
+        #[command(flatten)]
+        how: GoOnArgs,
+    },
+    /// Write its files into a new directory on this machine.
+    Export {
+        /// As `list` names it.
+        item: String,
+        dir: PathBuf,
+    },
+}
+
+#[derive(Debug, Serialize)]
+struct Item {
+    item: String,
+    session: String,
+    name: String,
+    /// resting, late or rewound.
+    why: &'static str,
+    files_changed: u32,
+    taken_at: Option<String>,
+    last: String,
+    #[serde(skip)]
+    end: Option<Point>,
+}
+
+pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
+    match args.action.unwrap_or(Action::List { session: None }) {
+        Action::List { session } => list(app, session).await?,
+        Action::Restore { item, how } => {
+            let (session, end) = find(app, &item).await?;
+            return resume::fork_at(app, &session, end, None, &how).await;
+        }
+        Action::Export { item, dir } => {
+            let (session, end) = find(app, &item).await?;
+            let checkpoint =
+                content::until(app, &session, end).await?.mark(&session, None)?.checkpoint.clone();
+            tree::restore(app, &session, checkpoint, &dir).await?;
+            let fields = serde_json::json!({"session": session.id, "directory": dir.to_string_lossy()});
+            view::session::outcome(
+                app.output(),
+                "SessionExport",
+                &format!("{} has the files of {item}", dir.display()),
+                fields,
+            )?;
+        }
+    }
+    OK
+}
+
+async fn list(app: &App, only: Option<String>) -> Result<()> {
+    let sessions = match &only {
+        Some(name) => vec![session::get(app, name).await?],
+        None => session::list(app, ListSessionsRequest::default()).await?.0,
+    };
+    let mut all = Vec::new();
+    for session in &sessions {
+        all.extend(items(app, session, only.is_some()).await?);
+    }
+    view::list(app.output(), "SalvageList", all.iter().collect(), || {
+        let mut table = Table::new(&["ITEM", "SESSION", "WHY", "FILES", "TAKEN", "LAST"]);
+        for item in &all {
+            let (files, taken) = (item.files_changed.to_string(), item.taken_at.as_deref().unwrap_or("-"));
+            table.row([&item.item, &item.name, item.why, &files, taken, &item.last].map(Into::into).into());
+        }
+        table
+    })
+}
+
+/// Journals are read where the row says that it is worth it, or `thoroughly`.
+async fn items(app: &App, session: &Session, thoroughly: bool) -> Result<Vec<Item>> {
+    let (told, short) = (session::summary(session), view::session::short(session));
+    let item = |suffix: String, why, end, mark: Option<&Mark>, last| Item {
+        item: format!("{short}{suffix}"),
+        session: session.id.clone(),
+        name: session.name.clone(),
+        why,
+        files_changed: mark.map_or(told.files_changed, |mark| mark.checkpoint.files_changed),
+        taken_at: time::rfc3339(
+            mark.map_or(told.checkpoint_at_ms, |mark| mark.at_ms).try_into().unwrap_or(0),
+        ),
+        last,
+        end,
+    };
+    let mut all = Vec::new();
+    if !session.live && told.files_changed > 0 {
+        all.push(item(String::new(), "resting", None, None, told.last_sentence.clone()));
+    }
+    if told.apart || thoroughly {
+        for mut late in content::late(app, session).await? {
+            let suffix = format!("@late-{}", view::event::epoch_text(&names::epoch(late.end.epoch)));
+            let last = late.said.pop().map(|said| said.text).unwrap_or_default();
+            all.push(item(suffix, "late", Some(late.end), late.marks.last().map(|(_, mark)| mark), last));
+        }
+        let marks = content::read(app, session, false).await?.marks;
+        for (n, (end, mark)) in (1..).zip(marks.iter().filter(|(_, mark)| mark.why == Why::BeforeRewind)) {
+            all.push(item(
+                format!("@rewind-{n}"),
+                "rewound",
+                Some(*end),
+                Some(mark),
+                format!("after turn {}", mark.turn),
+            ));
+        }
+    }
+    Ok(all)
+}
+
+async fn find(app: &App, item: &str) -> Result<(Session, Point)> {
+    let (name, suffix) = item.split_at(item.find('@').unwrap_or(item.len()));
+    let session = session::get(app, name).await?;
+    let end = match suffix {
+        "" => Some(content::read_fresh(app, &session, false).await?.end),
+        _ => items(app, &session, true)
+            .await?
+            .into_iter()
+            .find(|known| known.item.ends_with(suffix))
+            .and_then(|known| known.end),
+    };
+    let unknown = || {
+        Failure::new(Exit::NotFound, format!("there is no {item}"))
+            .cause("the session has nothing of that name")
+            .next(format!("stratavore salvage list {name}"))
+    };
+    Ok((session, end.ok_or_else(unknown)?))
+}

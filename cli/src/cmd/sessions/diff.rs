@@ -1,0 +1,51 @@
+//! `sessions diff`: two checkpoints, compared on this machine.
+
+use std::io::{IsTerminal, Write};
+
+use clap::Args;
+use serde_json::json;
+
+use crate::app::App;
+use crate::args::Output;
+use crate::errors::Result;
+use crate::session::tree::Scratch;
+use crate::session::{self, content};
+use crate::view::json::{self, Object};
+use crate::{complete, view};
+
+#[derive(Debug, Clone, Args)]
+pub(super) struct DiffArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "SESSION", add = complete::sessions())]
+    session: String,
+    /// Only what this turn has done; by default everything since the beginning.
+    #[arg(value_name = "TURN", value_parser = clap::value_parser!(u32).range(1..))]
+    turn: Option<u32>,
+    /// Only the names and how much has changed.
+    #[arg(long)]
+    stat: bool,
+}
+
+pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
+    let session = session::get(app, &args.session).await?;
+    let content = content::read_fresh(app, &session, false).await?;
+    let to = content.mark(&session, args.turn)?.checkpoint.clone();
+    let from = content.mark(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
+    let scratch = Scratch::new()?;
+    // In a clone of its repository the history need not be fetched.
+    scratch.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
+    scratch.fetch(app, &session, &from).await?;
+    scratch.fetch(app, &session, &to).await?;
+    let compared = scratch.work("compare the checkpoints", move |vault, _| {
+        Ok((vault.diff(&from, &to, args.stat)?, vault.changes(&from, &to)?))
+    });
+    let (patch, files) = compared.await?;
+    match app.output() {
+        Output::Json => json::print(&Object::new(
+            "SessionDiff",
+            json!({"session": session.id, "turn": args.turn, "files": files, "patch": String::from_utf8_lossy(&patch)}),
+        )),
+        Output::Table if std::io::stdout().is_terminal() => view::print(&view::session::harmless(&patch)),
+        Output::Table => Ok(std::io::stdout().write_all(&patch)?),
+    }
+}

@@ -1,0 +1,132 @@
+//! `sessions export`.
+
+use std::fs;
+use std::io::Write;
+use std::path::{Component, Path, PathBuf};
+use std::process::Command;
+
+use clap::Args;
+use serde_json::json;
+use stratavore_proto::v1::Session;
+
+use crate::app::App;
+use crate::args::Output;
+use crate::cmd::pull;
+use crate::errors::Result;
+use crate::session::content::{self, Content};
+use crate::session::{self, cannot, tree};
+use crate::{complete, view};
+
+const KIND: &str = "SessionExport";
+
+#[derive(Debug, Clone, Args)]
+pub(super) struct ExportArgs {
+    /// Name, id or unique id prefix.
+    #[arg(value_name = "SESSION", add = complete::sessions())]
+    session: String,
+    /// A new directory for the files, all transcripts and the conversation as text; without it the transcript goes to stdout.
+    #[arg(value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Its work as a branch in this repository, which is made if it is missing.
+    #[arg(long, value_name = "DIR", conflicts_with = "dir")]
+    git: Option<PathBuf>,
+}
+
+pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
+    let session = session::get(app, &args.session).await?;
+    let content = content::read_fresh(app, &session, args.git.is_none()).await?;
+    match (args.git, args.dir, app.output()) {
+        (Some(dir), ..) => to_git(app, &session, &content, &dir).await,
+        (_, Some(dir), _) => to_directory(app, &session, &content, &dir).await,
+        (.., Output::Json) => view::session::outcome(
+            Output::Json,
+            KIND,
+            "",
+            json!({"session": session.id, "transcripts": content.files}),
+        ),
+        (.., Output::Table) => {
+            let own = format!("{}.jsonl", session::summary(&session).own_id);
+            let main = content
+                .files
+                .iter()
+                .find(|(name, _)| name.ends_with(&own))
+                .or_else(|| content.files.first_key_value());
+            if content.files.len() > 1 {
+                view::tell(&format!(
+                    "this is one of {} transcripts; all: stratavore sessions export {} DIR",
+                    content.files.len(),
+                    session.name
+                ));
+            }
+            Ok(std::io::stdout().write_all(main.map_or("", |(_, text)| text).as_bytes())?)
+        }
+    }
+}
+
+async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<()> {
+    let (checkpoint, doing) =
+        (content.mark(session, None)?.checkpoint.clone(), format!("export to {}", dir.display()));
+    let dir = std::path::absolute(dir).map_err(cannot(&doing))?;
+    let git = |words: &[&str]| match Command::new("git")
+        .arg("-C")
+        .arg(&dir)
+        .args(words)
+        .output()
+        .map_err(cannot(&doing))?
+    {
+        ran if ran.status.success() => Ok(()),
+        ran => Err(cannot(&doing)(String::from_utf8_lossy(&ran.stderr).trim().to_owned())),
+    };
+    let is_new =
+        fs::create_dir_all(&dir).and_then(|()| fs::read_dir(&dir)).map_err(cannot(&doing))?.next().is_none();
+    if is_new {
+        git(&[
+            "init",
+            "--quiet",
+            if checkpoint.commit.len() > 40 { "--object-format=sha256" } else { "--object-format=sha1" },
+        ])?;
+    }
+    let pulled = pull::as_branch(app, session, checkpoint, &dir, None).await?;
+    let pulled = pulled.ok_or_else(|| {
+        cannot(&doing)("it has files and is no repository").next("name a repository, or a new directory")
+    })?;
+    if is_new {
+        git(&["checkout", "--quiet", &pulled.branch])?;
+    }
+    let fields = json!({"session": session.id, "directory": dir.to_string_lossy(), "branch": pulled.branch, "commit": pulled.commit});
+    view::session::outcome(
+        app.output(),
+        KIND,
+        &format!("{} has branch {}", dir.display(), pulled.branch),
+        fields,
+    )
+}
+
+async fn to_directory(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<()> {
+    let unwritten =
+        |error| cannot(format!("export to {}", dir.display()))(error).next("name a new directory");
+    fs::create_dir(dir).map_err(unwritten)?;
+    fs::write(dir.join("session.json"), format!("{:#}\n", view::session::to_json(session)))
+        .map_err(unwritten)?;
+    fs::write(dir.join("conversation.txt"), view::session::transcript(&content.said, true))
+        .map_err(unwritten)?;
+    // The names come from a host.
+    let is_plain = |name: &str| Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+    for (name, text) in content.files.iter().filter(|(name, _)| is_plain(name)) {
+        let path = dir.join("transcripts").join(name);
+        path.parent()
+            .map_or(Ok(()), fs::create_dir_all)
+            .and_then(|()| fs::write(&path, text))
+            .map_err(unwritten)?;
+    }
+    if let Some((_, mark)) = content.marks.last() {
+        tree::restore(app, session, mark.checkpoint.clone(), &dir.join("tree")).await?;
+    }
+    let fields = json!({"session": session.id, "directory": dir.to_string_lossy()});
+    view::session::outcome(
+        app.output(),
+        KIND,
+        &format!("{} has session {}", dir.display(), session.name),
+        fields,
+    )
+}

@@ -1,0 +1,108 @@
+//! `sessions import`: a conversation of this machine becomes a resting session.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use stratavore_adapter::{Conversation, Reader};
+use stratavore_journal::trees::Trees;
+use stratavore_journal::{Begin, Record, Totals, names, remote};
+use uuid::Uuid;
+
+use crate::app::App;
+use crate::cmd::new;
+use crate::errors::{Exit, Failure, Result};
+use crate::session::store::Store;
+use crate::session::{self, cannot, tree, variable};
+use crate::{complete, view};
+
+/// Of the project's name in the session's, which has 63 at most.
+const PROJECT_BYTES_MAX: usize = 58;
+
+#[derive(Debug, Clone, Args)]
+pub(super) struct ImportArgs {
+    /// Id or file of a conversation of Claude Code or Codex; by default the newest of the directory.
+    #[arg(value_name = "ID|FILE")]
+    conversation: Option<String>,
+    /// By default the directory's name; it is made if it is missing.
+    #[arg(long, value_name = "PROJECT", add = complete::projects())]
+    project: Option<String>,
+    /// The directory that goes along, uncommitted work included.
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    from: PathBuf,
+    /// The conversation alone; it goes on in a clone of the project's directory.
+    #[arg(long)]
+    no_files: bool,
+}
+
+pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
+    let dir = if args.no_files {
+        args.from.canonicalize().map_err(cannot("find the directory"))?
+    } else {
+        tree::source(&args.from)?
+    };
+    let conversation =
+        Conversation::find(args.conversation.as_deref(), &variable, &dir).map_err(|error| {
+            Failure::new(Exit::NotFound, "there is no conversation to import")
+                .cause(error.to_string())
+                .next("stratavore sessions import --help")
+        })?;
+    let (kind, project) = (conversation.kind, args.project.map_or_else(|| new::name_of(&dir), Ok)?);
+    new::ensure(app, &project, &dir, 1, Some(kind)).await?;
+    let (id, at_ms) = (Uuid::new_v4().to_string(), tree::now_ms());
+    let begin = Begin {
+        at_ms,
+        created_at_ms: at_ms,
+        name: format!("{project:.PROJECT_BYTES_MAX$}-{id:.4}"),
+        project: project.clone(),
+        agent: kind.name().into(),
+        command: kind.default_command(),
+        workdir: crate::read::project_for_launch(app, &project).await?.unwrap_or_default().path,
+        tty: true,
+        ..Begin::default()
+    };
+    let mut journal = Vec::new();
+    Record::Begin(Box::new(begin)).write(&mut journal);
+    let totals = Totals { at_ms, ..write(&conversation, &mut journal) };
+    if !args.no_files {
+        let mark = tree::send(app, Trees { scope: &id, project: &project }, dir, totals.turns).await?;
+        Record::Checkpoint(Box::new(mark)).write(&mut journal);
+    }
+    [Record::Totals(totals), Record::End { cut: false, by_itself: true }]
+        .iter()
+        .for_each(|record| record.write(&mut journal));
+    remote::put(&Store::new(app, "send the conversation"), &names::journal(&id, 0), &journal).await?;
+    let session = session::adopted(app, &id).await?;
+    let next = format!("next: stratavore resume {}", session.name);
+    view::session::print(app.output(), &[session])?;
+    view::tell(&next);
+    Ok(())
+}
+
+fn write(conversation: &Conversation, journal: &mut Vec<u8>) -> Totals {
+    let (mut reader, mut turns) = (Reader::new(conversation.kind), 0);
+    for (file, bytes) in &conversation.files {
+        for text in String::from_utf8_lossy(bytes).lines() {
+            Record::Line { file: file.clone(), end: 0, text: text.into() }.write(journal);
+            reader
+                .read(file, text.as_bytes())
+                .into_iter()
+                .for_each(|said| Record::Said { role: said.role, text: said.text }.write(journal));
+            if std::mem::replace(&mut turns, reader.summary().turns) < turns {
+                Record::Turn(turns).write(journal);
+            }
+        }
+    }
+    let stratavore_adapter::Summary {
+        title, last_sentence, input_tokens, output_tokens, cache_tokens, ..
+    } = reader.summary();
+    Totals {
+        own_id: conversation.own_id.clone(),
+        title,
+        turns,
+        last_sentence,
+        input_tokens,
+        output_tokens,
+        cache_tokens,
+        ..Totals::default()
+    }
+}

@@ -1,0 +1,143 @@
+//! `sessions`: what each did, and what there is to do with one that need not run.
+
+mod diff;
+mod export;
+mod import;
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use stratavore_proto::v1::{DeleteSessionRequest, ListSessionsRequest, Session};
+
+use super::{OK, sure};
+use crate::app::App;
+use crate::args::Output;
+use crate::errors::Result;
+use crate::session::{self, content};
+use crate::view::json::{self, List};
+use crate::{client, complete, view};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SessionsArgs {
+    #[command(flatten)]
+    filter: Filter,
+    /// The same as `sessions show`.
+    #[arg(long, value_name = "SESSION", hide = true)]
+    show: Option<String>,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Clone, Args)]
+struct Filter {
+    /// Only of this project.
+    #[arg(long, value_name = "PROJECT", add = complete::projects())]
+    project: Option<String>,
+    /// Only these: pending, starting, running, working, waiting, idle, throttled, lost, failed, resting, found.
+    #[arg(long, value_name = "STATE", value_delimiter = ',')]
+    state: Vec<String>,
+    /// Only those with a message that has all these words.
+    #[arg(long, value_name = "WORDS", num_args = 1..)]
+    search: Vec<String>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum Action {
+    /// Show sessions.
+    List(Filter),
+    /// Everything about one.
+    Show {
+        /// Name, id or unique id prefix.
+        #[arg(value_name = "SESSION", add = complete::sessions())]
+        session: String,
+        /// With the conversation.
+        #[arg(long)]
+        transcript: bool,
+    },
+    /// What it has done to the files.
+    Diff(diff::DiffArgs),
+    /// Its transcript as the agent wrote it, or everything into a directory.
+    Export(export::ExportArgs),
+    /// Make a session of a conversation that was begun on this machine.
+    Import(import::ImportArgs),
+    /// Remove resting sessions from nodes, hosts, index and archive.
+    Delete {
+        #[arg(value_name = "SESSION", required = true, add = complete::sessions())]
+        sessions: Vec<String>,
+        /// Do not ask.
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
+    let shown = args.show.map(|session| Action::Show { session, transcript: false });
+    match args.action.or(shown).unwrap_or(Action::List(args.filter)) {
+        Action::List(filter) => list(app, filter).await?,
+        Action::Show { session, transcript } => show(app, &session, transcript).await?,
+        Action::Diff(args) => diff::run(app, args).await?,
+        Action::Export(args) => export::run(app, args).await?,
+        Action::Import(args) => import::run(app, args).await?,
+        Action::Delete { sessions, yes } => delete(app, &sessions, yes).await?,
+    }
+    OK
+}
+
+async fn list(app: &App, filter: Filter) -> Result<()> {
+    let states = filter.state.iter().map(|state| state.trim().to_lowercase()).collect();
+    let request = ListSessionsRequest {
+        project: filter.project.unwrap_or_default(),
+        states,
+        search: filter.search.join(" "),
+        page_token: String::new(),
+    };
+    let (sessions, more) = session::list(app, request).await?;
+    view::session::print(app.output(), &sessions)?;
+    if more > 0 {
+        view::tell(&format!("the store has {more} more: stratavore sessions --state found"));
+    }
+    Ok(())
+}
+
+async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
+    let session = session::get(app, name).await?;
+    let (mut item, mut text) = (view::session::to_json(&session), view::session::described(&session));
+    if with_transcript {
+        let said = content::read(app, &session, false).await?.said;
+        let late: Vec<_> =
+            content::late(app, &session).await?.into_iter().flat_map(|late| late.said).collect();
+        text += &view::session::transcript(&said, true);
+        if !late.is_empty() {
+            text += "\nlate: written by a host that was cut off, and no part of the conversation\n";
+            text += &view::session::transcript(&late, false);
+        }
+        item["transcript"] = json!(said);
+        item["late"] = late.iter().map(|said| json!({"role": said.role, "text": said.text})).collect();
+    }
+    match app.output() {
+        Output::Table => view::print(&text),
+        Output::Json => json::print(&List::new("SessionList", vec![item])),
+    }
+}
+
+async fn delete(app: &App, names: &[String], yes: bool) -> Result<()> {
+    let mut deleted = Vec::new();
+    for name in names {
+        let session = session::adopted(app, name).await?;
+        let told = session::summary(&session);
+        let question = format!(
+            "Delete {} for good, with {} turns and {} changed files? [y/N] ",
+            session.name, told.turns, told.files_changed
+        );
+        sure(app, yes || session.live, &question)?;
+        let call = async |channel, request_id| {
+            client::sessions(channel)
+                .delete_session(DeleteSessionRequest { request_id, session_id: session.id.clone() })
+                .await
+        };
+        app.client()?.mutate(&format!("delete {name}"), None, call).await?;
+        deleted.push(Session { state: "deleted".into(), ..session });
+    }
+    view::session::print(app.output(), &deleted)
+}

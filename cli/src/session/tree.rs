@@ -1,0 +1,121 @@
+//! Work trees between this machine and the store, through a vault that lasts for one command.
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use stratavore_checkpoint::{Checkpoint, Progress, Take, Vault};
+use stratavore_journal::progress::{Meter, Unit};
+use stratavore_journal::trees::Trees;
+use stratavore_journal::{Mark, Why};
+use stratavore_proto::v1::Session;
+use tempfile::TempDir;
+
+use super::cannot;
+use super::store::Store;
+use crate::app::App;
+use crate::errors::{Failure, Result};
+use crate::{filter, view};
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Scratch {
+    dir: TempDir,
+    pub(crate) vault: Vault,
+}
+
+impl Scratch {
+    pub(crate) fn new() -> Result<Self> {
+        let dir = TempDir::with_prefix("stratavore-").map_err(cannot("make a temporary directory"))?;
+        Ok(Self { vault: Vault::open(dir.path()).map_err(cannot("keep checkpoints on this machine"))?, dir })
+    }
+
+    /// Fetches what it lacks of a checkpoint.
+    pub(crate) async fn fetch(&self, app: &App, session: &Session, checkpoint: &Checkpoint) -> Result<()> {
+        let trees = Trees { scope: &session.id, project: &session.project };
+        trees.fetch(&Store::new(app, "fetch the files"), &self.vault, &self.vault.missing(checkpoint)).await
+    }
+
+    /// On another thread, so that Ctrl-C and the connection are attended to.
+    pub(crate) async fn work<T: Send + 'static>(
+        &self,
+        doing: &str,
+        work: impl FnOnce(&Vault, Progress<'_>) -> stratavore_checkpoint::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let dir = self.dir.path().to_owned();
+        let done = tokio::task::spawn_blocking(move || {
+            let meter = RefCell::new(Meter::default());
+            work(&Vault::open(&dir)?, &|step| {
+                meter
+                    .borrow_mut()
+                    .line(Instant::now(), step.what, Unit::Files, step.done, step.total)
+                    .inspect(|line| view::tell(line));
+            })
+        });
+        done.await.map_err(cannot(doing))?.map_err(cannot(doing))
+    }
+}
+
+/// The real path of a directory that may be sent.
+pub(crate) fn source(typed: &Path) -> Result<PathBuf> {
+    let refused = |why: String| {
+        Failure::usage(format!("{} cannot be sent", typed.display()))
+            .cause(why)
+            .next("name the directory of your project")
+    };
+    let real = typed.canonicalize().map_err(|error| refused(error.to_string()))?;
+    if !real.is_dir() {
+        return Err(refused("it is no directory".into()));
+    }
+    if std::env::home_dir()
+        .and_then(|home| home.canonicalize().ok())
+        .is_some_and(|home| home.starts_with(&real))
+    {
+        return Err(refused("it holds your home directory, with its keys and logins".into()));
+    }
+    Ok(real)
+}
+
+/// Stores a tree of this machine, uncommitted work included, as the beginning of a session.
+pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) -> Result<Mark> {
+    let (store, scratch) = (Store::new(app, "send the files"), Scratch::new()?);
+    let histories = trees.histories(&store).await?;
+    let doing = format!("read {}", tree.display());
+    let take = move |vault: &Vault, progress: Progress<'_>| {
+        vault.take(
+            &Take {
+                tree: &tree,
+                agent_dir: None,
+                agent_files: &[],
+                base: None,
+                last: None,
+                histories: &histories,
+                secrets: &[],
+            },
+            progress,
+        )
+    };
+    let taken = scratch.work(&doing, take).await?.ok_or_else(|| cannot(&doing)("it gave no checkpoint"))?;
+    trees.send(&store, &scratch.vault, &taken).await?;
+    tell_left_out(&taken.checkpoint);
+    Ok(Mark { turn, why: Why::Start, at_ms: now_ms(), checkpoint: taken.checkpoint })
+}
+
+/// Writes a checkpoint into a new directory.
+pub(crate) async fn restore(app: &App, session: &Session, checkpoint: Checkpoint, dir: &Path) -> Result<()> {
+    let (scratch, doing) = (Scratch::new()?, format!("write {}", dir.display()));
+    let dir = std::path::absolute(dir).map_err(cannot(&doing))?;
+    scratch.fetch(app, session, &checkpoint).await?;
+    tell_left_out(&checkpoint);
+    scratch.work(&doing, move |vault, progress| vault.restore(&checkpoint, &dir, progress)).await
+}
+
+pub(crate) fn tell_left_out(checkpoint: &Checkpoint) {
+    if !checkpoint.left_out.is_empty() {
+        view::tell(&filter::one_line(&format!("left out: {}", checkpoint.left_out.join(", "))));
+    }
+}
+
+pub(crate) fn now_ms() -> u64 {
+    jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
+}

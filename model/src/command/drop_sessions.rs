@@ -1,0 +1,49 @@
+//! Takes rows of sessions out of the state (P26). Their objects are not touched (S3).
+
+use uuid::Uuid;
+
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::reply::Reply;
+use crate::row::RowKey;
+use crate::session::SessionRecord;
+use crate::state::State;
+use crate::time::DAY_MS;
+use crate::tx::Tx;
+
+const REST_MS: u64 = 30 * DAY_MS;
+
+/// Proposed by the leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DropSessions {
+    /// The store has taken their deletion.
+    pub deleted: Vec<Uuid>,
+    /// See [`Self::has_rested`].
+    pub rested: Vec<Uuid>,
+}
+
+impl DropSessions {
+    /// Whether it has rested for thirty days, and the store alone can tell what it is.
+    #[must_use]
+    pub fn has_rested(session: &SessionRecord, state: &State) -> bool {
+        !session.deleted
+            && session.active_at < state.clock().age.minus(REST_MS)
+            && session.owner(state).is_none()
+            && session.awaited_origin().is_none()
+    }
+}
+
+impl Body for DropSessions {
+    const NAME: &'static str = "drop_sessions";
+    const WHO: Who = Who::Cluster;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let state = tx.state();
+        let row = |id: &Uuid| state.session(*id);
+        let deleted = self.deleted.iter().filter_map(row).filter(|session| session.deleted);
+        let rested = self.rested.iter().filter_map(row).filter(|session| Self::has_rested(session, state));
+        let gone: Vec<Uuid> = deleted.chain(rested).map(|session| session.id).collect();
+        gone.into_iter().for_each(|id| tx.remove(RowKey::Session(id)));
+        Ok(Success::done(Reply::Done))
+    }
+}

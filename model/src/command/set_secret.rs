@@ -1,0 +1,82 @@
+//! `stratavore secrets set` and `remove`.
+
+use crate::audit::Arguments;
+use crate::cluster::SecretBytes;
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::id::ProjectName;
+use crate::limits::bounded;
+use crate::query::known_project;
+use crate::reply::{Code, Rejected, Reply};
+use crate::row::RowKey;
+use crate::secret::{SecretRecord, holder};
+use crate::tx::Tx;
+
+/// Of all names and values of one holder: they go with each order to start.
+const BYTES_MAX: usize = 32 * 1024;
+
+/// Sets or removes a secret of the caller, or of a project.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetSecret {
+    pub project: Option<ProjectName>,
+    pub name: String,
+    /// None removes it.
+    pub value: Option<SecretBytes>,
+}
+
+impl Body for SetSecret {
+    const NAME: &'static str = "set_secret";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    /// Without the value: an export shows this hash, and short values can be guessed.
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(&(&self.project, self.is_name().then_some(&self.name), self.value.is_some()))
+    }
+
+    fn project(&self) -> Option<&ProjectName> {
+        self.project.as_ref()
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        // What is no name may be NAME=VALUE.
+        audit.words("name", self.is_name().then_some(&self.name));
+        audit.add("removed", self.value.is_none());
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        if !self.is_name() {
+            let message = "the name of a secret has letters, digits and _, and begins with no digit";
+            return Err(Rejected::bad_argument("name", message, "for example ANTHROPIC_API_KEY"));
+        }
+        if let Some(project) = &self.project {
+            known_project(tx.state(), project)?;
+        }
+        let (holder, name) = (holder(tx.actor, self.project.as_ref()), self.name.clone());
+        let Some(value) = self.value.clone() else {
+            if !tx.state().secrets_of(holder.clone()).any(|secret| secret.name == name) {
+                let message = format!("{holder} has no secret {}", bounded(&name));
+                return Err(Rejected::new(Code::SecretNotFound, message, "stratavore secrets list"));
+            }
+            tx.remove(RowKey::Secret(holder, name));
+            return Ok(Success::done(Reply::Done));
+        };
+        if !std::str::from_utf8(value.reveal()).is_ok_and(|text| !text.is_empty() && !text.contains('\0')) {
+            return Err(Rejected::bad_argument("value", "the value is empty or no text", "give it again"));
+        }
+        tx.put(SecretRecord { holder: holder.clone(), name, secret_value: value, set_at: tx.now() }.into());
+        let all = tx.state().secrets_of(holder.clone());
+        if all.map(|secret| secret.name.len() + secret.secret_value.reveal().len()).sum::<usize>() > BYTES_MAX
+        {
+            let message = format!("the secrets of {holder} would take more than {BYTES_MAX} bytes");
+            return Err(Rejected::bad_argument("value", message, "remove some, or keep large ones in files"));
+        }
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+impl SetSecret {
+    fn is_name(&self) -> bool {
+        self.name.starts_with(|first: char| !first.is_ascii_digit())
+            && self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    }
+}

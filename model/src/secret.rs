@@ -1,0 +1,35 @@
+//! Secrets: variables that the runners of one person, or of one project, have.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::cluster::SecretBytes;
+use crate::id::ProjectName;
+use crate::identity::Actor;
+use crate::state::State;
+use crate::time::Millis;
+
+/// A secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SecretRecord {
+    /// See [`holder`].
+    pub holder: String,
+    pub name: String,
+    pub secret_value: SecretBytes,
+    pub set_at: Millis,
+}
+
+/// Whose a secret is: the project's if one is named, else the person's.
+#[must_use]
+pub fn holder(person: &Actor, project: Option<&ProjectName>) -> String {
+    project.map_or_else(|| person.to_string(), |project| format!("project:{project}"))
+}
+
+/// What a person's runner in a project gets, by name. The person's own come before the project's.
+#[must_use]
+pub fn variables(state: &State, person: &Actor, project: &ProjectName) -> BTreeMap<String, String> {
+    let all = state.secrets_of(holder(person, Some(project))).chain(state.secrets_of(holder(person, None)));
+    all.map(|secret| (secret.name.clone(), String::from_utf8_lossy(secret.secret_value.reveal()).into()))
+        .collect()
+}

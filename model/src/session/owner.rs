@@ -1,0 +1,136 @@
+//! S1: how a runner gets a session, and what the runner's end means for it.
+
+use std::sync::Arc;
+
+use uuid::Builder;
+
+use super::{SessionRecord, SessionSpec, Summary, Workspace, known, of_runner};
+use crate::canonical;
+use crate::event::EventKind;
+use crate::id::ProjectName;
+use crate::lifecycle::{HOST_FENCED, HOST_REBOOTED};
+use crate::reply::{Code, Rejected};
+use crate::runner::{RunnerRecord, RunnerSpec};
+use crate::state::State;
+use crate::tx::Tx;
+
+/// A session under which so many hosts die within [`LOSSES_MS`] may be what kills them.
+const LOSSES_MAX: usize = 3;
+const LOSSES_MS: u64 = 60 * 60 * 1000;
+/// Reason of the runner of such a session.
+pub(crate) const LOST_THREE_HOSTS: &str = "lost_three_hosts";
+const NAME_BYTES_MAX: usize = 128;
+const MESSAGE_BYTES_MAX: usize = 16 * 1024;
+
+/// Checks the session of a launch of `count` runners, and decides where they work.
+pub(crate) fn complete(
+    state: &State,
+    project: &ProjectName,
+    spec: &mut RunnerSpec,
+    count: usize,
+) -> Result<(), Rejected> {
+    let Some(wanted) = spec.session.as_deref_mut() else { return Ok(()) };
+    let scope = wanted.origin.as_ref().map(|origin| &origin.scope);
+    let longest =
+        [&wanted.agent, &wanted.needs, &wanted.home].into_iter().chain(scope).map(String::len).max();
+    if longest > Some(NAME_BYTES_MAX) || wanted.message.len() > MESSAGE_BYTES_MAX {
+        let message =
+            format!("a name has over {NAME_BYTES_MAX} bytes, or the message over {MESSAGE_BYTES_MAX}");
+        return Err(Rejected::bad_argument("spec.session", message, "put long text into a file"));
+    }
+    if wanted.resumes {
+        if count > 1 {
+            return Err(Rejected::bad_argument("count", "a session has one owner", "fork it for more"));
+        }
+        let session = known(state, wanted.id)?;
+        session.check_rests(state)?;
+        if session.project != *project {
+            let message = format!("session {} is of project {}", session.name, session.project);
+            return Err(Rejected::bad_argument("project", message, "resume it there"));
+        }
+        wanted.origin = session.spec.session.as_ref().and_then(|before| before.origin.clone());
+    }
+    let works_there = |session: &SessionRecord| {
+        let in_place = |other: &SessionSpec| matches!(other.workspace, Workspace::Auto | Workspace::Path);
+        session.spec.workdir == spec.workdir
+            && session.spec.session.as_deref().is_some_and(in_place)
+            && session.owner(state).is_some()
+    };
+    if wanted.workspace == Workspace::Auto
+        && (count > 1 || wanted.origin.is_some() || state.sessions().any(works_there))
+    {
+        wanted.workspace = Workspace::Worktree;
+    }
+    Ok(())
+}
+
+/// Makes a runner that is being launched the owner of its session, if it asks for one.
+pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
+    let Some(wanted) = runner.spec.session.as_deref() else { return runner };
+    let before = tx.state().session(wanted.id).filter(|_| wanted.resumes).cloned();
+    let hash = canonical::hash(&(wanted.id, runner.id));
+    let made = Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid();
+    let id = if wanted.resumes { wanted.id } else { made };
+    let kind = if wanted.resumes { EventKind::SessionResumed } else { EventKind::SessionCreated };
+    let mut spec = RunnerSpec {
+        session: Some(Box::new(SessionSpec { id, ..wanted.clone() })),
+        ..(*runner.spec).clone()
+    };
+    // `resume --host` says where it goes on now, and does not bind a session that was free.
+    let wish = runner.pinned;
+    if before.as_ref().is_some_and(|before| before.spec.host.is_empty()) {
+        (runner.pinned, spec.host) = (None, String::new());
+    }
+    runner.spec = Arc::new(spec);
+    let now = tx.now();
+    let (created_by, created_at, joint, summary) = match before {
+        Some(before) => (before.created_by, before.created_at, before.joint, before.summary),
+        None => (tx.actor.clone(), now, None, Summary::default()),
+    };
+    let session = SessionRecord {
+        id,
+        name: runner.name.clone(),
+        project: runner.project.clone(),
+        spec: Arc::clone(&runner.spec),
+        created_by,
+        runner: Some(runner.id),
+        joint,
+        wish,
+        summary,
+        created_at,
+        active_at: now,
+        losses: Vec::new(),
+        deleted: false,
+    };
+    tx.session_event(kind, &session);
+    tx.put(session.into());
+    runner
+}
+
+/// Refuses to start an ended runner again whose session has gone on without it.
+pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(), Rejected> {
+    match &runner.spec.session {
+        Some(wanted) if of_runner(state, runner).is_none() => {
+            let message =
+                format!("the session of runner {} has had another runner since, or is gone", runner.id);
+            Err(Rejected::new(Code::SessionOwned, message, format!("stratavore resume {}", wanted.id)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Notes the end of an epoch; false when the session must not go on by itself.
+pub(crate) fn may_go_on(tx: &mut Tx<'_>, runner: &RunnerRecord, reason: &str) -> bool {
+    let Some(mut session) = of_runner(tx.state(), runner).cloned() else { return true };
+    let now = tx.now();
+    let died = [HOST_FENCED, HOST_REBOOTED].contains(&reason);
+    session.losses.retain(|at| now.since(*at) < LOSSES_MS);
+    session.losses.extend(died.then_some(now));
+    session.active_at = now;
+    let goes_on = session.losses.len() < LOSSES_MAX;
+    if !goes_on {
+        session.losses.clear();
+    }
+    tx.put(session.into());
+    goes_on
+}

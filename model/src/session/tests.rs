@@ -1,0 +1,169 @@
+use super::*;
+use crate::command::{
+    Command, DeleteSession, DropSessions, JoinSession, MoveSession, NotePrograms, NoteSessions, SessionNote,
+    SetSecret,
+};
+use crate::lab::{Lab, admin};
+use crate::runner::OnDisconnect;
+use crate::{SecretBytes, secret};
+
+const NEEDS: &str = "program:claude";
+
+fn host(lab: &mut Lab, name: &str) -> HostId {
+    let host = lab.host(name, 10);
+    lab.as_host(host, Command::NotePrograms(NotePrograms { host, features: vec![NEEDS.into()] })).unwrap();
+    host
+}
+
+fn farm() -> (Lab, HostId, HostId) {
+    let mut lab = Lab::new();
+    lab.create_project("web", 10).unwrap();
+    let (a, b) = (host(&mut lab, "a"), host(&mut lab, "b"));
+    lab.lease_bounded(a).unwrap();
+    (lab, a, b)
+}
+
+fn launch(lab: &mut Lab, resumed: Option<Uuid>) -> Result<(RunnerId, Uuid), Rejected> {
+    let mut launch = lab.launch_command("web", 1);
+    let wanted = SessionSpec {
+        id: resumed.unwrap_or_default(),
+        resumes: resumed.is_some(),
+        needs: NEEDS.into(),
+        ..Default::default()
+    };
+    (launch.spec.session, launch.spec.on_disconnect) = (Some(Box::new(wanted)), OnDisconnect::Stop);
+    let runner = launch.ids[0];
+    lab.user(Command::Launch(launch))?;
+    Ok((runner, of_runner(&lab.state, lab.state.runner(runner).unwrap()).unwrap().id))
+}
+
+fn die(lab: &mut Lab, host: HostId, runner: RunnerId) {
+    lab.unreachable(host).unwrap();
+    lab.fence(host, 1_000_000, &[runner]).unwrap();
+}
+
+fn join(lab: &mut Lab, session: Uuid, epoch: Epoch, offset: u64) -> Result<(), Rejected> {
+    lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: Some(Point { epoch: 0, offset }) }))
+        .map(drop)
+}
+
+#[test]
+fn s1_a_session_has_one_owner_until_nothing_of_it_is_left() {
+    let (mut lab, a, b) = farm();
+    let (first, session) = launch(&mut lab, None).unwrap();
+    let refusal = |lab: &mut Lab| launch(lab, Some(session)).unwrap_err();
+    lab.assign(first, a).unwrap();
+    assert_eq!(refusal(&mut lab).code, Code::SessionOwned);
+    die(&mut lab, a, first);
+    assert_eq!(refusal(&mut lab).code, Code::SessionOwned, "between the fence and the next placement");
+    lab.assign(first, b).unwrap();
+    lab.unreachable(b).unwrap();
+    lab.kill(&[first], true).unwrap();
+    let next = refusal(&mut lab).next;
+    assert!(
+        ["wait", "fork", "declare-dead"].iter().all(|way| next.contains(way)),
+        "kill --force settles nothing: {next}"
+    );
+    lab.fence(b, 1_000_000, &[first]).unwrap();
+    let (second, same) = launch(&mut lab, Some(session)).unwrap();
+    assert_eq!(
+        (same, &lab.state.runner(second).unwrap().name),
+        (session, &lab.state.runner(first).unwrap().name)
+    );
+    lab.kill(&[second], false).unwrap();
+    assert_eq!(lab.restart(first).unwrap_err().code, Code::SessionOwned, "the old runner is no way in");
+}
+
+#[test]
+fn s2_the_first_joint_of_an_epoch_counts_and_an_older_epoch_changes_nothing() {
+    let (mut lab, a, b) = farm();
+    let (runner, session) = launch(&mut lab, None).unwrap();
+    let old = lab.assign(runner, a).unwrap();
+    die(&mut lab, a, runner);
+    let new = lab.assign(runner, b).unwrap();
+    join(&mut lab, session, new, 100).unwrap();
+    join(&mut lab, session, new, 200).unwrap();
+    assert_eq!(join(&mut lab, session, old, 300).unwrap_err().code, Code::Fenced);
+    for (host, epoch, turns) in [(b, new, 1), (a, old, 7), (a, new, 8)] {
+        let notes = vec![SessionNote {
+            session,
+            epoch,
+            summary: Summary { turns, tree: "/t".into(), ..Default::default() },
+        }];
+        lab.as_host(host, Command::NoteSessions(NoteSessions { host, notes })).unwrap();
+    }
+    let row = lab.state.session(session).unwrap();
+    assert_eq!(
+        (row.joint.unwrap().after.unwrap().offset, row.summary.turns, row.summary.apart),
+        (100, 1, true)
+    );
+}
+
+#[test]
+fn s3_a_deletion_stays_in_the_state_until_the_store_has_it() {
+    let (mut lab, ..) = farm();
+    let (runner, session) = launch(&mut lab, None).unwrap();
+    let delete = Command::DeleteSession(DeleteSession { session });
+    assert_eq!(lab.user(delete.clone()).unwrap_err().code, Code::SessionOwned);
+    lab.kill(&[runner], false).unwrap();
+    let drop = Command::DropSessions(DropSessions { deleted: vec![session], rested: vec![session] });
+    lab.system(drop.clone()).unwrap();
+    lab.user(delete).expect("neither deleted nor old, so it is still there");
+    assert!(lab.state.session(session).unwrap().deleted);
+    assert_eq!(launch(&mut lab, Some(session)).unwrap_err().code, Code::SessionNotFound);
+    lab.system(drop).unwrap();
+    assert!(lab.state.session(session).is_none());
+}
+
+#[test]
+fn a_session_rests_after_three_hosts_have_died_under_it_in_an_hour() {
+    for (between_ms, state) in [(60_000, "failed"), (40 * 60_000, "pending")] {
+        let (mut lab, a, b) = farm();
+        let (runner, session) = launch(&mut lab, None).unwrap();
+        for host in [a, b, host(&mut lab, "c")] {
+            lab.pass(between_ms);
+            lab.assign(runner, host).unwrap();
+            die(&mut lab, host, runner);
+        }
+        assert_eq!(lab.state.session(session).unwrap().shown_state(&lab.state), state);
+    }
+}
+
+#[test]
+fn the_second_session_in_a_directory_gets_a_worktree_and_none_goes_where_its_program_is_not() {
+    let (mut lab, a, _) = farm();
+    let both = [(); 2].map(|()| launch(&mut lab, None).unwrap());
+    let workspaces =
+        both.map(|(_, id)| lab.state.session(id).unwrap().spec.session.as_ref().unwrap().workspace);
+    assert_eq!(workspaces, [Workspace::Auto, Workspace::Worktree]);
+    let ((runner, session), bare) = (both[0], lab.host("bare", 10));
+    assert!(lab.assign(runner, bare).is_err());
+    lab.assign(runner, a).unwrap();
+    assert_eq!(
+        lab.user(Command::MoveSession(MoveSession { session, host: "bare".into() })).unwrap_err().code,
+        Code::NoHost
+    );
+}
+
+#[test]
+fn a_secret_is_for_its_person_or_its_project_and_in_no_event() {
+    let (mut lab, ..) = farm();
+    let (web, other): (ProjectName, ProjectName) = ("web".parse().unwrap(), "web-2".parse().unwrap());
+    for (project, name, value) in [
+        (None, "KEY", "own-value"),
+        (Some(web.clone()), "KEY", "shared-value"),
+        (None, "KEY=typed-value", "x"),
+    ] {
+        let set = SetSecret { project, name: name.into(), value: Some(SecretBytes::new(value.into())) };
+        let outcome = lab.apply(admin(), None, Command::SetSecret(set));
+        assert!(!format!("{outcome:?}").contains("-value"), "{outcome:?}");
+    }
+    let stranger = Actor::User("admin2".parse().unwrap());
+    let of = |person: &Actor, project| {
+        secret::variables(&lab.state, person, project).into_values().collect::<String>()
+    };
+    assert_eq!(
+        [of(&admin(), &web), of(&stranger, &web), of(&stranger, &other)],
+        ["own-value", "shared-value", ""]
+    );
+}

@@ -1,0 +1,205 @@
+//! `SessionService`, but for the tunnel, which is in `terminal`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use stratavore_journal::{Remote, names};
+use stratavore_model::command::{AdoptSession, DeleteSession, MoveSession};
+use stratavore_model::session::{STATES, not_found, resolve};
+use stratavore_model::{Actor, Code, Command, Rejected, SessionRecord, State};
+use stratavore_proto::v1::store_request::Verb;
+use stratavore_proto::v1::{
+    AdoptSessionRequest, AdoptSessionResponse, DeleteSessionRequest, DeleteSessionResponse,
+    GetSessionRequest, GetSessionResponse, ListSessionsRequest, ListSessionsResponse, MoveSessionRequest,
+    MoveSessionResponse, Session, StoreRequest, StoreResponse,
+};
+use uuid::Uuid;
+
+use crate::api::Api;
+use crate::api::caller::{Authorized, Operate};
+use crate::api::error::ApiError;
+use crate::convert::session::{id_of, to_proto};
+
+const PAGE_MAX: usize = 500;
+/// Found sessions of a page: each takes three reads.
+const FOUND_MAX: usize = 50;
+/// Rows are listed while the store does not answer.
+const STORE_PATIENCE: Duration = Duration::from_secs(1);
+const HITS_MAX: usize = 1000;
+const FOUND: &str = "found";
+
+impl Api {
+    pub(crate) async fn list_sessions(
+        &self,
+        _: Authorized<Operate>,
+        request: ListSessionsRequest,
+    ) -> Result<ListSessionsResponse, ApiError> {
+        self.fresh(None).await?;
+        if let Some(wrong) =
+            request.states.iter().find(|state| *state != FOUND && !STATES.contains(&state.as_str()))
+        {
+            let next = format!("use one of {}, {FOUND}", STATES.join(", "));
+            return Err(Rejected::bad_argument(
+                "states",
+                format!("{wrong:?} is no state of a session"),
+                next,
+            )
+            .into());
+        }
+        let mut response = ListSessionsResponse::default();
+        let (mut candidates, more_found) = self.candidates(&request).await?;
+        response.more_found = u32::try_from(more_found).unwrap_or(u32::MAX);
+        let mut found = 0;
+        for (id, excerpt) in candidates.split_off(&request.page_token.parse().unwrap_or_default()) {
+            if response.sessions.len() == PAGE_MAX || found == FOUND_MAX {
+                response.next_page_token = id.to_string();
+                break;
+            }
+            let mut row = self.raft.read(|state| state.session(id).cloned());
+            if row.is_none() {
+                (row, found) = (self.sessions.found(id).await?, found + 1);
+            }
+            let Some(row) = row.filter(|row| !row.deleted) else { continue };
+            let session = Session { excerpt, ..self.raft.read(|state| to_proto(&row, state)) };
+            if (request.project.is_empty() || request.project == session.project)
+                && (request.states.is_empty() || request.states.contains(&session.state))
+            {
+                response.sessions.push(session);
+            }
+        }
+        Ok(response)
+    }
+
+    /// Who may be meant, with what a search has hit; and how many found ones are left out.
+    async fn candidates(
+        &self,
+        request: &ListSessionsRequest,
+    ) -> Result<(BTreeMap<Uuid, String>, usize), ApiError> {
+        if !request.search.trim().is_empty() {
+            let hits = self.sessions.used().await?.search(&request.search, HITS_MAX).await?;
+            return Ok((
+                hits.into_iter().filter_map(|hit| Some((hit.scope.parse().ok()?, hit.excerpt))).collect(),
+                0,
+            ));
+        }
+        let (mut ids, mut more) = (Vec::new(), 0);
+        if request.states.iter().any(|state| state == FOUND) {
+            ids = self.sessions.found_ids().await?;
+        } else if request.states.is_empty()
+            && let Ok(Ok(found)) = tokio::time::timeout(STORE_PATIENCE, self.sessions.found_ids()).await
+        {
+            (more, ids) = if found.len() > FOUND_MAX { (found.len(), Vec::new()) } else { (0, found) };
+        }
+        self.raft.read(|state| ids.extend(state.sessions().map(|session| session.id)));
+        Ok((ids.into_iter().map(|id| (id, String::new())).collect(), more))
+    }
+
+    pub(crate) async fn get_session(
+        &self,
+        _: Authorized<Operate>,
+        request: GetSessionRequest,
+    ) -> Result<GetSessionResponse, ApiError> {
+        self.fresh(None).await?;
+        let row = match self.raft.read(|state| resolve(state, &request.session).cloned()) {
+            Err(unknown) if unknown.code == Code::SessionNotFound => {
+                self.find(&request.session).await?.ok_or(unknown)?
+            }
+            known => known?,
+        };
+        Ok(GetSessionResponse { session: Some(self.raft.read(|state| to_proto(&row, state))) })
+    }
+
+    /// A found session by a unique beginning of its id; among few also by its name.
+    async fn find(&self, text: &str) -> Result<Option<SessionRecord>, ApiError> {
+        let ids = self.sessions.found_ids().await?;
+        let begun: Vec<_> =
+            ids.iter().filter(|id| !text.is_empty() && id.to_string().starts_with(text)).collect();
+        if let [only] = begun[..] {
+            return self.sessions.found(*only).await;
+        }
+        let mut named = Vec::new();
+        if ids.len() <= FOUND_MAX {
+            for id in ids {
+                named.extend(self.sessions.found(id).await?.filter(|row| row.name.as_str() == text));
+            }
+        }
+        Ok(named.into_iter().max_by_key(|row| row.active_at))
+    }
+
+    pub(crate) async fn adopt_session(
+        &self,
+        who: Authorized<Operate>,
+        request: AdoptSessionRequest,
+    ) -> Result<AdoptSessionResponse, ApiError> {
+        let id = id_of(&request.session_id)?;
+        let mut session = self.sessions.found(id).await?.ok_or_else(|| not_found(&request.session_id))?;
+        // An imported one names nobody.
+        if session.created_by == Actor::System {
+            session.created_by = who.actor().clone();
+        }
+        let show = |state: &State, _: &_| {
+            Some(AdoptSessionResponse { session: Some(to_proto(state.session(id)?, state)) })
+        };
+        self.mutate(
+            &who,
+            &request.request_id,
+            Ok(Command::AdoptSession(Box::new(AdoptSession { session }))),
+            show,
+        )
+        .await
+    }
+
+    pub(crate) async fn move_session(
+        &self,
+        who: Authorized<Operate>,
+        request: MoveSessionRequest,
+    ) -> Result<MoveSessionResponse, ApiError> {
+        let command =
+            Command::MoveSession(MoveSession { session: id_of(&request.session_id)?, host: request.host });
+        self.mutate(&who, &request.request_id, self.if_finalized(command), |_, _| {
+            Some(MoveSessionResponse {})
+        })
+        .await
+    }
+
+    pub(crate) async fn delete_session(
+        &self,
+        who: Authorized<Operate>,
+        request: DeleteSessionRequest,
+    ) -> Result<DeleteSessionResponse, ApiError> {
+        let command = Command::DeleteSession(DeleteSession { session: id_of(&request.session_id)? });
+        self.mutate(&who, &request.request_id, self.if_finalized(command), |_, _| {
+            Some(DeleteSessionResponse {})
+        })
+        .await
+    }
+
+    /// People read everything, and write what a session begins with.
+    pub(crate) async fn use_store(
+        &self,
+        _: Authorized<Operate>,
+        request: StoreRequest,
+    ) -> Result<StoreResponse, ApiError> {
+        self.serves()?;
+        let key = request.key.clone().unwrap_or_default();
+        let is_new = |id| self.raft.read(|state| state.session(id).is_none());
+        let is_shared =
+            [names::PACK, names::HISTORY, names::HOME].iter().any(|kind| key.file.starts_with(kind));
+        let may_write = key.epoch == 0
+            && (key.scope.starts_with(names::SEED)
+                || (key.scope.starts_with(names::PROJECT) && is_shared)
+                || key.scope.parse().is_ok_and(is_new));
+        match request.verb {
+            Some(Verb::Append(_)) if may_write => {}
+            Some(Verb::Append(_) | Verb::Discard(_)) => {
+                return Err(ApiError::Denied("only its hosts write to a session".into()));
+            }
+            _ => {}
+        }
+        self.sessions.call(request).await
+    }
+
+    pub(super) fn if_finalized(&self, command: Command) -> Result<Command, Rejected> {
+        self.raft.read(crate::sessions::check_version).map(|()| command)
+    }
+}

@@ -1,0 +1,89 @@
+//! `sessions`: the store, its archive, and how long sessions wait for a silent host.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use stratavore_store::ArchiveConfig;
+
+use crate::config::Problem;
+use crate::config::secret::Secret;
+
+const BYTES_MIN: u64 = 1 << 20;
+
+/// Section `sessions`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Sessions {
+    /// How long a session lives on a host without contact; at most `lease.hold_max_ms`.
+    pub hold: String,
+    /// Sessions that have rested so long are deleted; empty = never.
+    pub keep: String,
+    /// Of the store on this node.
+    pub bytes_max: u64,
+    /// `s3://bucket/prefix`, `gs://`, `az://` or `file://`; empty = none.
+    pub archive: String,
+    /// Of S3. What is empty comes from the provider's usual environment variables.
+    pub archive_endpoint: String,
+    pub archive_region: String,
+    pub archive_access_key: Secret,
+    pub archive_secret_key: Secret,
+}
+
+impl Default for Sessions {
+    fn default() -> Self {
+        Self {
+            hold: "10m".into(),
+            keep: String::new(),
+            bytes_max: 100 << 30,
+            archive: String::new(),
+            archive_endpoint: String::new(),
+            archive_region: String::new(),
+            archive_access_key: Secret::default(),
+            archive_secret_key: Secret::default(),
+        }
+    }
+}
+
+impl Sessions {
+    pub(crate) fn hold_ms(&self) -> Option<u64> {
+        millis(&self.hold)
+    }
+
+    pub(crate) fn keep_ms(&self) -> Option<u64> {
+        millis(&self.keep)
+    }
+
+    pub(crate) fn archive(&self) -> Option<ArchiveConfig> {
+        let options = [
+            ("endpoint", self.archive_endpoint.as_str()),
+            ("allow_http", if self.archive_endpoint.starts_with("http://") { "true" } else { "" }),
+            ("region", &self.archive_region),
+            ("access_key_id", self.archive_access_key.reveal()),
+            ("secret_access_key", self.archive_secret_key.reveal()),
+        ];
+        let given = options.into_iter().filter(|(_, value)| !value.is_empty());
+        let options = given.map(|(name, value)| (name.into(), value.into())).collect();
+        (!self.archive.is_empty()).then(|| ArchiveConfig { url: self.archive.clone(), options })
+    }
+
+    pub(crate) fn validate(&self) -> Vec<Problem> {
+        let no_length =
+            |key, text: &str| Problem::new(key, format!("{text:?} is no length of time like 10m or 90d"));
+        let small =
+            || Problem::new("sessions.bytes_max", format!("{} is less than {BYTES_MIN}", self.bytes_max));
+        let archive = self.archive().and_then(|archive| archive.check().err());
+        let problems = [
+            self.hold_ms().is_none().then(|| no_length("sessions.hold", &self.hold)),
+            (!self.keep.is_empty() && self.keep_ms().is_none())
+                .then(|| no_length("sessions.keep", &self.keep)),
+            (self.bytes_max < BYTES_MIN).then(small),
+            archive.map(|error| Problem::new("sessions.archive", error.to_string())),
+        ];
+        problems.into_iter().flatten().collect()
+    }
+}
+
+fn millis(text: &str) -> Option<u64> {
+    let length = humantime::parse_duration(text).ok().filter(|length| *length > Duration::ZERO)?;
+    u64::try_from(length.as_millis()).ok()
+}

@@ -1,0 +1,58 @@
+//! The table `sessions`. Nothing that was said is in it: `transcript` names where that is in the store.
+
+use std::collections::BTreeSet;
+
+use sqlx::PgConnection;
+use stratavore_model::{EventKind, Millis, RecordedEvent, SessionRecord, State};
+
+use crate::history::sql;
+
+/// What one transaction changes.
+#[derive(Debug, Default)]
+pub(crate) struct SessionRows {
+    /// With whether a runner owns it.
+    present: Vec<(SessionRecord, bool)>,
+    deleted: Vec<String>,
+}
+
+impl SessionRows {
+    /// Those that the events concern.
+    pub(crate) fn of(state: &State, events: &[RecordedEvent]) -> Self {
+        let id = |event: &RecordedEvent| match event.kind.as_str().starts_with("session.") {
+            true => event.reason.parse().ok(),
+            false => Some(state.runner(event.runner?)?.spec.session.as_ref()?.id),
+        };
+        let ids: BTreeSet<_> = events.iter().filter_map(id).collect();
+        let deleted = events.iter().filter(|event| event.kind == EventKind::SessionDeleted);
+        let deleted = deleted.map(|event| event.reason.clone()).collect();
+        Self { deleted, ..Self::with(state, ids.into_iter().filter_map(|id| state.session(id))) }
+    }
+
+    /// These.
+    pub(crate) fn with<'a>(state: &State, sessions: impl Iterator<Item = &'a SessionRecord>) -> Self {
+        let present =
+            sessions.filter(|row| !row.deleted).map(|row| (row.clone(), row.owner(state).is_some()));
+        Self { present: present.collect(), deleted: Vec::new() }
+    }
+
+    pub(crate) async fn write(&self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
+        let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+        // A found session has the time that its journal claims; Postgres refuses what is beyond its calendar.
+        let time = |at: Millis| number(at.0.min(1 << 47));
+        let rows = || self.present.iter();
+        if !self.present.is_empty() {
+            let query = sqlx::query(sql::UPSERT_SESSIONS)
+                .bind(rows().map(|(row, _)| row.id.to_string()).collect::<Vec<_>>())
+                .bind(rows().map(|(row, _)| row.project.to_string()).collect::<Vec<_>>())
+                .bind(rows().map(|(row, _)| row.runner.map(|id| id.to_string())).collect::<Vec<_>>())
+                .bind(rows().map(|(row, _)| time(row.created_at)).collect::<Vec<_>>())
+                .bind(rows().map(|(row, live)| (!live).then(|| time(row.active_at))).collect::<Vec<_>>())
+                .bind(rows().map(|(row, _)| number(row.summary.tokens())).collect::<Vec<_>>());
+            query.execute(&mut *connection).await?;
+        }
+        if !self.deleted.is_empty() {
+            sqlx::query(sql::DELETE_SESSIONS).bind(&self.deleted).execute(connection).await?;
+        }
+        Ok(())
+    }
+}

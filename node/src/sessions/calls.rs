@@ -1,0 +1,261 @@
+//! What hosts ask about sessions, and what they may: a host reads a session while it is placed there, and writes only
+//! into epochs that were.
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use stratavore_journal::{Remote, conversation, names};
+use stratavore_model::command::{NotePrograms, NoteSessions, SessionNote};
+use stratavore_model::{Actor, Command, Epoch, HostId, State, secret};
+use stratavore_proto::frame::{self, FrameReader};
+use stratavore_proto::v1::host_call::Call;
+use stratavore_proto::v1::store_request::Verb;
+use stratavore_proto::v1::{self, HostAnswer, HostCall, StoreRequest};
+use stratavore_store::Error;
+use uuid::Uuid;
+
+use super::{Sessions, check_version};
+use crate::api::error::{ApiError, Kind, Refusal};
+use crate::convert::{id, session};
+
+/// Calls of one host at a time, once it has made one: QUIC keeps room for each, and most hosts of a large farm are idle.
+const CALLS_MAX: u32 = 64;
+
+/// One epoch of a session on a host.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stay {
+    pub(super) host: HostId,
+    pub(super) session: Uuid,
+    pub(super) epoch: Epoch,
+}
+
+impl Stay {
+    pub(super) fn number(self) -> u64 {
+        names::number(id::epoch(self.epoch))
+    }
+}
+
+/// What a host has to do with the stay that it names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    /// It has the session's newest epoch.
+    Present,
+    /// It had that epoch.
+    Past,
+    /// It gives a directory to a session that has none yet.
+    Lender,
+}
+
+#[derive(Debug)]
+struct Warrant {
+    standing: Standing,
+    project: String,
+    /// Whose memory is the session's.
+    person: String,
+}
+
+impl Sessions {
+    /// Answers the calls on a host's connection until that is closed.
+    pub(crate) async fn serve(self, host: HostId, quic: quinn::Connection) {
+        let mut calls = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                opened = quic.accept_bi() => {
+                    let Ok((send, recv)) = opened else { return };
+                    quic.set_max_concurrent_bi_streams(CALLS_MAX.into());
+                    calls.push(self.one(host, send, recv));
+                }
+                Some(()) = calls.next() => {}
+            }
+        }
+    }
+
+    async fn one(&self, host: HostId, mut send: quinn::SendStream, recv: quinn::RecvStream) {
+        let Ok(Some(call)) = FrameReader::new(recv).next::<HostCall>().await else { return };
+        let answer = Box::pin(self.answer(host, call)).await.unwrap_or_else(|error| {
+            let deleted = matches!(error, ApiError::Store(Error::Deleted));
+            let Refusal { kind, message, next, .. } = error.into();
+            let (code, message) = match kind {
+                _ if deleted => ("deleted", message),
+                Kind::Unavailable | Kind::DeadlineExceeded => ("passing", message),
+                _ if next.is_empty() => ("refused", message),
+                _ => ("refused", format!("{message}; next: {next}")),
+            };
+            HostAnswer {
+                error: Some(v1::StreamError { code: code.into(), message }),
+                ..HostAnswer::default()
+            }
+        });
+        if frame::write(&mut send, &answer).await.is_ok() {
+            send.finish().ok();
+        }
+    }
+
+    async fn answer(&self, host: HostId, call: HostCall) -> Result<HostAnswer, ApiError> {
+        self.raft.read(check_version)?;
+        let epoch = id::epoch_of(call.epoch.unwrap_or_default());
+        let stay = Stay { host, session: call.session.parse().unwrap_or_default(), epoch };
+        let mut answer = HostAnswer::default();
+        match call.call {
+            Some(Call::Open(open)) => answer.data = Box::pin(self.open_stay(stay, open.impatient)).await?,
+            Some(Call::Borrow(_)) => answer.data = Box::pin(self.borrow(stay)).await?,
+            Some(Call::Secrets(_)) => {
+                answer.words = self.raft.read(|state| secrets(state, stay)).unwrap_or_default()
+            }
+            Some(Call::Store(request)) => {
+                let warrant = self.warrant(stay).await?;
+                let incarnation = self.raft.read(State::incarnation);
+                if !warrant.is_some_and(|warrant| warrant.allows(stay, incarnation, &request)) {
+                    return Err(ApiError::Denied(format!(
+                        "host {host} has no right to this part of the store"
+                    )));
+                }
+                answer.store = Some(self.call(request).await?);
+            }
+            Some(Call::Notes(notes)) => {
+                let notes = notes.notes.into_iter().filter_map(note_of).collect();
+                self.propose(Actor::Host(host), Command::NoteSessions(NoteSessions { host, notes })).await?;
+            }
+            Some(Call::Programs(v1::Words { words })) => {
+                self.propose(
+                    Actor::Host(host),
+                    Command::NotePrograms(NotePrograms { host, features: words }),
+                )
+                .await?;
+            }
+            Some(Call::Held(v1::Words { words })) => {
+                answer.words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();
+            }
+            None => return Err(ApiError::NoMethod("this node does not know that call".into())),
+        }
+        Ok(answer)
+    }
+
+    async fn warrant(&self, stay: Stay) -> Result<Option<Warrant>, ApiError> {
+        if let Some(warrant) = self.raft.read(|state| by_row(state, stay)) {
+            return Ok(Some(warrant));
+        }
+        // The joint may have been committed through another node a moment ago.
+        self.raft.linearize().await?;
+        if let Some(warrant) = self.raft.read(|state| by_row(state, stay)) {
+            return Ok(Some(warrant));
+        }
+        let scope = stay.session.to_string();
+        let end = conversation::ends(self, &scope).await?.into_iter().find(|end| end.epoch == stay.number());
+        let Some(end) = end else {
+            // S6: a restored cluster has lost the journal, and with it who wrote it.
+            let is_lost = stay.epoch.incarnation < self.raft.read(State::incarnation);
+            return Ok(is_lost.then(|| Warrant {
+                standing: Standing::Past,
+                project: String::new(),
+                person: String::new(),
+            }));
+        };
+        let begin = conversation::begin(self, &scope, end).await?;
+        let warrant = Warrant { standing: Standing::Past, project: begin.project, person: begin.person };
+        Ok((begin.host == stay.host.as_str()).then_some(warrant))
+    }
+}
+
+fn by_row(state: &State, stay: Stay) -> Option<Warrant> {
+    let session = state.session(stay.session)?;
+    let standing = match session.joint.filter(|joint| joint.epoch == stay.epoch)? {
+        joint if joint.host == stay.host => Standing::Present,
+        _ if session.summary.activity == "starting" && session.summary.checkpoint.is_empty() => {
+            Standing::Lender
+        }
+        _ => return None,
+    };
+    let runner =
+        session.runner.and_then(|id| state.runner(id)).filter(|runner| runner.epoch == Some(stay.epoch));
+    let person = runner.map_or(&session.created_by, |runner| &runner.created_by).to_string();
+    Some(Warrant { standing, project: session.project.to_string(), person })
+}
+
+impl Warrant {
+    fn allows(&self, stay: Stay, incarnation: u64, request: &StoreRequest) -> bool {
+        let (Some(key), Some(verb)) = (&request.key, &request.verb) else { return false };
+        let is = |beginning: &str| key.epoch == 0 && key.file.starts_with(beginning);
+        let (present, stayed) = (self.standing == Standing::Present, self.standing != Standing::Lender);
+        let memory = is(&names::memory(&self.person));
+        if key.scope == stay.session.to_string() {
+            // After a restore a host brings back the journals that its own goes on from, too.
+            let lost = key.epoch < stay.number()
+                && names::epoch(key.epoch).incarnation < incarnation
+                && incarnation > 1;
+            let journal = key.file == names::JOURNAL && (key.epoch == stay.number() || lost);
+            return match verb {
+                Verb::List(_) => true,
+                Verb::Read(_) => present,
+                Verb::Append(_) => is(names::PACK) || (stayed && journal),
+                Verb::Discard(_) => present && is(names::PACK),
+            };
+        }
+        key.scope.strip_prefix(names::PROJECT) == Some(&self.project)
+            && match verb {
+                Verb::List(_) => true,
+                Verb::Read(_) => {
+                    is(names::HISTORY) || (present && (is(names::PACK) || is(names::HOME) || memory))
+                }
+                Verb::Append(_) => is(names::HISTORY) || is(names::PACK) || (stayed && memory),
+                Verb::Discard(_) => false,
+            }
+    }
+}
+
+/// The values that the runner of a stay was given, for an agent that has restarted since: hosts do not write them down.
+fn secrets(state: &State, stay: Stay) -> Option<Vec<String>> {
+    let had_it = |runner: &&stratavore_model::RunnerRecord| {
+        let earlier = runner.earlier.iter().map(|start| (start.host, start.epoch));
+        runner.spec.session.as_ref().is_some_and(|spec| spec.id == stay.session)
+            && earlier.chain(runner.host.zip(runner.epoch)).any(|start| start == (stay.host, stay.epoch))
+    };
+    let runner = state.runners_on(stay.host).chain(state.runners()).find(had_it)?;
+    Some(secret::variables(state, &runner.created_by, &runner.project).into_values().collect())
+}
+
+fn note_of(note: v1::SessionNote) -> Option<SessionNote> {
+    Some(SessionNote {
+        session: note.session.parse().ok()?,
+        epoch: id::epoch_of(note.epoch?),
+        summary: session::summary_of(note.summary?),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_reads_what_is_placed_on_it_and_writes_into_its_own_epoch() {
+        use Standing::{Lender, Past, Present};
+        let epoch = Epoch { incarnation: 1, index: 9 };
+        let stay = Stay { host: HostId::from_random([1; 10]), session: Uuid::max(), epoch };
+        let (own, at) = (stay.session.to_string(), stay.number());
+        let (read, write) = (Verb::Read(1), Verb::Append("x".into()));
+        let cases: [(_, _, &[Standing]); 12] = [
+            (names::journal(&own, at), &write, &[Present, Past]),
+            (names::journal(&own, at - 1), &write, &[]),
+            (names::journal(&own, 0), &write, &[]),
+            (names::journal(&own, at + 1), &write, &[]),
+            (names::journal(&own, at - 1), &read, &[Present]),
+            (names::journal(&Uuid::nil().to_string(), at), &read, &[]),
+            (names::journal(&own, at), &Verb::Discard(true), &[]),
+            (names::object(&own, "pack.1"), &Verb::Discard(true), &[Present]),
+            (names::shared("web", "pack.1"), &write, &[Present, Past, Lender]),
+            (names::shared("other", "pack.1"), &read, &[]),
+            (names::shared("web", &names::memory("user:b")), &read, &[]),
+            (names::shared("web", "home.1"), &write, &[]),
+        ];
+        for (key, verb, allowed) in cases {
+            let request = StoreRequest { key: Some(key), verb: Some(verb.clone()), ..Default::default() };
+            for standing in [Present, Past, Lender] {
+                let warrant = Warrant { standing, project: "web".into(), person: "user:a".into() };
+                assert_eq!(
+                    warrant.allows(stay, 1, &request),
+                    allowed.contains(&standing),
+                    "{standing:?} {request:?}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Sessions that the store has and the state has not (S3), read from their journals.
+
+use std::sync::Arc;
+
+use stratavore_journal::conversation::{self, Records};
+use stratavore_journal::{Begin, Record, Totals, names};
+use stratavore_model::session::{Joint, Summary, Workspace};
+use stratavore_model::{Actor, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec};
+use stratavore_store::Error;
+use uuid::Uuid;
+
+use super::Sessions;
+use crate::api::error::ApiError;
+use crate::convert::id;
+
+/// The totals stand at the end of each turn.
+const TAIL_BYTES: u64 = 256 * 1024;
+
+impl Sessions {
+    /// Their ids, in order.
+    pub(crate) async fn found_ids(&self) -> Result<Vec<Uuid>, ApiError> {
+        if !self.may_hold_any() {
+            return Ok(Vec::new());
+        }
+        let mut ids: Vec<Uuid> =
+            self.used().await?.scopes().await?.iter().filter_map(|scope| scope.parse().ok()).collect();
+        self.raft.read(|state| ids.retain(|id| state.session(*id).is_none()));
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
+    /// The row that the newest journal describes.
+    pub(crate) async fn found(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
+        match Box::pin(self.read_row(id)).await {
+            Err(ApiError::Store(Error::Deleted | Error::Conflict(_))) => Ok(None),
+            other => other,
+        }
+    }
+
+    async fn read_row(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
+        let scope = id.to_string();
+        let Some(end) = conversation::ends(self, &scope).await?.pop() else { return Ok(None) };
+        let begin = conversation::begin(self, &scope, end).await?;
+        let mut tail = Records::of(&scope, vec![end]).skipping(end.offset.saturating_sub(TAIL_BYTES));
+        let (mut totals, mut closed) = (Totals::default(), false);
+        while let Some(record) = tail.next(self).await? {
+            match record {
+                Record::Totals(newer) => totals = newer,
+                Record::End { .. } => closed = true,
+                _ => {}
+            }
+        }
+        Ok(row(id, end.epoch, begin, totals, closed))
+    }
+}
+
+fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Option<SessionRecord> {
+    let Totals {
+        at_ms,
+        own_id,
+        title,
+        turns,
+        last_sentence,
+        input_tokens,
+        output_tokens,
+        cache_tokens,
+        files_changed,
+    } = totals;
+    let Begin { agent, needs, chat, command, env, workdir, tty, .. } = begin;
+    let on_disconnect = if agent == "command" { OnDisconnect::Keep } else { OnDisconnect::Stop };
+    let session =
+        SessionSpec { id, agent, needs, chat, workspace: Workspace::Worktree, ..SessionSpec::default() };
+    let session = Some(Box::new(session));
+    let joint =
+        |host| Joint { epoch: id::epoch_of(names::epoch(epoch)), host, after: None, at: Millis(begin.at_ms) };
+    Some(SessionRecord {
+        id,
+        name: begin.name.parse().ok()?,
+        project: begin.project.parse().ok()?,
+        spec: Arc::new(RunnerSpec {
+            command,
+            env,
+            workdir,
+            tty,
+            on_disconnect,
+            session,
+            ..RunnerSpec::default()
+        }),
+        created_by: begin.person.parse().unwrap_or(Actor::System),
+        runner: begin.runner.parse().ok(),
+        joint: begin.host.parse().ok().map(joint),
+        wish: None,
+        summary: Summary {
+            own_id,
+            title,
+            turns,
+            last_sentence,
+            input_tokens,
+            output_tokens,
+            cache_tokens,
+            files_changed,
+            closed,
+            ..Summary::default()
+        },
+        created_at: Millis(begin.created_at_ms),
+        active_at: Millis(at_ms.max(begin.at_ms)),
+        losses: Vec::new(),
+        deleted: false,
+    })
+}

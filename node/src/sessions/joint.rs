@@ -1,0 +1,117 @@
+//! S2: before an epoch starts, a majority says where the conversation ends, and that is committed.
+
+use bytes::Bytes;
+use stratavore_journal::{Begin, Point, Record, conversation, names, remote};
+use stratavore_model::command::JoinSession;
+use stratavore_model::session::{self, Joint};
+use stratavore_model::{Actor, Code, Command, HostState, Rejected, SessionRecord, State};
+use stratavore_store::Error;
+
+use super::calls::Stay;
+use super::{Sessions, key_of};
+use crate::api::error::ApiError;
+use crate::convert::id;
+
+impl Sessions {
+    /// Begins the journal of a stay; its first record. Asked again it gives the same.
+    pub(super) async fn open_stay(&self, stay: Stay, impatient: bool) -> Result<Bytes, ApiError> {
+        let (session, _) = self.placed(stay)?;
+        if session.joint.is_none_or(|joint| joint.epoch != stay.epoch) {
+            let after = self.end_of(&session, stay, impatient).await?;
+            let after = after.map(|Point { epoch, offset }| session::Point { epoch, offset });
+            let join = JoinSession { session: session.id, epoch: stay.epoch, after };
+            self.propose(Actor::Node(self.node), Command::JoinSession(join)).await?;
+        }
+        let (session, person) = self.placed(stay)?;
+        let joint = session.joint.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
+        let mut line = Vec::new();
+        Record::Begin(Box::new(begin(&session, joint, &person))).write(&mut line);
+        remote::put(self, &names::journal(&session.id.to_string(), stay.number()), &line).await?;
+        Ok(line.into())
+    }
+
+    /// The session of a stay that is the present one, and who has launched that.
+    pub(super) fn placed(&self, stay: Stay) -> Result<(SessionRecord, Actor), Rejected> {
+        let found = self.raft.read(|state| {
+            let session = state.session(stay.session)?;
+            let owner = session.owner(state)?;
+            ((owner.host, owner.epoch) == (Some(stay.host), Some(stay.epoch)))
+                .then(|| (session.clone(), owner.created_by.clone()))
+        });
+        found.ok_or_else(|| {
+            Rejected::new(Code::Fenced, format!("epoch {} is not placed on this host", stay.epoch), "")
+        })
+    }
+
+    async fn end_of(
+        &self,
+        session: &SessionRecord,
+        stay: Stay,
+        impatient: bool,
+    ) -> Result<Option<Point>, ApiError> {
+        let wait = |why: String| Err(ApiError::Store(Error::Unavailable(why)));
+        if let Some(host) = self.raft.read(|state| still_storing(state, session, stay)).filter(|_| !impatient)
+        {
+            return wait(format!("host {host} has not stored the end of the session yet"));
+        }
+        let scope = session.id.to_string();
+        let earlier = |ends: Vec<Point>| ends.into_iter().rfind(|end| end.epoch < stay.number());
+        let mut last = earlier(conversation::ends(self, &scope).await?);
+        if let Some(origin) = session.awaited_origin().filter(|_| last.is_none_or(|last| last.epoch == 0)) {
+            Box::pin(self.copy(origin, session)).await?;
+            last = earlier(conversation::ends(self, &scope).await?);
+        }
+        // The row knows of more than the store: a restored cluster, whose hosts are filling it again (S6).
+        let known = session.joint.and_then(|joint| {
+            if session.summary.tree.is_empty() || session.summary.activity == "starting" {
+                joint.after.map(|after| after.epoch)
+            } else {
+                Some(names::number(id::epoch(joint.epoch)))
+            }
+        });
+        if last.map(|last| last.epoch) < known && !(impatient && last.is_some()) {
+            return wait(
+                "the store lacks the conversation; its last host or the archive has to bring it".into(),
+            );
+        }
+        let Some(last) = last else { return Ok(None) };
+        // S1: after a restore, a runner that the backup did not know may own it.
+        let runner = conversation::begin(self, &scope, last).await?.runner.parse().ok();
+        let is_live =
+            |id: &_| self.raft.read(|state| state.runner(*id).is_some_and(|r| r.is_live() || !r.settled));
+        if let Some(other) = runner.filter(|id| Some(*id) != session.runner).filter(is_live) {
+            return wait(format!("runner {other} still has the session; `stratavore kill {other}` ends it"));
+        }
+        let offset = self.store.secure(&key_of(names::journal(&scope, last.epoch))).await?;
+        Ok((offset > 0).then_some(Point { offset, ..last }))
+    }
+}
+
+/// The name of the last host, if it answers and has more to store.
+fn still_storing(state: &State, session: &SessionRecord, stay: Stay) -> Option<String> {
+    let host = state.host(session.joint?.host)?;
+    (!session.summary.closed && host.id != stay.host && host.state == HostState::Ready)
+        .then(|| host.name.to_string())
+}
+
+/// From what does not change within an epoch: two nodes may write it.
+fn begin(session: &SessionRecord, joint: Joint, person: &Actor) -> Begin {
+    let (spec, wanted) = (&session.spec, session.spec.session.clone().unwrap_or_default());
+    Begin {
+        after: joint.after.map(|session::Point { epoch, offset }| Point { epoch, offset }),
+        at_ms: joint.at.0,
+        created_at_ms: session.created_at.0,
+        host: joint.host.to_string(),
+        runner: session.runner.map(|id| id.to_string()).unwrap_or_default(),
+        person: person.to_string(),
+        name: session.name.to_string(),
+        project: session.project.to_string(),
+        agent: wanted.agent,
+        needs: wanted.needs,
+        command: spec.command.clone(),
+        env: spec.env.clone(),
+        workdir: spec.workdir.clone(),
+        tty: spec.tty,
+        chat: wanted.chat,
+    }
+}

@@ -1,0 +1,59 @@
+//! The cluster as the store needs to know it.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use sha2::{Digest, Sha256};
+use stratavore_model::NodeId;
+use stratavore_proto::v1::StoreMessage;
+use stratavore_proto::v1::peer_service_client::PeerServiceClient;
+use stratavore_raft::Handle;
+use stratavore_store::Cluster;
+
+use crate::peer::channels::Channels;
+
+/// Between two stores.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+pub(super) struct Members {
+    pub(super) node: NodeId,
+    pub(super) raft: Handle,
+    pub(super) channels: Channels,
+}
+
+impl Cluster for Members {
+    fn me(&self) -> u64 {
+        self.node.0
+    }
+
+    fn voters(&self) -> Vec<Vec<u64>> {
+        self.raft.voter_sets()
+    }
+
+    fn is_leader(&self) -> bool {
+        self.raft.leadership().borrow().me
+    }
+
+    fn is_unused(&self) -> bool {
+        !self.raft.read(super::has_store)
+    }
+
+    /// Made from the key of the first CA, so every backup ever taken opens the archive.
+    fn archive_keys(&self) -> Vec<[u8; 32]> {
+        let derived = |secret: &[u8]| {
+            Sha256::new_with_prefix("stratavore archive 1").chain_update(secret).finalize().into()
+        };
+        self.raft.read(|state| {
+            state.cluster().map(|cluster| derived(cluster.first_ca().1.reveal())).into_iter().collect()
+        })
+    }
+
+    fn call(&self, node: u64, data: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        let channel = self.channels.channel(NodeId(node));
+        Box::pin(async move {
+            let mut client = PeerServiceClient::new(channel.map_err(|error| error.to_string())?);
+            let answer =
+                client.store(StoreMessage { data }).await.map_err(|status| status.message().to_owned())?;
+            Ok(answer.into_inner().data)
+        })
+    }
+}

@@ -1,0 +1,187 @@
+//! Sessions on a node: the store as a part of the cluster, what hosts may ask of it, and its upkeep.
+
+pub(crate) mod calls;
+mod copy;
+pub(crate) mod found;
+mod joint;
+mod members;
+mod upkeep;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use stratavore_journal::remote::PIECE_BYTES;
+use stratavore_journal::{Remote, Trouble, names, progress};
+use stratavore_model::command::OpenStore;
+use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, State};
+use stratavore_proto::v1::store_request::Verb;
+use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
+use stratavore_raft::Handle;
+use stratavore_store::{Config, Error, Key, Store};
+
+use crate::api::error::ApiError;
+use crate::config;
+use crate::convert::id;
+use crate::link::hub::Hub;
+use crate::peer::channels::Channels;
+use crate::propose::until_committed;
+
+pub(crate) use members::MESSAGE_BYTES_MAX;
+
+/// Streams of one answer, which has to fit a frame.
+const PAGE_MAX: usize = 4096;
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Sessions {
+    pub(crate) store: Store,
+    pub(crate) config: Arc<config::Sessions>,
+    node: NodeId,
+    raft: Handle,
+    hub: Hub,
+    channels: Channels,
+}
+
+impl Sessions {
+    /// Opens the store in a node's data directory.
+    pub(crate) fn open(
+        node: NodeId,
+        raft: Handle,
+        hub: Hub,
+        channels: Channels,
+        (config, data_dir): (&config::Sessions, &Path),
+    ) -> Result<Self, Error> {
+        let members = members::Members { node, raft: raft.clone(), channels: channels.clone().apart() };
+        let options = Config {
+            dir: data_dir.join("store"),
+            bytes_max: config.bytes_max,
+            archive: config.archive(),
+            text_of: stratavore_journal::searchable,
+        };
+        let store = Store::open(options, Arc::new(members))?;
+        Ok(Self { store, config: Arc::new(config.clone()), node, raft, hub, channels })
+    }
+
+    /// Whether there may be anything in it. An archive may know more than the backup that this cluster came from.
+    pub(crate) fn may_hold_any(&self) -> bool {
+        self.raft.read(has_store) || !self.config.archive.is_empty()
+    }
+
+    /// The store, put to use if this is the first time.
+    pub(crate) async fn used(&self) -> Result<&Store, ApiError> {
+        if !self.raft.read(has_store) {
+            // P22: a leader of the first release could not even read the proposal.
+            self.raft.read(check_version)?;
+            match self.propose(Actor::Node(self.node), Command::OpenStore(OpenStore {})).await {
+                Ok(()) => self.store.found().await?,
+                Err(ApiError::Rejected(Rejected { code: Code::AlreadyInitialized, .. })) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(&self.store)
+    }
+
+    /// For commands that may be applied twice.
+    async fn propose(&self, actor: Actor, command: Command) -> Result<(), ApiError> {
+        let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
+        Ok(Box::pin(until_committed(&self.raft, entry, PATIENCE)).await?.reply.into_result().map(drop)?)
+    }
+
+    /// Half a pack would take the room of those that fit. With an archive there is room again as that takes it.
+    fn check_room(&self, key: &Key, bytes: u64) -> Result<(), Error> {
+        let status = self.store.status();
+        let free = status.bytes_max.saturating_sub(status.bytes);
+        if bytes <= free || !key.file.starts_with(names::PACK) || !self.config.archive.is_empty() {
+            return Ok(());
+        }
+        let (wanted, free) = (progress::bytes(bytes), progress::bytes(free));
+        Err(Error::Full(format!(
+            "the files take {wanted} and the store has {free} free; delete sessions, raise sessions.bytes_max or set sessions.archive"
+        )))
+    }
+
+    /// What somebody should act on.
+    pub(crate) fn alarms(&self) -> Vec<String> {
+        let (status, node) = (self.store.status(), self.node);
+        let percent = status.bytes.saturating_mul(100) / status.bytes_max.max(1);
+        let full = format!(
+            "node {node}: the store of sessions is at {percent} % of sessions.bytes_max, and at 100 % checkpoints stop; \
+             delete sessions, raise it, or set sessions.archive"
+        );
+        let behind =
+            format!("node {node}: its store of sessions is catching up, and counts for no majority yet");
+        let archive = |error| {
+            format!(
+                "node {node}: {} bytes of sessions wait for the archive: {error}",
+                status.unarchived_bytes
+            )
+        };
+        let alarms = [
+            (percent >= 80).then_some(full),
+            (!status.whole).then_some(behind),
+            status.archive_error.as_ref().map(archive),
+        ];
+        alarms.into_iter().flatten().collect()
+    }
+}
+
+fn has_store(state: &State) -> bool {
+    state.cluster().is_some_and(|cluster| cluster.has_store)
+}
+
+/// P22: refuses sessions and secrets while nodes of the first release may be members.
+pub(crate) fn check_version(state: &State) -> Result<(), Rejected> {
+    if state.is_at(stratavore_model::REVISED_SINCE) {
+        return Ok(());
+    }
+    let next = "update every node, then run `stratavore cluster finalize`";
+    Err(Rejected::new(Code::NotFinalized, "this cluster's version has no sessions and no secrets yet", next))
+}
+
+fn key_of(StoreKey { scope, epoch, file }: StoreKey) -> Key {
+    Key { scope, epoch, file }
+}
+
+/// Without asking who may: that is for `calls` and `api`.
+impl Remote for Sessions {
+    type Error = ApiError;
+
+    async fn call(&self, request: StoreRequest) -> Result<StoreResponse, ApiError> {
+        let (store, key, offset) =
+            (self.used().await?, key_of(request.key.unwrap_or_default()), request.offset);
+        let mut response = StoreResponse::default();
+        match request.verb {
+            Some(Verb::Append(data)) => {
+                self.check_room(&key, request.total.saturating_sub(offset))?;
+                response.length = store.append(&key, offset, data).await?;
+            }
+            Some(Verb::Read(most)) => {
+                response.data = store.read(&key, offset, most.min(PIECE_BYTES) as usize).await?
+            }
+            Some(Verb::Discard(_)) => store.discard(&key).await?,
+            Some(Verb::List(_)) => {
+                let mut all = store.list(&key.scope).await?;
+                all.retain(|stream| stream.key.file.starts_with(&key.file));
+                response.length = all.len() as u64;
+                let page = all.into_iter().skip(usize::try_from(offset).unwrap_or(usize::MAX)).take(PAGE_MAX);
+                response.streams = page
+                    .map(|stream| StoreStream {
+                        epoch: stream.key.epoch,
+                        file: stream.key.file,
+                        length: stream.length,
+                    })
+                    .collect();
+            }
+            None => return Err(Rejected::bad_argument("verb", "the request says nothing to do", "").into()),
+        }
+        Ok(response)
+    }
+}
+
+impl From<Trouble> for ApiError {
+    fn from(trouble: Trouble) -> Self {
+        Self::Store(Error::Conflict(trouble.0))
+    }
+}

@@ -1,0 +1,118 @@
+//! The store's own loops, and what the leader does for sessions: it carries out deletions (S3) and keeps the state small.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use stratavore_journal::names;
+use stratavore_model::command::{AdoptSession, DeleteSession, DropSessions};
+use stratavore_model::{Actor, Command, DAY_MS, Millis, SessionRecord, State, dedup};
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::{Sessions, has_store};
+use crate::api::error::ApiError;
+
+const LOOK: Duration = Duration::from_secs(1);
+/// Between two looks at what has no row.
+const SWEEP: Duration = Duration::from_secs(6 * 3600);
+/// Rows of one entry.
+const DROPS_MAX: usize = 1000;
+
+impl Sessions {
+    /// Runs until cancelled.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            _ = Box::pin(self.store.run()) => {}
+            () = Box::pin(self.upkeep()) => {}
+        }
+    }
+
+    async fn upkeep(&self) {
+        let (mut archived, mut swept) = (Millis(0), None::<Instant>);
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let has_any = |state: &State| has_store(state) || state.sessions().next().is_some();
+            if !self.raft.leadership().borrow().me || !self.raft.read(has_any) {
+                continue;
+            }
+            let now = self.raft.read(State::now);
+            for id in self.ids(|session, _| session.active_at > archived) {
+                self.store.archive_soon(&id.to_string());
+            }
+            archived = now;
+            let mut done = self.delete().await;
+            if done.is_ok() && swept.is_none_or(|at| at.elapsed() > SWEEP) {
+                done = self.sweep().await;
+                swept = done.is_ok().then(Instant::now);
+            }
+            if let Err(error) = done {
+                tracing::debug!(%error, "the upkeep of sessions is tried again");
+            }
+        }
+    }
+
+    fn ids(&self, wanted: impl Fn(&SessionRecord, &State) -> bool) -> Vec<Uuid> {
+        self.raft.read(|state| {
+            state.sessions().filter(|row| wanted(row, state)).map(|row| row.id).take(DROPS_MAX).collect()
+        })
+    }
+
+    /// P4: by the clock of deletions, which a wrong wall clock cannot drive ahead.
+    fn is_expired(&self, session: &SessionRecord, state: &State) -> bool {
+        let is_old = |keep_ms| session.active_at < state.clock().age.minus(keep_ms);
+        self.config.keep_ms().is_some_and(is_old) && !session.deleted && session.owner(state).is_none()
+    }
+
+    async fn delete(&self) -> Result<(), ApiError> {
+        let (origins, awaited) = self.raft.read(origins);
+        for session in
+            self.ids(|row, state| self.is_expired(row, state) && !awaited.contains(&row.id.to_string()))
+        {
+            self.propose(Actor::System, Command::DeleteSession(DeleteSession { session })).await?;
+        }
+        let (deleted, rested) = (self.ids(|session, _| session.deleted), self.ids(DropSessions::has_rested));
+        let copied = origins
+            .difference(&awaited)
+            .filter(|scope| scope.starts_with(names::SEED) && !self.store.is_deleted(scope));
+        let scopes: Vec<String> = copied.cloned().chain(deleted.iter().map(Uuid::to_string)).collect();
+        for scope in scopes {
+            self.used().await?.delete(&scope).await?;
+        }
+        if deleted.is_empty() && rested.is_empty() {
+            return Ok(());
+        }
+        self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, rested })).await
+    }
+
+    /// Trees that were sent for a launch that never came, and found sessions beyond `sessions.keep`.
+    async fn sweep(&self) -> Result<(), ApiError> {
+        let scopes = self.used().await?.scopes().await?;
+        let ((_, awaited), age) = self.raft.read(|state| (origins(state), state.clock().age));
+        for scope in scopes {
+            let sent = scope.strip_prefix(names::SEED).and_then(|id| dedup::v7_time(&id.parse().ok()?));
+            if sent.is_some_and(|sent| sent < age.minus(DAY_MS)) && !awaited.contains(&scope) {
+                self.store.delete(&scope).await?;
+            }
+        }
+        if self.config.keep_ms().is_none() {
+            return Ok(());
+        }
+        for id in self.found_ids().await? {
+            let found = self.found(id).await?;
+            if let Some(session) = found.filter(|row| self.raft.read(|state| self.is_expired(row, state))) {
+                self.propose(Actor::System, Command::AdoptSession(Box::new(AdoptSession { session })))
+                    .await?;
+                self.propose(Actor::System, Command::DeleteSession(DeleteSession { session: id })).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The scopes that sessions were launched from, and those of them that still have to be copied.
+fn origins(state: &State) -> (BTreeSet<String>, BTreeSet<String>) {
+    let all = state.sessions().filter_map(|session| session.spec.session.as_ref()?.origin.as_ref());
+    let awaited = state.sessions().filter_map(SessionRecord::awaited_origin);
+    (all.map(|origin| origin.scope.clone()).collect(), awaited.map(|origin| origin.scope.clone()).collect())
+}

@@ -1,0 +1,113 @@
+//! A conversation: journals, each up to the joint that the next one names (S2). What lies behind a joint is late.
+
+use std::collections::VecDeque;
+
+use bytes::BytesMut;
+
+use crate::names;
+use crate::record::{Begin, Mark, Point, Record, Why};
+use crate::remote::{self, Remote, Trouble};
+
+/// Most first records are shorter.
+const FIRST_READ_BYTES: u64 = 2048;
+
+/// The ends of all journals of a scope, the oldest first. The last one is the end of the conversation.
+pub async fn ends<R: Remote>(remote: &R, scope: &str) -> Result<Vec<Point>, R::Error> {
+    let streams = remote::list(remote, &names::journal(scope, 0)).await?;
+    let mut ends: Vec<_> =
+        streams.iter().map(|stream| Point { epoch: stream.epoch, offset: stream.length }).collect();
+    ends.retain(|end| end.offset > 0);
+    ends.sort_by_key(|end| end.epoch);
+    Ok(ends)
+}
+
+/// The first record of the journal that reaches `end`.
+pub async fn begin<R: Remote>(remote: &R, scope: &str, end: Point) -> Result<Begin, R::Error> {
+    for offset in [end.offset.min(FIRST_READ_BYTES), end.offset] {
+        if let Some(Record::Begin(begin)) =
+            Records::of(scope, vec![Point { offset, ..end }]).next(remote).await?
+        {
+            return Ok(*begin);
+        }
+    }
+    Err(Trouble(format!("a journal of {scope} has no beginning")).into())
+}
+
+/// The parts of the conversation that ends at `end`, the oldest first.
+pub async fn parts<R: Remote>(remote: &R, scope: &str, end: Option<Point>) -> Result<Vec<Point>, R::Error> {
+    let (mut parts, mut next) = (Vec::new(), end);
+    while let Some(part) = next {
+        parts.push(part);
+        next = begin(remote, scope, part).await?.after.filter(|before| before.epoch < part.epoch);
+    }
+    parts.reverse();
+    Ok(parts)
+}
+
+/// Whether this is the tree of `turn`, given that no earlier mark was.
+#[must_use]
+pub fn is_of_turn(mark: &Mark, turn: u32) -> bool {
+    mark.turn >= turn && mark.why != Why::Work
+}
+
+/// Reads records, a piece at a time.
+#[derive(Debug)]
+pub struct Records {
+    scope: String,
+    parts: VecDeque<Point>,
+    /// Of the first part.
+    fetched: u64,
+    buffer: BytesMut,
+    /// So many bytes of the buffer hold no line end.
+    searched: usize,
+}
+
+impl Records {
+    /// Of these journals, each from its beginning.
+    #[must_use]
+    pub fn of(scope: &str, parts: Vec<Point>) -> Self {
+        Self { scope: scope.into(), parts: parts.into(), fetched: 0, buffer: BytesMut::new(), searched: 0 }
+    }
+
+    /// Of the conversation that ends at `end`.
+    pub async fn until<R: Remote>(remote: &R, scope: &str, end: Option<Point>) -> Result<Self, R::Error> {
+        Ok(Self::of(scope, parts(remote, scope, end).await?))
+    }
+
+    /// Begins within the first journal; a line that is cut by that is left out.
+    #[must_use]
+    pub fn skipping(self, bytes: u64) -> Self {
+        Self { fetched: bytes, ..self }
+    }
+
+    /// The place behind the record that was read last.
+    #[must_use]
+    pub fn place(&self) -> Point {
+        let epoch = self.parts.front().map_or(0, |part| part.epoch);
+        Point { epoch, offset: self.fetched - self.buffer.len() as u64 }
+    }
+
+    /// None at the end.
+    pub async fn next<R: Remote>(&mut self, remote: &R) -> Result<Option<Record>, R::Error> {
+        while let Some(part) = self.parts.front().copied() {
+            if let Some(at) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') {
+                let line = self.buffer.split_to(std::mem::take(&mut self.searched) + at + 1);
+                if let Some(record) = Record::read(&line) {
+                    return Ok(Some(record));
+                }
+            } else if self.fetched < part.offset {
+                let key = names::journal(&self.scope, part.epoch);
+                let data = remote::piece(remote, &key, self.fetched, part.offset).await?;
+                self.searched = self.buffer.len();
+                self.fetched += data.len() as u64;
+                self.buffer.extend_from_slice(&data);
+                remote.moved(self.fetched, part.offset);
+            } else {
+                self.parts.pop_front();
+                self.buffer.clear();
+                (self.fetched, self.searched) = (0, 0);
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,12 @@
+//! What a session is in the store: one journal for each epoch, and the packs of its checkpoints. Nodes, hosts and the
+//! command line read and write it alike, each through its own [`Remote`]. `docs/sessions.md` has the format.
+
+pub mod conversation;
+pub mod names;
+pub mod progress;
+mod record;
+pub mod remote;
+pub mod trees;
+
+pub use record::{Begin, Mark, Point, Record, Totals, Why, searchable};
+pub use remote::{Remote, Trouble};

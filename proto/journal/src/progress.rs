@@ -1,0 +1,84 @@
+//! Words for work that takes longer than a second.
+
+use std::time::{Duration, Instant};
+
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// What is counted.
+#[derive(Debug, Clone, Copy)]
+pub enum Unit {
+    Bytes,
+    Files,
+}
+
+/// Silent for the first second, then a line a second at most.
+#[derive(Debug)]
+pub struct Meter {
+    told: Instant,
+    /// The present step: its total, and since when it has come how far.
+    step: (u64, Instant, u64),
+}
+
+impl Default for Meter {
+    fn default() -> Self {
+        Self { told: Instant::now(), step: (0, Instant::now(), 0) }
+    }
+}
+
+impl Meter {
+    /// Whether it is time for a line; it then counts as told.
+    pub fn is_due(&mut self, now: Instant) -> bool {
+        let is_due = now.duration_since(self.told) >= PERIOD;
+        if is_due {
+            self.told = now;
+        }
+        is_due
+    }
+
+    /// The line, if one is due.
+    pub fn line(&mut self, now: Instant, what: &str, unit: Unit, done: u64, total: u64) -> Option<String> {
+        if total != self.step.0 || done < self.step.2 {
+            self.step = (total, now, done);
+        }
+        if (total > 0 && done >= total) || !self.is_due(now) {
+            return None;
+        }
+        let (_, since, from) = self.step;
+        let left = (now.duration_since(since).as_millis() * u128::from(total.saturating_sub(done)))
+            .checked_div((done - from).into());
+        let left = left.map(|ms| format!(", {} s left", ms.div_ceil(1000))).unwrap_or_default();
+        Some(match unit {
+            _ if total == 0 => what.to_owned(),
+            Unit::Bytes => format!("{what}: {} of {}{left}", bytes(done), bytes(total)),
+            Unit::Files => format!("{what}: {done} of {total} files{left}"),
+        })
+    }
+}
+
+/// `1.5 MB`.
+#[must_use]
+pub fn bytes(count: u64) -> String {
+    let unit =
+        [(1_000_000_000, "GB"), (1_000_000, "MB"), (1000, "kB")].into_iter().find(|(size, _)| count >= *size);
+    unit.map_or_else(
+        || format!("{count} B"),
+        |(size, name)| format!("{}.{} {name}", count / size, count % size * 10 / size),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_work_is_silent_and_long_work_says_what_is_left() {
+        let mut meter = Meter::default();
+        let began = meter.told;
+        let mut at = |ms, done| {
+            meter.line(began + Duration::from_millis(ms), "sending", Unit::Bytes, done, 10_000_000)
+        };
+        assert_eq!((at(0, 0), at(900, 1)), (None, None));
+        assert_eq!(at(2000, 2_500_000).as_deref(), Some("sending: 2.5 MB of 10.0 MB, 6 s left"));
+        assert_eq!(at(2100, 2_600_000), None);
+    }
+}

@@ -1,0 +1,64 @@
+//! Checkpoints between a vault and the store.
+
+use stratavore_checkpoint::{History, Pack, Taken, Vault};
+
+use crate::names;
+use crate::remote::{self, Remote, Trouble};
+
+/// Whose checkpoints they are.
+#[derive(Debug, Clone, Copy)]
+pub struct Trees<'a> {
+    pub scope: &'a str,
+    pub project: &'a str,
+}
+
+impl Trees<'_> {
+    /// What the store has of the project's repositories.
+    pub async fn histories<R: Remote>(self, remote: &R) -> Result<Vec<History>, R::Error> {
+        let all = remote::get_all(remote, &names::shared(self.project, names::HISTORY)).await?;
+        Ok(all.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect())
+    }
+
+    /// Stores the new packs, and then what names them (S6). Their files go, also after a failure.
+    pub async fn send<R: Remote>(self, remote: &R, vault: &Vault, taken: &Taken) -> Result<(), R::Error> {
+        let mut sent = Ok(());
+        for pack in &taken.new_packs {
+            let (key, path) = (names::pack(self.scope, self.project, pack), vault.pack_path(pack));
+            if sent.is_ok() {
+                sent = remote::upload(remote, &key, &path, 0, pack.bytes).await;
+            }
+            tokio::fs::remove_file(path).await.ok();
+        }
+        sent?;
+        let Some(history) = &taken.history else { return Ok(()) };
+        let content = serde_json::to_vec(history).map_err(|error| Trouble(error.to_string()))?;
+        remote::put(
+            remote,
+            &names::shared(self.project, &names::by_content(names::HISTORY, &content)),
+            &content,
+        )
+        .await
+    }
+
+    /// Puts packs where the vault looks for them.
+    pub async fn fetch<R: Remote>(self, remote: &R, vault: &Vault, packs: &[Pack]) -> Result<(), R::Error> {
+        for pack in packs {
+            let (key, path) = (names::pack(self.scope, self.project, pack), vault.pack_path(pack));
+            let part = path.with_extension("part");
+            remote::download(remote, &key, &part, pack.bytes).await?;
+            tokio::fs::rename(&part, &path)
+                .await
+                .map_err(|error| Trouble(format!("{}: {error}", path.display())))?;
+        }
+        Ok(())
+    }
+
+    /// Whether the store has each of the packs whole.
+    pub async fn has<R: Remote>(self, remote: &R, packs: &[Pack]) -> Result<bool, R::Error> {
+        let mut stored = remote::list(remote, &names::object(self.scope, names::PACK)).await?;
+        stored.extend(remote::list(remote, &names::shared(self.project, names::PACK)).await?);
+        Ok(packs.iter().all(|pack| {
+            stored.iter().any(|has| has.file == names::pack("", "", pack).file && has.length >= pack.bytes)
+        }))
+    }
+}
