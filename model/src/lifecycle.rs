@@ -42,6 +42,7 @@ pub(crate) struct End {
 
 /// Ends a live runner, with all that is known of it, and lets follow what [`end::decide`] says as soon as nothing of it is left.
 pub(crate) fn conclude(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
+    owner::note_failed_start(&runner, &mut how);
     let mut next = end::decide(&runner, &how, tx.now());
     if !owner::may_go_on(tx, &runner, &how.reason) {
         (next, how.reason) = (Next::Stays, owner::LOST_THREE_HOSTS.into());

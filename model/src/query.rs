@@ -18,6 +18,9 @@ use crate::state::State;
 /// Candidates named in a refusal; more would not be read.
 const CANDIDATES_SHOWN: usize = 5;
 
+/// Of a session's id, where it names a runner: a mistyped short one must not hit.
+const SESSION_PREFIX_MIN: usize = 8;
+
 /// The runner that `text` means: an id, the name of a live runner, the newest ended one of that name, or a prefix that
 /// only one id has.
 ///
@@ -33,7 +36,13 @@ pub fn resolve_runner<'a>(state: &'a State, text: &str) -> Result<&'a RunnerReco
             return Ok(runner);
         }
     }
-    by_prefix(state, text)
+    // The list of sessions shows their own ids.
+    let of_session = || state.runner(crate::session::resolve(state, text).ok()?.runner?);
+    by_prefix(state, text).or_else(|unknown| {
+        of_session()
+            .filter(|_| unknown.code == Code::RunnerNotFound && text.len() >= SESSION_PREFIX_MIN)
+            .ok_or(unknown)
+    })
 }
 
 fn by_prefix<'a>(state: &'a State, prefix: &str) -> Result<&'a RunnerRecord, Rejected> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
+use crate::host::HostState;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::limits::bounded;
@@ -20,6 +21,8 @@ pub const PROGRAM_FEATURE: &str = "program:";
 /// Of each sentence in a row.
 const SENTENCE_BYTES_MAX: usize = 200;
 const LEFT_OUT_MAX: usize = 8;
+/// A host that has lost its files never tells.
+const STORING_MS: u64 = 10 * 60 * 1000;
 
 /// Where a session works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
@@ -165,7 +168,7 @@ pub struct SessionRecord {
 }
 
 /// Every word that [`SessionRecord::shown_state`] gives.
-pub const STATES: [&str; 10] = [
+pub const STATES: [&str; 11] = [
     "pending",
     "starting",
     "running",
@@ -175,6 +178,7 @@ pub const STATES: [&str; 10] = [
     "throttled",
     "lost",
     "failed",
+    "storing",
     "resting",
 ];
 
@@ -197,10 +201,25 @@ impl SessionRecord {
         self.spec.session.as_ref()?.origin.as_ref().filter(|_| self.joint.is_none() && !self.deleted)
     }
 
+    /// Its program has ended, and a host that answers has not told the last of it.
+    #[must_use]
+    pub fn is_being_stored(&self, state: &State) -> bool {
+        let answers =
+            |joint: Joint| state.host(joint.host).is_some_and(|host| host.state == HostState::Ready);
+        !self.summary.closed
+            && !self.deleted
+            && state.now().since(self.active_at) < STORING_MS
+            && self.owner(state).is_none()
+            && self.joint.is_some_and(answers)
+    }
+
     /// One word for people. What is known of the runner counts before what the program said.
     #[must_use]
     pub fn shown_state(&self, state: &State) -> &'static str {
         let Some(owner) = self.owner(state) else {
+            if self.is_being_stored(state) {
+                return "storing";
+            }
             let last = self.runner.and_then(|id| state.runner(id));
             let failed = last.is_some_and(|runner| runner.state == RunnerState::Failed);
             return if failed || self.summary.activity == "failed" { "failed" } else { "resting" };

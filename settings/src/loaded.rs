@@ -69,6 +69,7 @@ impl<T> Loaded<T> {
                 if is_secret(path) && !value.is_null() { "\"...\"".to_owned() } else { value.to_string() };
             rows.push(Row { path: path.to_owned(), value, origin: self.origin(path).clone() });
         });
+        rows.sort_by(|a, b| a.path.cmp(&b.path));
         rows
     }
 

@@ -22,7 +22,7 @@ pub const EXEC: &str = "session-exec";
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 const LOOK: Duration = Duration::from_millis(25);
 /// As `env` and shells end when they could not run the command.
-const NOT_STARTED: u8 = 125;
+pub(super) const NOT_STARTED: u8 = 125;
 const NOT_FOUND: u8 = 127;
 
 /// The command of a stay's runner.

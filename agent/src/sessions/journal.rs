@@ -32,6 +32,7 @@ pub(super) struct Journal {
     offsets: BTreeMap<String, u64>,
     pub(super) reader: Reader,
     pub(super) turns: u32,
+    pub(super) turns_before: u32,
     /// The newest checkpoint, and the newest that the store keeps.
     pub(super) last: Option<Mark>,
     pub(super) base: Option<Mark>,
@@ -62,6 +63,7 @@ impl Journal {
             offsets: BTreeMap::new(),
             reader: Reader::new(kind),
             turns: 0,
+            turns_before: 0,
             last: None,
             base: None,
             before: None,
@@ -87,7 +89,7 @@ impl Journal {
             })?;
             journal.before = ran.then_some(earlier).or(journal.before);
         }
-        (journal.base, journal.has_end) = (journal.last.clone(), false);
+        (journal.base, journal.turns_before, journal.has_end) = (journal.last.clone(), journal.turns, false);
         journal.length = read(place, Point { epoch: plan.epoch, offset: u64::MAX }, |record| {
             if let Record::Line { file, end, .. } = &record {
                 journal.offsets.insert(file.clone(), *end);

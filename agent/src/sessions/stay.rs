@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use stratavore_adapter::{Activity, Kind};
+use stratavore_adapter::{Activity, Kind, Mode};
 use stratavore_journal::{Record, Why, names, remote};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{self, RunnerState, SessionSummary};
@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::inside::Voice;
+use super::inside::{NOT_STARTED, Voice};
 use super::journal::{Journal, SECRET_BYTES_MIN, without};
 use super::{Error, Gateway, Place, Plan, Sessions, blocking, locked, memory, now_ms, prepare, variables};
 use crate::epoch::RunnerKey;
@@ -340,9 +340,14 @@ impl Stay {
         self.journal(|stay, journal| {
             let dir = stay.plan.runner.parse().map(|key| stay.sessions.registry.dir().runner(&key));
             let exit = dir.ok().and_then(|dir| exit::read(&dir).ok()??.observation?.exit);
-            let by_itself = exit.is_some_and(|exit| exit.reason == "exited");
-            let cut =
-                !by_itself && (locked(&stay.seen).busy == Some(true) || journal.reader.summary().in_turn);
+            let own = exit.filter(|exit| exit.reason == "exited");
+            let by_itself = own.as_ref().is_some_and(|exit| exit.code != Some(NOT_STARTED.into()));
+            let (busy, in_turn) =
+                (locked(&stay.seen).busy.filter(|_| own.is_none()), journal.reader.summary().in_turn);
+            // Esc in a terminal may end a turn without a line. A first message that was never taken up is still owed.
+            let is_calm = busy == Some(false) && stay.plan.start.mode == Mode::Terminal;
+            let is_owed = stay.plan.start.message.is_some() && journal.turns == journal.turns_before;
+            let cut = !by_itself && !is_calm && (busy == Some(true) || in_turn || is_owed);
             if journal.has_end { Ok(()) } else { journal.append([Record::End { cut, by_itself }]) }
         })
         .await?;

@@ -105,13 +105,13 @@ async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
 async fn resting(app: &App, project: &str) -> Result<Option<String>> {
     let request = v1::ListSessionsRequest {
         project: project.into(),
-        states: vec!["resting".into(), "failed".into()],
+        states: vec!["resting".into(), "storing".into(), "failed".into()],
         ..Default::default()
     };
     // Nodes of the first release have none; any other failure is the launch's, too.
     let (mut sessions, _) = session::list(app, request).await.unwrap_or_default();
     sessions.retain(|session| {
-        !session.live && (session.state == "resting" || session::summary(session).turns > 0)
+        !session.live && (session.state != "failed" || session::summary(session).turns > 0)
     });
     sessions.truncate(OFFERED_MAX);
     let line = |session: &v1::Session| {

@@ -8,12 +8,11 @@ use uuid::Uuid;
 use crate::audit::Arguments;
 use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
 use crate::event::EventKind;
-use crate::fit::{Need, misfit};
 use crate::lifecycle::{After, ask_to_stop};
 use crate::query::resolve_host;
 use crate::reply::{Code, Rejected, Reply};
 use crate::runner::Want;
-use crate::session::known;
+use crate::session::{known, owner};
 use crate::tx::Tx;
 
 /// Stops a live session, to go on at a host.
@@ -58,11 +57,7 @@ impl Body for MoveSession {
         if runner.host == Some(host.id) && runner.want == Want::Run {
             return Ok(Success::done(Reply::Done));
         }
-        if let Some(misfit) = misfit(host, &state.host_load(host.id), &Need::of_spec(&runner.spec, None)) {
-            let message =
-                format!("host {} cannot take session {}: {}", host.name, session.name, misfit.as_str());
-            return Err(Rejected::new(Code::NoHost, message, format!("stratavore explain {}", runner.name)));
-        }
+        owner::check_fits(state, &session, &runner.spec, host)?;
         session.wish = Some(host.id);
         if runner.pinned.is_some() {
             runner.pinned = session.wish;

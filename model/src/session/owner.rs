@@ -7,10 +7,13 @@ use uuid::Builder;
 use super::{SessionRecord, SessionSpec, Summary, Workspace, known, of_runner};
 use crate::canonical;
 use crate::event::EventKind;
+use crate::fit::{Need, misfit};
+use crate::host::HostRecord;
 use crate::id::ProjectName;
-use crate::lifecycle::{HOST_FENCED, HOST_REBOOTED};
+use crate::lifecycle::{End, HOST_FENCED, HOST_REBOOTED};
+use crate::query::resolve_host;
 use crate::reply::{Code, Rejected};
-use crate::runner::{RunnerRecord, RunnerSpec};
+use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::tx::Tx;
 
@@ -19,6 +22,7 @@ const LOSSES_MAX: usize = 3;
 const LOSSES_MS: u64 = 60 * 60 * 1000;
 /// Reason of the runner of such a session.
 pub(crate) const LOST_THREE_HOSTS: &str = "lost_three_hosts";
+const NOT_STARTED: i32 = 125;
 const NAME_BYTES_MAX: usize = 128;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
@@ -29,6 +33,7 @@ pub(crate) fn complete(
     spec: &mut RunnerSpec,
     count: usize,
 ) -> Result<(), Rejected> {
+    check_wished_host(state, spec)?;
     let Some(wanted) = spec.session.as_deref_mut() else { return Ok(()) };
     let scope = wanted.origin.as_ref().map(|origin| &origin.scope);
     let longest =
@@ -62,6 +67,43 @@ pub(crate) fn complete(
         wanted.workspace = Workspace::Worktree;
     }
     Ok(())
+}
+
+/// The host of a resume is only preferred from then on: one that does not fit would be passed over without a word.
+fn check_wished_host(state: &State, spec: &RunnerSpec) -> Result<(), Rejected> {
+    let resumed =
+        spec.session.as_ref().filter(|wanted| wanted.resumes).and_then(|wanted| state.session(wanted.id));
+    match resumed.filter(|session| session.spec.host.is_empty() && !spec.host.is_empty()) {
+        Some(session) => check_fits(state, session, spec, resolve_host(state, &spec.host)?),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a host that cannot take the session now.
+pub(crate) fn check_fits(
+    state: &State,
+    session: &SessionRecord,
+    spec: &RunnerSpec,
+    host: &HostRecord,
+) -> Result<(), Rejected> {
+    let Some(misfit) = misfit(host, &state.host_load(host.id), &Need::of_spec(spec, None)) else {
+        return Ok(());
+    };
+    let message = format!("host {} cannot take session {}: {}", host.name, session.name, misfit.as_str());
+    Err(Rejected::new(Code::NoHost, message, "look at `stratavore hosts`, or name another"))
+}
+
+/// An agent's runner that ends with [`NOT_STARTED`] never became the program. Where it was to go on by itself, nobody is
+/// there to read why, and another host may do.
+pub(crate) fn note_failed_start(runner: &RunnerRecord, end: &mut End) {
+    let goes_on =
+        runner.restarts > 0 && runner.spec.session.as_ref().is_some_and(|spec| spec.agent != "command");
+    if let Some(exit) =
+        end.exit.as_mut().filter(|exit| goes_on && exit.code == Some(NOT_STARTED) && exit.reason == "exited")
+    {
+        (end.state, end.reason, exit.reason) =
+            (RunnerState::Failed, "start_failed".into(), "start_failed".into());
+    }
 }
 
 /// Makes a runner that is being launched the owner of its session, if it asks for one.

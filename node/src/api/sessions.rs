@@ -25,8 +25,14 @@ const PAGE_MAX: usize = 500;
 const FOUND_MAX: usize = 50;
 /// Rows are listed while the store does not answer.
 const STORE_PATIENCE: Duration = Duration::from_secs(1);
+const END_PATIENCE: Duration = Duration::from_secs(2);
 const HITS_MAX: usize = 1000;
 const FOUND: &str = "found";
+
+fn has_just_ended(row: &SessionRecord, state: &State) -> bool {
+    row.is_being_stored(state)
+        && Duration::from_millis(crate::convert::id::now().since(row.active_at)) < END_PATIENCE
+}
 
 impl Api {
     pub(crate) async fn list_sessions(
@@ -46,6 +52,7 @@ impl Api {
             )
             .into());
         }
+        self.await_ends(|state| state.sessions().any(|row| has_just_ended(row, state))).await;
         let mut response = ListSessionsResponse::default();
         let (mut candidates, more_found) = self.candidates(&request).await?;
         response.more_found = u32::try_from(more_found).unwrap_or(u32::MAX);
@@ -68,6 +75,16 @@ impl Api {
             }
         }
         Ok(response)
+    }
+
+    /// The last words of a session come a moment after its runner's end, and who has waited for that one asks at once.
+    async fn await_ends(&self, is_open: impl Fn(&State) -> bool) {
+        let closed = async {
+            while self.raft.read(&is_open) {
+                tokio::time::sleep(END_PATIENCE / 50).await;
+            }
+        };
+        tokio::time::timeout(END_PATIENCE, closed).await.ok();
     }
 
     /// Who may be meant, with what a search has hit; and how many found ones are left out.
@@ -100,6 +117,8 @@ impl Api {
         request: GetSessionRequest,
     ) -> Result<GetSessionResponse, ApiError> {
         self.fresh(None).await?;
+        self.await_ends(|state| resolve(state, &request.session).is_ok_and(|row| has_just_ended(row, state)))
+            .await;
         let row = match self.raft.read(|state| resolve(state, &request.session).cloned()) {
             Err(unknown) if unknown.code == Code::SessionNotFound => {
                 self.find(&request.session).await?.ok_or(unknown)?

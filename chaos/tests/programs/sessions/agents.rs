@@ -2,7 +2,7 @@
 
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::Plan;
-use stratavore_chaos::sessions::{KEY, PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{CLAUDE, KEY, PATIENCE, SessionFarm};
 
 fn goes_on_elsewhere(flags: &[&str], command: &[&str]) {
     let farm = SessionFarm::start(Plan::default(), 2);
@@ -117,4 +117,44 @@ fn a_secret_reaches_the_program_and_nothing_that_is_stored_or_shown() {
     let as_numbers = format!("{:?}", b"made-up").replace([' ', '[', ']'], "");
     assert!(shown.contains("[secret]") && !shown.contains(&as_numbers));
     assert_eq!(shown.lines().find(|line| line.contains("made-up")), None);
+}
+
+#[test]
+fn claudes_screen_in_an_attach_is_cell_by_cell_that_of_claude_run_directly() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    // Nothing on the screen may depend on time or chance.
+    let state = serde_json::json!({"hasCompletedOnboarding": true, "customApiKeyResponses": {"approved": [KEY[KEY.len() - 20..]]},
+        "projects": {farm.work().to_string_lossy(): {"hasTrustDialogAccepted": true}}});
+    let settings =
+        r#"{"showTurnDuration": false, "disableAgentView": true, "promptSuggestionEnabled": false}"#;
+    farm.laptop(&format!("mkdir ~/.claude ../disk-0/work; echo '{state}' >~/.claude.json; echo '{settings}' >~/.claude/settings.json"));
+    farm.project("web");
+    let command = [&CLAUDE[..], &["--name", "same", "say: **bold** `code` *slanted* 漢字 é and a line that is long enough to be wrapped in a narrow window"]].concat();
+    let direct = farm.terminal_of(
+        farm.command(&stratavore_stub::programs().join("claude")).envs(farm.login()).args(&command[1..]),
+        30,
+        100,
+    );
+    farm.running("web", &[], &command);
+    farm.await_turn("web-1", 1);
+    let attached = farm.terminal(&["attach", "web-1"], 30, 100);
+    let same = |what| {
+        eventually(what, PATIENCE / 8, || {
+            attached.grid().difference(&direct.grid()).map_or(Ok(()), |difference| {
+                Err(format!(
+                    "{difference}\n{}\n{}",
+                    attached.grid().lines().join("\n"),
+                    direct.grid().lines().join("\n")
+                ))
+            })
+        })
+    };
+    attached.shows("bold code slanted");
+    same("the screen that an attach draws");
+    for terminal in [&direct, &attached] {
+        terminal.resize(24, 60);
+        terminal.type_bytes("typed ü".as_bytes());
+        terminal.shows("typed ü");
+    }
+    same("the screen after a resize and keys");
 }

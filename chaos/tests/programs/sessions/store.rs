@@ -3,11 +3,12 @@
 use std::fs;
 
 use rustix::process::Signal;
-use stratavore_chaos::eventually::eventually_true;
-use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::eventually::{eventually, eventually_true};
+use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::processes;
 use stratavore_chaos::services::postgres::Postgres;
 use stratavore_chaos::sessions::{CLAUDE, PATIENCE, SessionFarm};
+use stratavore_chaos::spawned::Spawned;
 use stratavore_chaos::survival::either;
 
 fn is_whole(farm: &SessionFarm) -> bool {
@@ -85,6 +86,23 @@ fn newer_than_the_backup(farm: &SessionFarm) -> String {
     id
 }
 
+/// rclone over the work directory of `place`, with which it ends; the section that names it.
+fn serve_s3(place: &LocalFarm) -> String {
+    fs::create_dir(place.work().join("bucket")).unwrap();
+    let mut rclone =
+        place.command(&std::env::home_dir().unwrap().join(".cache/stratavore/archives/bin/rclone"));
+    rclone
+        .args(["serve", "s3", "--addr", "127.0.0.1:0", "--auth-key", "MADEUPKEY0123456,made-up-secret"])
+        .arg(place.work());
+    let server = Spawned::start("rclone", &mut rclone, &place.path("logs/rclone"));
+    let port = || server.log().split_once("http://127.0.0.1:")?.1.split_once('/')?.0.parse::<u16>().ok();
+    let port = eventually("rclone", PATIENCE, || port().ok_or("no address"));
+    format!(
+        "sessions:\n  archive: s3://bucket/farm\n  archive_endpoint: http://127.0.0.1:{port}\n  \
+archive_access_key: MADEUPKEY0123456\n  archive_secret_key: made-up-secret\n"
+    )
+}
+
 fn restore(farm: &mut SessionFarm) {
     farm.kill_node();
     fs::remove_dir_all(farm.node_data()).unwrap();
@@ -116,12 +134,9 @@ fn s6_a_restored_cluster_gets_its_conversations_from_the_hosts() {
 
 #[test]
 fn s3_a_restored_cluster_gets_its_conversations_from_the_archive_and_a_deletion_reaches_everything() {
-    let (archive, postgres) = (tempfile::tempdir().unwrap(), Postgres::start());
-    let plan = Plan::default().configured(&format!(
-        "sessions: {{archive: 'file://{}'}}\n{}",
-        archive.path().display(),
-        postgres.configuration()
-    ));
+    let (archive, postgres) = (LocalFarm::empty(), Postgres::start());
+    let sections = serve_s3(&archive) + &postgres.configuration();
+    let plan = Plan::default().configured(&sections);
     let mut farm = SessionFarm::start(plan, 2);
     let id = newer_than_the_backup(&farm);
     let rows = format!(
@@ -143,9 +158,9 @@ fn s3_a_restored_cluster_gets_its_conversations_from_the_archive_and_a_deletion_
     farm.boot(0);
     let traces = format!(
         "grep -rl rhubarb ../disk-* ../n/store || true; find ../disk-* ../n/store {} -path '*{id}*' -type f -size +1",
-        archive.path().display()
+        archive.work().display()
     );
-    stratavore_chaos::eventually::eventually("no trace", PATIENCE, || {
+    eventually("no trace", PATIENCE, || {
         Some(farm.laptop(&format!("{traces} || true"))).filter(|left| !left.is_empty()).map_or(Ok(()), Err)
     });
     assert!(farm.cli(&["sessions", "-o", "json"]).ok().items("SessionList").is_empty());

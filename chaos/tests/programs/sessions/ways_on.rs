@@ -11,7 +11,10 @@ fn s1_of_two_who_resume_at_once_one_is_told_and_moves_lose_and_double_no_line() 
     farm.repository();
     let name = farm.chat(&[]);
     // It is still empty: the program has no file to resume.
-    farm.cli(&["kill", &name]).ok();
+    farm.cli(&["kill", &text(&farm.session(&name), "id")[..8]]).ok();
+    farm.cli(&["hosts", "cordon", "host-1"]).ok();
+    farm.cli(&["resume", &name, "--host", "host-1"]).refused(6, &["cordoned"]);
+    farm.cli(&["hosts", "uncordon", "host-1"]).ok();
     let mut both = [(); 2].map(|()| farm.cli_command(&["resume", &name]));
     let mut both = std::thread::scope(|scope| {
         both.each_mut().map(|command| scope.spawn(|| run(command))).map(|thread| thread.join().unwrap())
