@@ -32,10 +32,11 @@ until_so() {
 }
 end() {
   local code=$?
-  [ "$code" -eq 0 ] || { tail -n 20 "$own/log"; window capture-pane -p || true; echo "next: make test"; } >&2
-  quietly window kill-server || true
-  quietly kill -9 "${started[@]}" || true
-  quietly stratavore down --purge || true
+  set +e
+  [ "$code" -eq 0 ] || { tail -n 20 "$own/log"; stratavore logs shop-1 --tail 10; window capture-pane -p; echo "next: make test"; } >&2
+  quietly window kill-server
+  quietly kill -9 "${started[@]}"
+  quietly stratavore down --purge
   rm -rf "$own"
 }
 trap end EXIT
@@ -66,7 +67,7 @@ held "Three nodes and two hosts run; the hosts share no files, and neither has t
 
 typed "stratavore launch --from . -- claude"
 quietly stratavore launch --from . --hold 20s -e "ANTHROPIC_BASE_URL=$(cat "$own/url")" -e CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC=1 \
-  -- claude --permission-mode manual --allowedTools=Bash
+  -e "CLAUDE_CODE_TMPDIR=$own" -- claude --permission-mode manual --allowedTools=Bash
 until_so "Claude Code is ready" is state idle
 first=$(session host)
 stratavore exec shop-1 -- cat list </dev/null | cmp -s - list || fail "the uncommitted line has not arrived"

@@ -67,7 +67,12 @@ impl SessionFarm {
     #[must_use]
     pub fn login(&self) -> Vec<(String, String)> {
         let keys = ["ANTHROPIC_API_KEY", "OPENAI_API_KEY"].map(|name| (name.to_owned(), KEY.to_owned()));
-        self.stub.environment().into_iter().chain(keys).collect()
+        self.stub
+            .environment()
+            .into_iter()
+            .chain(keys)
+            .chain([("CLAUDE_CODE_TMPDIR".into(), self.path("tmp").to_string_lossy().into())])
+            .collect()
     }
 
     pub fn secret(&self, name: &str, value: &str) {

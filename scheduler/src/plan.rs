@@ -168,7 +168,13 @@ impl<'v, 'a> Planner<'v, 'a> {
 
     /// Where a runner goes, if it can be elsewhere than where its last starts failed.
     pub(crate) fn place_again(&mut self, runner: &'a RunnerRecord) -> Result<HostId, Arc<[Reason]>> {
-        let (need, failed) = (Need::of(runner), runner.failed_on().collect::<Vec<_>>());
+        // A host that shuts down counts as ready until its lease is over.
+        let down = runner
+            .earlier
+            .last()
+            .filter(|start| start.exit.reason == "host_shutdown")
+            .map(|start| start.host);
+        let (need, failed) = (Need::of(runner), runner.failed_on().chain(down).collect::<Vec<_>>());
         let preferred =
             session::of_runner(self.view.state, runner).and_then(|session| session.preferred_host());
         if need.pinned.is_none()

@@ -137,6 +137,16 @@ fn state(sessions: &Sessions, plan: &Plan) -> Option<RunnerState> {
     (!has_ended).then_some(RunnerState::Starting)
 }
 
+/// An end that nobody asked for and that was no success, in words.
+fn failure(exit: &v1::Exit) -> Option<String> {
+    match exit.reason.as_str() {
+        "exited" => exit.code.filter(|code| *code != 0).map(|code| format!("exited with {code}")),
+        "signaled" => exit.signal.map(|signal| format!("ended by signal {signal}")),
+        "oom" => Some("ran out of memory".into()),
+        _ => None,
+    }
+}
+
 impl Stay {
     pub(super) async fn load(
         sessions: &Arc<Sessions>,
@@ -340,6 +350,12 @@ impl Stay {
         self.journal(|stay, journal| {
             let dir = stay.plan.runner.parse().map(|key| stay.sessions.registry.dir().runner(&key));
             let exit = dir.ok().and_then(|dir| exit::read(&dir).ok()??.observation?.exit);
+            let failure = exit.as_ref().and_then(failure);
+            if let Some(detail) = failure.filter(|_| locked(&stay.seen).summary.activity != "failed") {
+                let summary = &mut locked(&stay.seen).summary;
+                (summary.activity, summary.detail) =
+                    ("failed".into(), format!("{detail}: stratavore logs {}", stay.plan.start.name));
+            }
             let own = exit.filter(|exit| exit.reason == "exited");
             let by_itself = own.as_ref().is_some_and(|exit| exit.code != Some(NOT_STARTED.into()));
             let (busy, in_turn) =

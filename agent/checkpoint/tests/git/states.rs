@@ -1,5 +1,7 @@
 //! Whatever state a tree is in, it is the same elsewhere.
 
+use stratavore_checkpoint::Take;
+
 use crate::world::{SECRET, SMALL, World};
 
 #[test]
@@ -143,5 +145,30 @@ fn rewind_keeps_commits_and_what_was_left_out() {
     assert_eq!(
         world.sh("a", "cat later key; ls ~/outside; git log -1 --format=%s"),
         format!("2\n{SECRET}\nsecond")
+    );
+}
+
+#[test]
+fn git_that_runs_during_a_checkpoint_does_not_part_the_files_from_index_and_head() {
+    let mut world = World::new("git init -q; echo one >file; save first");
+    world.take("a");
+    world.sh("a", "echo two >file");
+    let (last, once) = (Some(world.last()), std::sync::Once::new());
+    let take = Take {
+        tree: &world.at("a"),
+        agent_dir: None,
+        agent_files: &[],
+        base: last,
+        last,
+        histories: &[],
+        secrets: &[],
+    };
+    let disturb = |_| once.call_once(|| drop(world.sh("a", "sleep 0.02; save second")));
+    let taken = world.vault.take(&take, &disturb).unwrap().unwrap();
+    assert!(once.is_completed());
+    world.vault.restore(&taken.checkpoint, &world.at("b"), &drop).unwrap();
+    assert_eq!(
+        world.sh("b", "git status --short; git log --format=%s"),
+        world.sh("a", "git log --format=%s")
     );
 }

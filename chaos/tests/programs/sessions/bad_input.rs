@@ -29,6 +29,10 @@ fn a_missing_program_login_or_directory_is_named_with_the_next_step() {
     assert!(failed["host"] == "host-1" && text(&failed, "detail").contains("Not logged in"), "{failed}");
     assert!(farm.cli(&["logs", "web-1"]).ok().stdout.contains("secrets set ANTHROPIC_API_KEY"));
 
+    drop(farm.launch("web", &["--from", "."], &["claude", "--no-such-option"]));
+    let failed = farm.await_session("web-2", "closed", |session| session["closed"] == true);
+    assert!(failed["state"] == "failed" && text(&failed, "detail").contains("exited with 1"), "{failed}");
+
     farm.cli(&["new", "nowhere", "--path", "/no/such/directory"]).ok();
     drop(farm.launch("nowhere", &[], &["claude"]));
     let failed = farm.await_session("nowhere-1", "failed", |session| {

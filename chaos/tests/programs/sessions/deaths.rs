@@ -191,6 +191,7 @@ fn a_task_whose_machine_shuts_down_is_finished_elsewhere_with_its_last_files() {
     .ok();
     assert!(farm.request_with("moved to another machine").contains("half-42"));
     farm.await_session("web-1", "done", |session| session["state"] == "resting");
+    assert_eq!(farm.runner(&text(&runner, "id"))["restarts"], 1, "not placed on the host that was leaving");
     assert_eq!((farm.host_of("web-1"), farm.beside("web-1", "cat half").as_str()), (1 - first, "half-42\n"));
 }
 

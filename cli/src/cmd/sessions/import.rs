@@ -81,6 +81,15 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
 fn write(conversation: &Conversation, journal: &mut Vec<u8>) -> Totals {
     let (mut reader, mut turns) = (Reader::new(conversation.kind), 0);
     for (file, bytes) in &conversation.files {
+        let is_broken = |line: &[u8]| {
+            !line.trim_ascii().is_empty() && serde_json::from_slice::<serde::de::IgnoredAny>(line).is_err()
+        };
+        if let Some(at) = bytes.split(|byte| *byte == b'\n').position(is_broken) {
+            view::tell(&crate::filter::one_line(&format!(
+                "line {} of {file} is no JSON; the agent skips such lines",
+                at + 1
+            )));
+        }
         for text in String::from_utf8_lossy(bytes).lines() {
             Record::Line { file: file.clone(), end: 0, text: text.into() }.write(journal);
             reader
