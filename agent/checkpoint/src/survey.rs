@@ -1,7 +1,7 @@
 //! Which files belong in a checkpoint. We walk, since git tells of no empty directory, permission or nested file; what is
 //! ignored is for the repository to say in which the file lies.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::ErrorKind;
@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::error::{At, Error, Result};
-use crate::git::{Git, bytes, list, path, records};
+use crate::git::{Git, bytes, joined, list, path, records};
 use crate::index::{Index, Tracked};
 use crate::manifest::{DIRECTORY, FILE, LINK, PROGRAM, Raw, SUBMODULE, Within};
 use crate::place::{is_allowed, parents};
@@ -19,6 +19,9 @@ use crate::repository::Repository;
 use crate::settings::{self, Settings};
 use crate::state::State;
 use crate::store::Store;
+
+const READERS: usize = 4;
+const DIRECTORIES_EACH_MIN: usize = 64;
 
 /// Why something is left out; the most surprising first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +81,8 @@ pub(crate) struct Listing {
     pub(crate) directories: Vec<Found>,
     pub(crate) left_out: BTreeSet<(Why, Vec<u8>)>,
     began_ms: i64,
+    /// Directories that were read before the walk came to them, by prefix: their children are in `files`.
+    ahead: HashMap<Vec<u8>, Self>,
 }
 
 impl Listing {
@@ -89,6 +94,7 @@ impl Listing {
             directories: Vec::new(),
             left_out: BTreeSet::new(),
             began_ms,
+            ahead: HashMap::new(),
         }
     }
 
@@ -122,7 +128,27 @@ impl Listing {
         self.files.dedup_by(|a, b| a.path == b.path);
     }
 
+    /// Reads these directories on several threads: in a large tree that takes longer than anything else.
+    fn read_ahead(&mut self, prefixes: &[Vec<u8>]) {
+        let root = &self.root;
+        let one = |prefix: &Vec<u8>| {
+            let mut listing = Self::new(root);
+            listing.files = listing.children(prefix);
+            (prefix.clone(), listing)
+        };
+        std::thread::scope(|scope| {
+            let parts = prefixes.chunks(prefixes.len().div_ceil(READERS).max(DIRECTORIES_EACH_MIN));
+            let threads: Vec<_> =
+                parts.map(|part| scope.spawn(move || part.iter().map(one).collect::<Vec<_>>())).collect();
+            self.ahead.extend(threads.into_iter().flat_map(joined));
+        });
+    }
+
     fn children(&mut self, prefix: &[u8]) -> Vec<Found> {
+        if let Some(read) = self.ahead.remove(prefix) {
+            self.left_out.extend(read.left_out);
+            return read.files;
+        }
         let mut children = Vec::new();
         let result = fs::read_dir(self.root.join(path(prefix))).and_then(|entries| {
             for entry in entries {
@@ -292,6 +318,9 @@ impl Survey {
         for name in tracked.keys() {
             parents(name).all(|parent| !ways.contains(parent) && ways.insert(parent.to_vec()));
         }
+        self.listing.read_ahead(
+            &ways.iter().map(|way| [&region.prefix, &way[..], b"/"].concat()).collect::<Vec<_>>(),
+        );
         let carried = region.carried(&self.carry)?;
         let mut open = self.listing.children(&region.prefix);
         if region.repository.as_ref().is_some_and(|repository| repository.top == region.dir) {

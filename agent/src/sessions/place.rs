@@ -145,6 +145,14 @@ impl Place {
             .filter(|path| path.extension().is_some_and(|end| end == "json"))
             .filter_map(|path| read(&path))
             .collect();
+        // The data directory may have been moved since.
+        for Plan { start, .. } in &mut plans {
+            if let Some(name) = start.tree.file_name().filter(|_| {
+                start.tree.with_file_name("").ends_with(Path::new("sessions").join(&self.session))
+            }) {
+                start.tree = self.root.join(name);
+            }
+        }
         plans.sort_by_key(|plan| plan.epoch);
         plans
     }

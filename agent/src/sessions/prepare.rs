@@ -1,7 +1,6 @@
 //! Before a stay's program starts: the conversation, the person's settings and the tree come to this host.
 //! An agent that is killed meanwhile begins again, so each step may find itself done.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -156,7 +155,9 @@ impl Preparation<'_> {
         let own = self.place.tree();
         let users: Vec<_> =
             self.place.plans().into_iter().filter(|plan| plan.ready && plan.start.tree == own).collect();
-        let mut aside = PathBuf::new();
+        // It is there if the last agent was killed in the middle of this.
+        let moved = users.last().map(|last| own.with_extension(last.epoch.to_string()));
+        let mut aside = moved.filter(|moved| moved.exists()).unwrap_or_default();
         if let Some(last) = users.last().filter(|last| last.has_tree()) {
             let stored = self.sessions.last_stored(self.place, last.clone()).await;
             if !stored.is_ok_and(|checkpoint| checkpoint.left_out.is_empty()) {

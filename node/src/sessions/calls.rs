@@ -109,6 +109,12 @@ impl Sessions {
                         "host {host} has no right to this part of the store"
                     )));
                 }
+                if matches!(request.verb, Some(Verb::Discard(_))) {
+                    self.raft.linearize().await?;
+                    if self.raft.read(|state| is_followed(state, stay)) {
+                        return Err(ApiError::Denied("another stay may go on from this checkpoint".into()));
+                    }
+                }
                 answer.store = Some(self.call(request).await?);
             }
             Some(Call::Notes(notes)) => {
@@ -154,6 +160,15 @@ impl Sessions {
         let warrant = Warrant { standing: Standing::Past, project: begin.project, person: begin.person };
         Ok((begin.host == stay.host.as_str()).then_some(warrant))
     }
+}
+
+/// Whether a later epoch, or a fork, may have chosen its joint before the stay's newest checkpoint arrived (S2).
+fn is_followed(state: &State, stay: Stay) -> bool {
+    let Some(session) = state.session(stay.session) else { return true };
+    let epochs = [session.joint.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
+    let scope = stay.session.to_string();
+    epochs.into_iter().any(|epoch| epoch > Some(stay.epoch))
+        || state.sessions().any(|fork| fork.awaited_origin().is_some_and(|origin| origin.scope == scope))
 }
 
 fn by_row(state: &State, stay: Stay) -> Option<Warrant> {
