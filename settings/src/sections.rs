@@ -9,8 +9,19 @@ use serde_json::Value;
 use serde_saphyr::{Error, Spanned};
 
 /// Top-level sections of all programs. A name that is neither here nor in the caller's type is a mistake.
-pub const SECTIONS: [&str; 10] =
-    ["agent", "cli", "daemon", "database", "history", "lease", "log", "messaging", "metrics", "raft"];
+pub const SECTIONS: [&str; 11] = [
+    "agent",
+    "cli",
+    "daemon",
+    "database",
+    "history",
+    "lease",
+    "log",
+    "messaging",
+    "metrics",
+    "raft",
+    "sessions",
+];
 
 /// True for a section that another program reads and the caller, who knows `own`, does not.
 pub(crate) fn is_foreign(section: &str, own: &BTreeSet<String>) -> bool {
