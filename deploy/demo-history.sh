@@ -42,6 +42,8 @@ up() { "$stratavore" up "$@" 2>&1 | sed '/^next:/d; s/^/  /'; }
 up --nodes 3 --agents 2 --with-postgres --with-rabbitmq
 "$consume" consume --port "$(of rabbitmq port)" --password "$(of rabbitmq password)" >"$own/consumed" &
 consumer=$!
+# The cluster is older than the consumer's queue, which is there in a moment.
+for _ in $(seq 100); do "$stratavore" history replay --queue demo-history 2>/dev/null && [ -s "$own/consumed" ] && break; sleep 0.2; done
 "$stratavore" new story --path "$own" --max-runners 200 >/dev/null 2>&1
 "$stratavore" health | sed 's/^/  /'
 

@@ -14,6 +14,8 @@ test=(git-lfs:git-lfs venv:python3-venv tmux:tmux vim:vim-tiny top:procps ip:ipr
 # The servers of history: their programs only, run in private directories. Debian also starts a server of each; nobody here
 # uses those.
 history=(initdb:postgresql rabbitmq-server:rabbitmq-server)
+# What tests put before those servers: a pooler, and certificates of a private CA.
+test+=(pgbouncer:pgbouncer openssl:openssl)
 tools="$HOME/.cache/stratavore/bin"
 
 say() { printf '%s\n' "$*" >&2; }

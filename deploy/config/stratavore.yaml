@@ -31,7 +31,7 @@ raft:
   kept_log_entries: 200000
 
 # stratavored: months of history for SQL. In use when `host` is set, on every node alike: whoever leads writes. Postgres 14 or
-# later, an empty database that `user` owns; the leader makes the tables.
+# later, an empty UTF8 database that `user` owns, directly or through PgBouncer; the leader makes the tables.
 database:
   postgresql:
     host: null
@@ -39,20 +39,21 @@ database:
     database: stratavore_state
     user: stratavore
     password: ${STRATAVORE_DB_PASSWORD:-}
-    tls: prefer             # off, require (whoever the server is), verify (its certificate is checked)
-    ca_file: null           # for verify, when its certificate is of no public authority
+    tls: prefer             # off, require (checks the issuer if ca_file is set), verify (checks issuer and name)
+    ca_file: null           # for require and verify, when its certificate is of no public authority
 
 # stratavored: events as messages. In use when `host` is set. Bind queues to the durable topic exchange: a message that
-# no queue takes waits.
+# no queue wants is not kept for one (`stratavore history replay` sends it later).
 messaging:
   rabbitmq:
     host: null
-    port: 5672
+    port: 5672              # with tls, 5671 is tried before this default
     vhost: /
     user: stratavore
     password: ${STRATAVORE_RABBITMQ_PASSWORD:-}
     exchange: stratavore.events
     tls: false
+    ca_file: null           # with tls, when its certificate is of no public authority
     publisher_confirms: true
     heartbeats: false       # runner.heartbeat.RUNNER with every load report, unconfirmed
 

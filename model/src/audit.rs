@@ -50,12 +50,18 @@ pub(crate) const DONE: &str = "done";
 /// It was not. Why is not said: a better refusal in a later version would change the state (P22).
 pub(crate) const REFUSED: &str = "refused";
 
+/// Whole arguments never end so: a word with a space is quoted.
+const CUT: &str = " [truncated]";
+
 impl AuditRecord {
-    pub(crate) fn of(command: &Command, outcome: &'static str) -> Self {
+    /// `marks_cut`: arguments that are too long end in [`CUT`].
+    pub(crate) fn of(command: &Command, outcome: &'static str, marks_cut: bool) -> Self {
         let mut arguments = Arguments(String::with_capacity(128));
         command.tell(&mut arguments);
         let mut arguments = arguments.0;
-        arguments.truncate(arguments.floor_char_boundary(TEXT_BYTES_MAX));
+        let mark = if marks_cut && arguments.len() > TEXT_BYTES_MAX { CUT } else { "" };
+        arguments.truncate(arguments.floor_char_boundary(TEXT_BYTES_MAX - mark.len()));
+        arguments.push_str(mark);
         Self { verb: Cow::Borrowed(command.name()), arguments, outcome: Cow::Borrowed(outcome) }
     }
 }
@@ -258,7 +264,7 @@ mod tests {
             max_runners: 1,
             agent: String::new(),
         };
-        let told = AuditRecord::of(&Command::CreateProject(create), DONE).arguments;
+        let told = AuditRecord::of(&Command::CreateProject(create), DONE, true).arguments;
         let command = r#"command=sh,"a,b","\"\x0aé\\","""#;
         assert_eq!(told, format!(r#"project=web path="/srv/a b" max_runners=1 {command}"#));
         let long = CreateProject {
@@ -268,8 +274,11 @@ mod tests {
             max_runners: 1,
             agent: String::new(),
         };
-        let told = AuditRecord::of(&Command::CreateProject(long), DONE).arguments;
-        assert!((TEXT_BYTES_MAX - 3..=TEXT_BYTES_MAX).contains(&told.len()), "{}", told.len());
+        for marks_cut in [false, true] {
+            let told = AuditRecord::of(&Command::CreateProject(long.clone()), DONE, marks_cut).arguments;
+            assert!((TEXT_BYTES_MAX - 3..=TEXT_BYTES_MAX).contains(&told.len()), "{}", told.len());
+            assert_eq!(told.ends_with(CUT), marks_cut);
+        }
     }
 
     #[test]

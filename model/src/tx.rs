@@ -247,7 +247,8 @@ impl<'a> Tx<'a> {
             let (command, project) = (self.command, self.command.project());
             self.push(kind, command.name(), |event| event.project = project.cloned());
         }
-        let record = AuditRecord::of(self.command, self.outcome);
+        let marks_cut = self.state().is_at(crate::command::REVISED_SINCE);
+        let record = AuditRecord::of(self.command, self.outcome, marks_cut);
         if let Some(first) = self.events.first_mut() {
             Arc::make_mut(first).audit = Some(Box::new(record));
         }

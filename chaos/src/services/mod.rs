@@ -1,13 +1,17 @@
 //! Private servers for tests: real Postgres and RabbitMQ in directories of their own, started, killed and taken away by
 //! the test that owns them. Nothing of the system's own services is touched.
 
+mod authority;
 pub mod consumer;
+mod pgbouncer;
 pub mod postgres;
 pub mod rabbitmq;
 pub mod shared;
 mod vhost;
 
+pub use authority::Authority;
 pub use consumer::{Consumer, Seen};
+pub use pgbouncer::Pgbouncer;
 pub use postgres::{DATABASE, Postgres};
 pub use rabbitmq::Rabbitmq;
 pub use shared::SharedRabbitmq;

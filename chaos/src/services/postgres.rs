@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use crate::eventually::{SOON, eventually, eventually_true};
 use crate::ports::Ports;
 use crate::ran::{Ran, run};
-use crate::services::{PASSWORD, USER};
+use crate::services::{Authority, PASSWORD, USER};
 use crate::spawned::Spawned;
 
 /// The database that nodes use.
@@ -22,6 +22,9 @@ const READY_WITHIN: Duration = Duration::from_secs(300);
 
 /// What a child of a killed server needs to notice, tried again.
 const RESTARTS: u32 = 20;
+
+/// Sessions of [`Postgres::hold`] that have their lock.
+const HOLDERS: &str = "FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND application_name = 'psql'";
 
 /// One server; killed and removed when dropped.
 #[derive(Debug)]
@@ -76,27 +79,45 @@ impl Postgres {
         replica
     }
 
-    /// Keeps everybody else out of a table, until the server or the answer's process ends.
+    /// Locks a table in a mode such as `SHARE`, until [`Self::release`] or the server's end.
     ///
     /// # Panics
     /// When the table does not exist.
     #[must_use]
-    pub fn hold(&self, table: &str) -> Spawned {
-        let sql = format!("BEGIN; LOCK TABLE {table}; SELECT pg_sleep(600)");
+    pub fn hold(&self, table: &str, mode: &str) -> Spawned {
+        let sql = format!("BEGIN; LOCK TABLE {table} IN {mode} MODE; SELECT pg_sleep(600)");
         let held = Spawned::start("psql", self.psql(DATABASE).args(["-c", &sql]), &self.path("psql.log"));
-        let locks = "SELECT count(*) FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND granted \
-                     AND relation = ";
         eventually_true("the table to be held", SOON, || {
-            self.number(&format!("{locks}'{table}'::regclass")) > 0
+            self.number(&format!("SELECT count(*) {HOLDERS}")) > 0
         });
         held
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    /// Ends what [`Self::hold`] has begun.
+    pub fn release(&self, mut held: Spawned) {
+        self.sql(&format!("SELECT pg_cancel_backend(pid) {HOLDERS}"));
+        held.wait();
+    }
+
+    /// Starts again, and offers TLS with one of the authority's certificates.
+    ///
+    /// # Panics
+    /// When the files cannot be copied.
+    pub fn offer_tls(&mut self, authority: &Authority, certificate: &str) {
+        for (from, to) in [(certificate, "data/server.crt"), ("server.key", "data/server.key")] {
+            fs::copy(authority.path(from), self.path(to)).expect("copy a file for TLS");
+            self.installed.give(&self.path(to)).expect("give it to postgres");
+        }
+        self.sql("ALTER SYSTEM SET ssl = on");
+        self.stop();
+        self.run();
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    fn command(&self, program: &str) -> Command {
+    pub(super) fn command(&self, program: &str) -> Command {
         self.installed.command(program, self.directory.path())
     }
 

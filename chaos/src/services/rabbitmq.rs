@@ -13,7 +13,7 @@ use stratavore_servers::ErlangNode;
 
 use crate::eventually::eventually;
 use crate::ports::Ports;
-use crate::services::{PASSWORD, USER, Vhost};
+use crate::services::{Authority, PASSWORD, USER, Vhost};
 use crate::spawned::Spawned;
 
 /// The broker takes four seconds on an idle machine.
@@ -30,6 +30,7 @@ pub const CLOSED: &str = "closed";
 pub struct Rabbitmq {
     directory: tempfile::TempDir,
     command: Command,
+    node: ErlangNode,
     vhost: Vhost,
     epmd: Spawned,
     process: Option<Spawned>,
@@ -44,6 +45,28 @@ impl Rabbitmq {
     #[track_caller]
     pub fn start() -> Self {
         Self::configured("/", &format!("default_user = {USER}\ndefault_pass = {PASSWORD}\n"))
+    }
+
+    /// As [`Self::start`], with a second port for TLS.
+    #[must_use]
+    #[track_caller]
+    pub fn with_tls(authority: &Authority, port: u16) -> Self {
+        let mut settings =
+            format!("default_user = {USER}\ndefault_pass = {PASSWORD}\nlisteners.ssl.1 = 127.0.0.1:{port}\n");
+        for (key, file) in [("cacertfile", "ca.crt"), ("certfile", "v3.crt"), ("keyfile", "server.key")] {
+            settings.push_str(&format!("ssl_options.{key} = {}\n", authority.path(file).display()));
+        }
+        Self::configured("/", &settings)
+    }
+
+    /// Raises or clears the memory alarm, which blocks publishers.
+    ///
+    /// # Panics
+    /// When the broker refuses.
+    pub fn alarm(&self, on: bool) {
+        let installed = stratavore_servers::Rabbitmq::find().expect("it runs");
+        let mut control = installed.control(self.directory.path(), &self.node);
+        crate::ran::run(control.args(["set_vm_memory_high_watermark", if on { "0" } else { "0.4" }])).ok();
     }
 
     /// A running broker with so many vhosts, called by their numbers, for as many farms, and [`CLOSED`].
@@ -87,7 +110,7 @@ impl Rabbitmq {
         let mut command = installed.server(directory.path(), &node);
         command.env("RABBITMQ_PLUGINS_DIR", plugins);
         let vhost = Vhost { port: ports.grpc, name: vhost.to_owned() };
-        let mut broker = Self { directory, command, vhost, epmd, process: None };
+        let mut broker = Self { directory, command, node, vhost, epmd, process: None };
         broker.run();
         broker
     }

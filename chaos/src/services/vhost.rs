@@ -1,6 +1,7 @@
 //! Where messages go: one vhost of a broker on this machine.
 
-use lapin::options::{ExchangeDeleteOptions, QueueDeleteOptions};
+use lapin::options::{ExchangeDeleteOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions};
+use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Connection, ConnectionProperties};
 
 use crate::services::consumer::EXCHANGE;
@@ -23,6 +24,33 @@ impl Vhost {
         format!(
             "messaging:\n  rabbitmq:\n    host: 127.0.0.1\n    port: {port}\n    vhost: {name}\n    user: {USER}\n    password: {PASSWORD}\n"
         )
+    }
+
+    /// Binds a queue to every key that takes one message and refuses all others.
+    ///
+    /// # Panics
+    /// When the broker refuses.
+    #[track_caller]
+    pub fn bind_tiny_queue(&self, name: &str) {
+        let mut limits = FieldTable::default();
+        limits.insert("x-max-length".into(), AMQPValue::LongInt(1));
+        limits.insert("x-overflow".into(), AMQPValue::LongString("reject-publish".into()));
+        let bound = crate::api::runtime().block_on(async {
+            let connection = self.connection().await?;
+            let channel = connection.create_channel().await?;
+            let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
+            channel.queue_declare(name.into(), durable, limits).await?;
+            channel
+                .queue_bind(
+                    name.into(),
+                    EXCHANGE.into(),
+                    "#".into(),
+                    QueueBindOptions::default(),
+                    FieldTable::default(),
+                )
+                .await
+        });
+        bound.expect("bind a queue");
     }
 
     /// Deletes a queue and what is in it, as anybody with the right to may.

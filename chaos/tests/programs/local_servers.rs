@@ -28,7 +28,10 @@ fn is_loopback(socket: &str) -> bool {
 #[test]
 fn servers_of_the_history_listen_on_loopback_only() {
     let farm = LocalFarm::empty();
-    farm.up(&["--with-postgres", "--with-rabbitmq"]).ok();
+    let up = farm.up(&["--with-postgres", "--with-rabbitmq"]).ok();
+    let psql = up.stderr.lines().find_map(|line| line.strip_prefix("Postgres: ")).expect("a line for psql");
+    stratavore_chaos::ran::run(farm.command("sh".as_ref()).args(["-c", &format!("{psql} -w -c 'SELECT 1'")]))
+        .ok();
     let record = farm.path("home/.local/state/stratavore/local/servers.json");
     let servers: Value = serde_json::from_slice(&std::fs::read(record).expect("the record")).expect("JSON");
     let mut seen = 0;

@@ -65,6 +65,18 @@ impl Rabbitmq {
         replace_private(&directory.join("plugins"), b"[].\n")
     }
 
+    /// `rabbitmqctl` for the broker of a directory.
+    #[must_use]
+    pub fn control(&self, directory: &Path, node: &ErlangNode) -> Command {
+        let server = self.server(directory, node);
+        let mut command = Command::new(self.programs.join("rabbitmqctl"));
+        command
+            .current_dir(directory)
+            .envs(server.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command.env("RABBITMQ_CTL_ERL_ARGS", ERLANG_ARGUMENTS);
+        command
+    }
+
     /// The broker of a prepared directory.
     #[must_use]
     pub fn server(&self, directory: &Path, node: &ErlangNode) -> Command {

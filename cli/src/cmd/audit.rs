@@ -5,7 +5,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{ListAuditRequest, VerifyAuditRequest, VerifyAuditResponse};
 
-use super::{OK, history};
+use super::OK;
+use super::history::{self, Page, Paging};
 use crate::app::App;
 use crate::args::value::{self, unix_ms};
 use crate::client;
@@ -48,9 +49,8 @@ pub(crate) struct AuditFilter {
     /// Behind this event: the next page.
     #[arg(long, value_name = "ID", value_parser = value::event_position)]
     pub(crate) after: Option<value::EventPosition>,
-    /// So many requests.
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub(crate) limit: u32,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
 }
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -79,10 +79,12 @@ pub(crate) async fn run(app: &App, args: AuditArgs) -> Result<ExitCode> {
 }
 
 async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
-    let limit = filter.limit as usize;
-    let mut request = ListAuditRequest {
+    let paging = filter.paging;
+    let first = ListAuditRequest {
         after: history::position(app, filter.after).await?,
-        page_size: filter.limit,
+        page_size: paging.limit,
+        last: paging.is_backwards(app, filter.range.since.is_some() || filter.after.is_some()),
+        before: paging.before(app).await?,
         // Only people's requests are listed, so `alice` cannot be anything else.
         actor: filter
             .actor
@@ -92,24 +94,16 @@ async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
         since_unix_ms: filter.range.since_unix_ms(),
         until_unix_ms: unix_ms(filter.until),
     };
-    let mut entries = Vec::new();
-    // A page ends early when much was looked at for it.
-    loop {
-        let page = app
-            .client()?
-            .read("read the audit", async |channel| client::audit(channel).list_audit(request.clone()).await)
-            .await?;
-        entries.extend(page.entries);
-        request.after = page.next;
-        request.page_size = u32::try_from(limit.saturating_sub(entries.len())).unwrap_or(0);
-        if request.after.is_none() || request.page_size == 0 {
-            break;
-        }
-    }
-    view::audit::print(app.output(), &entries)?;
-    if let Some(next) = request.after {
-        view::tell(&format!("there is more: --after {}", view::event::id_text(&next)));
-    }
+    let page = Page::fill(paging.limit, async |so_far, page_size| {
+        let (after, before) = (so_far.next.or(first.after), so_far.previous.or(first.before));
+        let request = ListAuditRequest { after, before, page_size, ..first.clone() };
+        let call = async |channel| client::audit(channel).list_audit(request.clone()).await;
+        let answer = app.client()?.read("read the audit", call).await?;
+        Ok(Page { entries: answer.entries, next: answer.next, previous: answer.previous, note: answer.note })
+    })
+    .await?;
+    view::audit::print(app.output(), &page.entries)?;
+    page.tell_the_rest();
     OK
 }
 

@@ -43,6 +43,12 @@ pub(crate) struct EventsArgs {
 /// The cluster's refusal.
 pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     let mut after = begin(app, &args).await?;
+    // No error: one may subscribe to a project before it is made.
+    if let Some(name) = &args.project
+        && crate::read::projects(app, "", true).await?.iter().all(|project| project.name != *name)
+    {
+        view::tell(&format!("there is no project {name:?} at present; stratavore projects lists them"));
+    }
     let mut opened = false;
     loop {
         let mut stream = app

@@ -47,6 +47,9 @@ pub(crate) struct HealthArgs {
 pub(crate) struct TestArgs {
     #[arg(value_enum)]
     pub(crate) component: Component,
+    /// Fail also when it is not configured.
+    #[arg(long)]
+    pub(crate) required: bool,
 }
 
 /// Prints how each part does; exit 1 when one of them is bad.
@@ -67,6 +70,16 @@ pub(crate) async fn run(app: &App, args: HealthArgs) -> Result<ExitCode> {
 pub(crate) async fn test(app: &App, args: TestArgs) -> Result<ExitCode> {
     let found = ask(app, Some(args.component)).await?;
     view::health::print(app.output(), &found, false)?;
+    if let Some(part) = found.iter().find(|part| part.health() == Health::Off) {
+        let what = format!("{} is not configured", part.name);
+        if args.required {
+            let section = if args.component == Component::Database { "postgresql" } else { "rabbitmq" };
+            return Err(Failure::new(Exit::Generic, what)
+                .cause(part.message.clone())
+                .next(format!("set {}.{section}.host on every node", part.name)));
+        }
+        view::tell(&format!("{what}, so nothing was tested; --required makes that an error"));
+    }
     match found.iter().find(|part| part.health() == Health::Bad) {
         None => Ok(ExitCode::SUCCESS),
         Some(part) => Err(Failure::new(Exit::Generic, format!("{} does not work", part.name))

@@ -1,17 +1,24 @@
-//! `history`, `history rebuild` and `history drop`.
+//! `history`, `history replay`, `history rebuild` and `history drop`.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use stratavore_proto::v1::{DropHistoryRequest, EventId, ListHistoryRequest, RebuildHistoryRequest};
+use stratavore_proto::v1::{
+    DropHistoryRequest, EventId, ListHistoryRequest, RebuildHistoryRequest, ReplayHistoryRequest,
+};
 
 use super::{OK, status, sure};
 use crate::app::App;
+use crate::args::Output;
 use crate::args::value::{self, EventPosition, unix_ms};
 use crate::client;
 use crate::complete;
 use crate::errors::Result;
 use crate::view;
+
+/// For a takeover, and for one page of a replay, in which the broker confirms each message by itself.
+const WORK_WITHIN: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HistoryArgs {
@@ -19,6 +26,8 @@ pub(crate) struct HistoryArgs {
     pub(crate) command: Option<HistoryCommand>,
     #[command(flatten)]
     pub(crate) filter: HistoryFilter,
+    #[command(flatten)]
+    pub(crate) paging: Paging,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -26,8 +35,8 @@ pub(crate) struct HistoryFilter {
     /// Only this project's.
     #[arg(long, add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Only this runner's: its whole id, which is known here even when the cluster has forgotten the runner.
-    #[arg(long, value_name = "ID", add = complete::runners())]
+    /// Only this runner's: name, id, or a prefix of the id.
+    #[arg(long, value_name = "RUNNER", add = complete::runners())]
     pub(crate) runner: Option<String>,
     /// Only these types: exact (runner.started), a prefix (runner.*), or alerts.
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
@@ -41,15 +50,92 @@ pub(crate) struct HistoryFilter {
     /// Behind this event: the next page.
     #[arg(long, value_name = "ID", value_parser = value::event_position)]
     pub(crate) after: Option<EventPosition>,
-    /// So many events.
+}
+
+// Which page of `history` or `audit list`.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct Paging {
+    /// The newest page. The default for a table on a terminal, unless --since or --after says where to begin.
+    #[arg(long)]
+    last: bool,
+    /// The page that ends before this event.
+    #[arg(long, value_name = "ID", value_parser = value::event_position)]
+    before: Option<EventPosition>,
+    /// So many entries.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) limit: u32,
 }
 
-#[derive(Debug, Clone, Copy, Subcommand)]
+impl Paging {
+    /// People want what has just happened; programs that page with `--after` rely on beginning with the oldest.
+    pub(super) fn is_backwards(self, app: &App, has_start: bool) -> bool {
+        let is_read = app.output() == Output::Table && view::table::stdout_columns().is_some();
+        self.last || self.before.is_some() || (is_read && !has_start)
+    }
+
+    /// A bare index means before everything of it.
+    pub(super) async fn before(self, app: &App) -> Result<Option<EventId>> {
+        let is_index = matches!(self.before, Some(EventPosition::Index(_)));
+        Ok(position(app, self.before)
+            .await?
+            .map(|id| if is_index { EventId { ordinal: 0, ..id } } else { id }))
+    }
+}
+
+/// One or several answers of a node, oldest entry first.
+#[derive(Default)]
+pub(super) struct Page<T> {
+    pub(super) entries: Vec<T>,
+    pub(super) next: Option<EventId>,
+    pub(super) previous: Option<EventId>,
+    pub(super) note: String,
+}
+
+impl<T: Default> Page<T> {
+    /// Asks until there are `limit` entries or no more: a node answers early when it has searched for long. `ask` gets what
+    /// there is so far, and how many are missing.
+    pub(super) async fn fill(limit: u32, ask: impl AsyncFn(&Self, u32) -> Result<Self>) -> Result<Self> {
+        let (mut all, mut missing) = (Self::default(), limit);
+        loop {
+            let mut page = ask(&all, missing).await?;
+            missing = missing.saturating_sub(u32::try_from(page.entries.len()).unwrap_or(u32::MAX));
+            let at = if all.previous.is_some() { page.entries.len() } else { 0 };
+            page.entries.splice(at..at, all.entries);
+            all = page;
+            if missing == 0 || all.next.or(all.previous).is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
+    pub(super) fn tell_the_rest(&self) {
+        for (flag, id) in [("--after", self.next), ("--before", self.previous)] {
+            if let Some(id) = id {
+                view::tell(&format!("there is more: {flag} {}", view::event::id_text(&id)));
+            }
+        }
+        if !self.note.is_empty() {
+            view::tell(&crate::filter::one_line(&self.note));
+        }
+    }
+}
+
+#[derive(Debug, Clone, Subcommand)]
 pub(crate) enum HistoryCommand {
     /// Fill the tables in Postgres again from the cluster's state; what was lost becomes a gap row.
-    Rebuild,
+    Rebuild {
+        /// Also when another copy of this cluster, such as a restored backup, holds the database. That one stops writing.
+        #[arg(long)]
+        take_over: bool,
+    },
+    /// Send past events to one queue of RabbitMQ that has missed them.
+    Replay {
+        /// The queue; no other gets them.
+        #[arg(long, value_name = "NAME")]
+        queue: String,
+        #[command(flatten)]
+        filter: HistoryFilter,
+    },
     /// Give up the oldest events that Postgres, or without it the broker, does not have yet, until there is room again.
     Drop {
         /// Do not ask.
@@ -65,32 +151,58 @@ pub(crate) enum HistoryCommand {
 pub(crate) async fn run(app: &App, args: HistoryArgs) -> Result<ExitCode> {
     match args.command {
         None => {}
-        Some(HistoryCommand::Rebuild) => return rebuild(app).await,
+        Some(HistoryCommand::Rebuild { take_over }) => return rebuild(app, take_over).await,
+        Some(HistoryCommand::Replay { queue, filter }) => return replay(app, &queue, filter).await,
         Some(HistoryCommand::Drop { yes }) => return give_up(app, yes).await,
     }
-    let filter = args.filter;
-    let request = ListHistoryRequest {
+    let HistoryArgs { filter, paging, .. } = args;
+    let last = paging.is_backwards(app, filter.since.is_some() || filter.after.is_some());
+    let first = ListHistoryRequest { last, before: paging.before(app).await?, ..request(app, filter).await? };
+    let page = Page::fill(paging.limit, async |so_far, page_size| {
+        let (after, before) = (so_far.next.or(first.after), so_far.previous.or(first.before));
+        let request = ListHistoryRequest { after, before, page_size, ..first.clone() };
+        let call = async |channel| client::history(channel).list_history(request.clone()).await;
+        let answer = app.client()?.read("read the history", call).await?;
+        Ok(Page { entries: answer.events, next: answer.next, previous: answer.previous, note: answer.note })
+    })
+    .await?;
+    for event in &page.entries {
+        view::event::print(app.output(), event)?;
+    }
+    page.tell_the_rest();
+    OK
+}
+
+async fn request(app: &App, filter: HistoryFilter) -> Result<ListHistoryRequest> {
+    Ok(ListHistoryRequest {
         after: position(app, filter.after).await?,
-        page_size: filter.limit,
         project: filter.project.unwrap_or_default(),
         runner: filter.runner.unwrap_or_default(),
         types: filter.types,
         since_unix_ms: unix_ms(filter.since),
         until_unix_ms: unix_ms(filter.until),
-    };
-    let answer = app
-        .client()?
-        .read("read the history", async |channel| {
-            client::history(channel).list_history(request.clone()).await
-        })
-        .await?;
-    for event in &answer.events {
-        view::event::print(app.output(), event)?;
+        ..ListHistoryRequest::default()
+    })
+}
+
+async fn replay(app: &App, queue: &str, filter: HistoryFilter) -> Result<ExitCode> {
+    // Up to now, or a busy cluster would keep it going for ever.
+    let status = status::get(app, false).await?;
+    let index = status.info.unwrap_or_default().applied_index;
+    let before = Some(EventId { incarnation: status.incarnation, index, ordinal: u32::MAX });
+    let mut events = ListHistoryRequest { before, ..request(app, filter).await? };
+    let mut sent = 0;
+    loop {
+        let request = ReplayHistoryRequest { events: Some(events.clone()), queue: queue.to_owned() };
+        let call = async |channel| client::history(channel).replay_history(request.clone()).await;
+        let answer = app.client()?.read_within(WORK_WITHIN, "replay messages", call).await?;
+        sent += u64::from(answer.sent);
+        events.after = answer.next;
+        if events.after.is_none() {
+            view::tell(&format!("messages sent to queue {queue}: {sent}"));
+            return OK;
+        }
     }
-    if let Some(next) = answer.next {
-        view::tell(&format!("there is more: --after {}", view::event::id_text(&next)));
-    }
-    OK
 }
 
 /// The event that a position means.
@@ -110,10 +222,10 @@ pub(super) async fn position(app: &App, at: Option<EventPosition>) -> Result<Opt
     })
 }
 
-async fn rebuild(app: &App) -> Result<ExitCode> {
+async fn rebuild(app: &App, take_over: bool) -> Result<ExitCode> {
     app.client()?
-        .read("rebuild the history", async |channel| {
-            client::history(channel).rebuild_history(RebuildHistoryRequest {}).await
+        .read_within(WORK_WITHIN, "rebuild the history", async |channel| {
+            client::history(channel).rebuild_history(RebuildHistoryRequest { take_over }).await
         })
         .await?;
     view::tell("the leader fills the tables within seconds; stratavore health database says how it goes");

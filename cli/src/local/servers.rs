@@ -161,6 +161,26 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
             until_it_listens(layout, name, server).await?;
         }
     }
+    say_where(layout, &servers)
+}
+
+/// How a person reaches them. Passwords stay in files, off the screen.
+fn say_where(layout: &Layout, servers: &Servers) -> Result<()> {
+    if let Some(Server { port, password, .. }) = &servers.postgres {
+        let file = layout.root().join("pgpass");
+        replace_private(&file, format!("127.0.0.1:{port}:*:{USER}:{password}\n").as_bytes())
+            .map_err(|error| failed("cannot write the password for psql", &error))?;
+        let file = file.to_string_lossy().replace('\'', r"'\''");
+        view::tell(&format!(
+            "Postgres: PGPASSFILE='{file}' psql postgres://{USER}@127.0.0.1:{port}/{DATABASE}"
+        ));
+    }
+    if let Some(Server { port, .. }) = &servers.rabbitmq {
+        view::tell(&format!(
+            "RabbitMQ: amqp://{USER}@127.0.0.1:{port}, password in {}",
+            path(layout).display()
+        ));
+    }
     Ok(())
 }
 

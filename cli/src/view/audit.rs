@@ -3,10 +3,10 @@
 use serde::Serialize;
 use stratavore_proto::v1;
 
-use super::event::id_text;
+use super::event::{ABANDONED, WIDE, id_text, narrow};
 use super::json::known;
 use super::style::{BAD, CARE, GOOD, PLAIN};
-use super::table::{Cell, Table};
+use super::table::{Cell, Table, stdout_columns};
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
@@ -22,6 +22,7 @@ struct EntryJson {
     project: Option<String>,
     outcome: String,
     arguments: Option<String>,
+    abandoned: bool,
 }
 
 impl From<&v1::AuditEntry> for EntryJson {
@@ -36,6 +37,7 @@ impl From<&v1::AuditEntry> for EntryJson {
             project: known(&entry.project),
             outcome: entry.outcome.clone(),
             arguments: known(&entry.arguments),
+            abandoned: entry.abandoned,
         }
     }
 }
@@ -45,6 +47,14 @@ impl From<&v1::AuditEntry> for EntryJson {
 /// # Errors
 /// When stdout is closed.
 pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
+    if let Some(columns) = stdout_columns().filter(|columns| output == Output::Table && *columns < WIDE) {
+        return entries.iter().try_for_each(|entry| {
+            let (style, outcome) =
+                if entry.outcome == "refused" { (CARE, " (refused)") } else { (PLAIN, "") };
+            let text = format!("{}{outcome}: {}", entry.actor.trim_start_matches("user/"), arguments(entry));
+            super::print(&narrow(entry.time_unix_ms, style, &entry.verb, &text, columns))
+        });
+    }
     super::list(output, "AuditList", entries.iter().map(EntryJson::from).collect(), || {
         let mut table = Table::new(&["TIME", "ID", "ACTOR", "VERB", "OUTCOME", "ARGUMENTS"]);
         for entry in entries {
@@ -55,11 +65,15 @@ pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
                 entry.actor.as_str().into(),
                 entry.verb.as_str().into(),
                 Cell::styled(style, &entry.outcome),
-                entry.arguments.as_str().into(),
+                arguments(entry).into(),
             ]);
         }
         table
     })
+}
+
+fn arguments(entry: &v1::AuditEntry) -> String {
+    if entry.abandoned { format!("{ABANDONED} {}", entry.arguments) } else { entry.arguments.clone() }
 }
 
 /// The JSON shape of what was found in one place.
@@ -171,12 +185,14 @@ mod tests {
             project: "web".to_owned(),
             arguments: "project=web max_runners=7".to_owned(),
             outcome: "done".to_owned(),
+            abandoned: false,
         };
         assert_eq!(
             compact(&EntryJson::from(&entry)),
             concat!(
                 r#"{"id":"1.42.0","index":42,"time":"2023-11-14T22:13:20.000Z","actor":"user/alice","#,
-                r#""verb":"set_quota","project":"web","outcome":"done","arguments":"project=web max_runners=7"}"#
+                r#""verb":"set_quota","project":"web","outcome":"done","arguments":"project=web max_runners=7","#,
+                r#""abandoned":false}"#
             )
         );
         let broken = Some(v1::AuditBreak { at: id, what: "it is missing".to_owned() });

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use stratavore_proto::v1::{ComponentHealth, Health};
 
+use super::fold::fold;
 use super::json::known;
 use super::style::{BAD, GOOD, QUIET};
-use super::table::{Cell, Table};
+use super::table::{Cell, Table, stdout_columns};
 use crate::args::Output;
 use crate::errors::Result;
 
@@ -48,10 +49,14 @@ const fn word(health: Health) -> &'static str {
 /// # Errors
 /// When stdout is closed.
 pub(crate) fn print(output: Output, parts: &[ComponentHealth], verbose: bool) -> Result<()> {
-    super::list(output, "HealthList", parts.iter().map(HealthJson::from).collect(), || table(parts, verbose))
+    super::list(output, "HealthList", parts.iter().map(HealthJson::from).collect(), || {
+        table(parts, verbose, stdout_columns())
+    })
 }
 
-fn table(parts: &[ComponentHealth], verbose: bool) -> Table {
+fn table(parts: &[ComponentHealth], verbose: bool, columns: Option<usize>) -> Table {
+    // A cause or a next step is of no use when it is cut.
+    let room = columns.unwrap_or(usize::MAX).saturating_sub("messaging  unknown  ".len());
     let mut table = Table::new(&["PART", "HEALTH", "SAYS"]);
     for part in parts {
         let style = match part.health() {
@@ -60,13 +65,18 @@ fn table(parts: &[ComponentHealth], verbose: bool) -> Table {
             Health::Off | Health::Unspecified => QUIET,
         };
         let word = Cell::styled(style, word(part.health()));
-        table.row(vec![(&part.name).into(), word, (&part.message).into()]);
-        if !part.next.is_empty() {
-            table.row(vec!["".into(), "".into(), format!("next: {}", part.next).into()]);
-        }
-        for detail in part.details.iter().filter(|_| verbose) {
-            let text = format!("{}: {}", detail.name, detail.value);
-            table.row(vec!["".into(), "".into(), text.into()]);
+        let mut texts = vec![part.message.clone()];
+        texts.extend(known(&part.next).map(|next| format!("next: {next}")));
+        texts.extend(
+            part.details
+                .iter()
+                .filter(|_| verbose)
+                .map(|detail| format!("{}: {}", detail.name, detail.value)),
+        );
+        let mut head = Some(((&part.name).into(), word));
+        for line in texts.iter().flat_map(|text| fold(text, room, room)) {
+            let (name, word) = head.take().unwrap_or_else(|| ("".into(), "".into()));
+            table.row(vec![name, word, line.into()]);
         }
     }
     table
@@ -90,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_bad_part_says_what_to_do() {
-        let text = table(&[part()], false).render(None);
+        let text = table(&[part()], false, None).render(None);
         assert!(text.contains("no Postgres server") && text.contains("next: start it"), "{text}");
     }
 

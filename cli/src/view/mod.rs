@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod event;
+mod fold;
 pub(crate) mod health;
 pub(crate) mod host;
 pub(crate) mod json;

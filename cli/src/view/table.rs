@@ -96,7 +96,7 @@ pub(crate) fn stdout_columns() -> Option<usize> {
 }
 
 /// Terminal cells, close enough: everything East Asian or pictorial counts as two.
-fn width(text: &str) -> usize {
+pub(super) fn width(text: &str) -> usize {
     text.chars().map(|c| if matches!(c as u32, 0x1100..=0x115f | 0x2e80..=0xa4cf | 0xac00..=0xd7a3 | 0xf900..=0xfaff | 0xff00..=0xff60 | 0x1f300..=0x1faff) { 2 } else { 1 }).sum()
 }
 

@@ -150,6 +150,9 @@ macro_rules! commands {
         }
 
         impl Command {
+            /// The name of each, which is its verb in the audit.
+            pub const NAMES: &'static [&'static str] = &[$($name::NAME,)*];
+
             /// Its name in logs and metrics.
             #[must_use]
             pub const fn name(&self) -> &'static str {

@@ -1,16 +1,18 @@
 //! `AuditService`: who did what, and whether what is written about it is whole.
 
-use stratavore_proto::v1::{ListAuditRequest, ListAuditResponse, VerifyAuditRequest, VerifyAuditResponse};
+use stratavore_model::{Command, Rejected};
+use stratavore_proto::v1::{
+    AuditEntry, ListAuditRequest, ListAuditResponse, VerifyAuditRequest, VerifyAuditResponse,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
 use crate::api::error::ApiError;
-use crate::api::history::{page_size, unavailable};
+use crate::api::history::{Answer, page_size};
 use crate::api::{Answers, Api, STREAM_QUEUE};
 use crate::convert::id;
-use crate::history::History;
-use crate::history::audit::AuditQuery;
+use crate::history::query::{Found, Query};
 use crate::history::verify::Verification;
 use crate::server::tasks::TaskKind;
 
@@ -20,7 +22,17 @@ impl Api {
         _: Authorized<Read>,
         request: ListAuditRequest,
     ) -> Result<ListAuditResponse, ApiError> {
-        let query = AuditQuery {
+        if let Some(unknown) = request.verbs.iter().find(|verb| !Command::NAMES.contains(&verb.as_str())) {
+            let next = "use one that `stratavore audit list` shows, such as launch, kill or set_quota";
+            return Err(
+                Rejected::bad_argument("verbs", format!("there is no verb \"{unknown:.80}\""), next).into()
+            );
+        }
+        let user = request.actor.strip_prefix("user/").map(str::to_owned);
+        let query = Query {
+            audited: true,
+            backwards: request.last,
+            before: request.before.map(id::event_id_of),
             after: request.after.map(id::event_id_of),
             limit: page_size(request.page_size),
             actor: request.actor,
@@ -28,14 +40,16 @@ impl Api {
             verbs: request.verbs,
             since_ms: request.since_unix_ms,
             until_ms: request.until_unix_ms,
+            ..Query::default()
         };
-        let (entries, next) = if self.history.is_projected() {
-            self.history.audit(&query).await.map_err(unavailable)?
-        } else {
-            self.confirmed().await?;
-            History::audit_log(&self.raft, &query)?
-        };
-        Ok(ListAuditResponse { entries, next })
+        let Answer { found, next, previous, mut note } = Box::pin(self.search_history(query)).await?;
+        if let Some(user) = user
+            && found.is_empty()
+            && !self.raft.read(|state| user.parse().is_ok_and(|name| state.user(&name).is_some()))
+        {
+            note = format!("the cluster has no user \"{user:.80}\"");
+        }
+        Ok(ListAuditResponse { entries: found.into_iter().map(entry).collect(), next, previous, note })
     }
 
     pub(crate) async fn verify_audit(
@@ -53,5 +67,19 @@ impl Api {
         };
         self.fill(TaskKind::Subscription, out, verification.run());
         Ok(ReceiverStream::new(stream))
+    }
+}
+
+fn entry(found: Found) -> AuditEntry {
+    let Found { shown, request: [verb, arguments, outcome], .. } = found;
+    AuditEntry {
+        id: shown.id,
+        time_unix_ms: shown.time_unix_ms,
+        actor: shown.actor,
+        verb,
+        project: shown.project,
+        arguments,
+        outcome,
+        abandoned: shown.abandoned,
     }
 }

@@ -1,7 +1,7 @@
 //! `EventService`: the event log from any point on, then live. Level-triggered: after every change of the applied
 //! index the log is read on from the cursor, so nothing can be missed or doubled.
 
-use stratavore_model::{EventId, RecordedEvent, Rejected};
+use stratavore_model::{EventId, EventKind, RecordedEvent, Rejected};
 use stratavore_proto::v1::{EventGap, SubscribeEventsRequest, SubscribeEventsResponse};
 use stratavore_raft::{EventError, Handle};
 use tokio::sync::mpsc;
@@ -43,6 +43,25 @@ impl Api {
     }
 }
 
+/// Refuses patterns that no event can fit: an empty answer would hide the typing error.
+pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> Result<(), Rejected> {
+    if patterns.len() > TYPES_MAX {
+        let message = format!("{} types, at most {TYPES_MAX} are possible", patterns.len());
+        return Err(Rejected::bad_argument("types", message, "use a prefix such as 'runner.*'"));
+    }
+    let Some(unknown) = patterns.iter().find(|pattern| !can_fit(pattern)) else { return Ok(()) };
+    let offer = |kind: &EventKind| match kind.as_str().split_once('.') {
+        Some((family, _)) if !unknown.starts_with(family) => format!("{family}.*"),
+        _ => kind.to_string(),
+    };
+    let known = Vec::from_iter(EventKind::ALL.iter().map(offer).collect::<std::collections::BTreeSet<_>>());
+    Err(Rejected::bad_argument(
+        "types",
+        format!("there is no event type \"{unknown:.80}\""),
+        format!("use alerts, {}", known.join(", ")),
+    ))
+}
+
 /// What a subscriber wants to see.
 struct Filter {
     project: String,
@@ -51,10 +70,7 @@ struct Filter {
 
 impl Filter {
     fn new(request: &SubscribeEventsRequest) -> Result<Self, Rejected> {
-        if request.types.len() > TYPES_MAX {
-            let message = format!("{} types, at most {TYPES_MAX} are possible", request.types.len());
-            return Err(Rejected::bad_argument("types", message, "use a prefix such as runner.*"));
-        }
+        check_types(&request.types, pattern::can_fit)?;
         Ok(Self { project: request.project.clone(), types: request.types.clone() })
     }
 
@@ -104,9 +120,10 @@ impl Subscription {
         };
         let Some(last) = events.last() else { return Ok(false) };
         self.cursor = Some(last.id);
-        let shown: Vec<_> =
+        let mut shown: Vec<_> =
             events.iter().filter(|event| self.filter.passes(event)).map(event::to_proto).collect();
         if !shown.is_empty() {
+            self.raft.read(|state| event::name_runners(&mut shown, state));
             self.out.send(Ok(SubscribeEventsResponse { events: shown, gap: None })).await.ok();
         }
         Ok(true)
@@ -167,7 +184,9 @@ mod tests {
         assert!(filter("", &[]).passes(&started));
         assert!(filter("p", &["runner.started"]).passes(&started));
         assert!(filter("", &["host.*", "runner.*"]).passes(&started));
-        assert!(!filter("", &["run.*"]).passes(&started));
+        for typo in ["run.*", "runner"] {
+            assert!(check_types(&[typo.to_owned()], pattern::can_fit).is_err(), "{typo}");
+        }
         assert!(!filter("", &["runner.stopped"]).passes(&started));
         assert!(!filter("q", &[]).passes(&started));
         assert!(!filter("q", &[]).passes(&event(EventKind::HostReady, None)));

@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 use stratavore_model::command::DropHistory;
-use stratavore_model::{Command, Rejected, Reply, State};
+use stratavore_model::query::resolve_runner;
+use stratavore_model::{Code, Command, Rejected, Reply, RunnerId, State};
 use stratavore_proto::v1::{
     CheckHealthRequest, CheckHealthResponse, ComponentHealth, DropHistoryRequest, DropHistoryResponse,
-    Health, HealthDetail, ListHistoryRequest, ListHistoryResponse, RebuildHistoryRequest,
-    RebuildHistoryResponse,
+    EventId, Health, HealthDetail, ListHistoryRequest, ListHistoryResponse, RebuildHistoryRequest,
+    RebuildHistoryResponse, ReplayHistoryRequest, ReplayHistoryResponse,
 };
 
 use crate::api::Api;
 use crate::api::caller::{Administer, Authorized, Read};
 use crate::api::error::ApiError;
-use crate::convert::id;
-use crate::history::History;
+use crate::api::events::check_types;
+use crate::convert::{event, id};
 use crate::history::check::Finding;
 use crate::history::notes::Wanted;
-use crate::history::query::Query;
+use crate::history::query::{Found, Query, fitting};
 use crate::history::trouble::Trouble;
 
 /// Parts that can be looked at.
@@ -31,8 +32,16 @@ const PAGE_MAX: usize = 1_000;
 /// Its look takes one connection to each server, with their time limits.
 const LEADER_WITHIN: Duration = Duration::from_secs(20);
 
-/// Type patterns of one question: more than there are types.
-const TYPES_MAX: usize = 64;
+/// Postgres can answer without a quorum, so one is not waited for longer.
+const QUORUM_WITHIN: Duration = Duration::from_secs(3);
+
+/// A page as callers get it.
+pub(super) struct Answer {
+    pub(super) found: Vec<Found>,
+    pub(super) next: Option<EventId>,
+    pub(super) previous: Option<EventId>,
+    pub(super) note: String,
+}
 
 impl Api {
     pub(crate) async fn check_health(
@@ -40,7 +49,8 @@ impl Api {
         _: Authorized<Read>,
         request: CheckHealthRequest,
     ) -> Result<CheckHealthResponse, ApiError> {
-        if let Some(answer) = self.asked_of_leader(&request).await {
+        if let Some(mut answer) = self.asked_of_leader(&request).await {
+            answer.components.iter_mut().for_each(|part| self.compare_settings(part));
             return Ok(answer);
         }
         let wanted = request.components;
@@ -60,11 +70,7 @@ impl Api {
                     let finding = held_by(self.history.check_database().await, held);
                     shown(name, finding, self.projection())
                 }
-                _ => {
-                    let held = self.history.shared.now().relay;
-                    let finding = held_by(self.history.check_messaging().await, held);
-                    shown(name, finding, self.relay())
-                }
+                _ => self.check_messaging().await,
             });
         }
         Ok(CheckHealthResponse { components })
@@ -75,38 +81,46 @@ impl Api {
         _: Authorized<Read>,
         request: ListHistoryRequest,
     ) -> Result<ListHistoryResponse, ApiError> {
-        if request.types.len() > TYPES_MAX {
-            let message = format!("{} types, at most {TYPES_MAX} are possible", request.types.len());
-            let refused = Rejected::bad_argument("types", message, "use a prefix such as runner.*");
-            return Err(refused.into());
+        let Answer { found, next, previous, note } =
+            Box::pin(self.search_history(query_of(request)?)).await?;
+        let mut events: Vec<_> = found.into_iter().map(|one| one.shown).collect();
+        self.raft.read(|state| event::name_runners(&mut events, state));
+        Ok(ListHistoryResponse { events, next, source: self.history.source().to_owned(), previous, note })
+    }
+
+    pub(crate) async fn replay_history(
+        &self,
+        who: Authorized<Administer>,
+        request: ReplayHistoryRequest,
+    ) -> Result<ReplayHistoryResponse, ApiError> {
+        let queue = request.queue;
+        if !(1..=usize::from(u8::MAX)).contains(&queue.len()) {
+            return Err(Rejected::bad_argument(
+                "queue",
+                "the name of a queue has 1 to 255 bytes",
+                "see `rabbitmqctl list_queues`",
+            )
+            .into());
         }
-        let limit = page_size(request.page_size);
-        let query = Query {
-            after: request.after.map(id::event_id_of),
-            limit,
-            project: request.project,
-            runner: request.runner,
-            types: request.types,
-            since_ms: request.since_unix_ms,
-            until_ms: request.until_unix_ms,
-        };
-        let page = if self.history.is_projected() {
-            self.history.query(&query).await.map_err(unavailable)?
-        } else {
-            self.confirmed().await?;
-            History::query_log(&self.raft, &query)?
-        };
-        let source = self.history.source().to_owned();
-        Ok(ListHistoryResponse { events: page.events, next: page.next, source })
+        let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
+        let cluster =
+            cluster.ok_or_else(|| Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""))?;
+        let Answer { found, next, .. } =
+            Box::pin(self.search_history(query_of(request.events.unwrap_or_default())?)).await?;
+        let sent = Box::pin(self.history.replay(cluster, &queue, &found)).await.map_err(unavailable)?;
+        tracing::info!(by = %who.actor(), queue, sent, "messages were replayed");
+        Ok(ReplayHistoryResponse { sent, next })
     }
 
     pub(crate) async fn rebuild_history(
         &self,
         who: Authorized<Administer>,
-        _: RebuildHistoryRequest,
+        request: RebuildHistoryRequest,
     ) -> Result<RebuildHistoryResponse, ApiError> {
-        let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id.to_string()));
-        self.history.request_rebuild(&cluster.unwrap_or_default()).await.map_err(unavailable)?;
+        let caught_up = async { self.confirmed().await.is_ok() };
+        Box::pin(self.history.rebuild(&self.raft, request.take_over, caught_up))
+            .await
+            .map_err(unavailable)?;
         tracing::warn!(by = %who.actor(), "the history in Postgres is to be seeded again");
         Ok(RebuildHistoryResponse {})
     }
@@ -132,6 +146,86 @@ impl Api {
 }
 
 impl Api {
+    /// A page of events. A project or runner that is known nowhere is an error, and not an empty page.
+    pub(super) async fn search_history(&self, mut query: Query) -> Result<Answer, ApiError> {
+        let is_current = match self.history.is_projected() {
+            true => matches!(tokio::time::timeout(QUORUM_WITHIN, self.confirmed()).await, Ok(Ok(()))),
+            false => self.confirmed().await.map(|()| true)?,
+        };
+        if !query.runner.is_empty() {
+            query.runner = self.past_runner(&query.runner).await?;
+        }
+        let page = self.history.search(&self.raft, &query, is_current).await.map_err(unavailable)?;
+        let Query { project, backwards, .. } = query;
+        let exists = |state: &State| project.parse().is_ok_and(|name| state.project(&name).is_some());
+        if page.found.is_empty() && page.stopped.is_none() && !project.is_empty() && !self.raft.read(exists) {
+            let message = format!("there is no project \"{project:.80}\"");
+            let ever = Query { project, limit: 1, ..Query::default() };
+            let ever = self.history.search(&self.raft, &ever, is_current).await.map_err(unavailable)?;
+            if ever.found.is_empty() && ever.stopped.is_none() {
+                return Err(Rejected::new(
+                    Code::ProjectNotFound,
+                    message,
+                    "list them with `stratavore projects`",
+                )
+                .into());
+            }
+        }
+        let stopped = page.stopped.map(id::event_id);
+        let (next, previous) = if backwards { (None, stopped) } else { (stopped, None) };
+        let note = if is_current { "" } else { "no quorum answers, so the newest events may be missing" };
+        Ok(Answer { found: page.found, next, previous, note: note.to_owned() })
+    }
+
+    /// The id of a runner that the state may have forgotten.
+    async fn past_runner(&self, text: &str) -> Result<String, ApiError> {
+        let unknown = match self.raft.read(|state| resolve_runner(state, text).map(|runner| runner.id)) {
+            Err(unknown) if unknown.code == Code::RunnerNotFound => unknown,
+            known => return Ok(known?.to_string()),
+        };
+        if let Ok(id) = text.parse::<RunnerId>()
+            && !self.raft.runner_events(id, 1)?.is_empty()
+        {
+            return Ok(id.to_string());
+        }
+        match self.history.find_runner(text).await.map_err(unavailable)?.as_slice() {
+            [] => Err(unknown.into()),
+            [id] => Ok(id.clone()),
+            several => {
+                let message = format!("{text:?} could be {}", several.join(" or "));
+                Err(Rejected::new(Code::RunnerAmbiguous, message, "give more characters of the id").into())
+            }
+        }
+    }
+
+    /// What is off at the leader and on here is a mistake in one of their files.
+    fn compare_settings(&self, part: &mut ComponentHealth) {
+        let is_on =
+            if part.name == "database" { self.history.is_projected() } else { self.history.is_relayed() };
+        if is_on && part.health() == Health::Off {
+            part.set_health(Health::Bad);
+            part.message =
+                format!("node {} has the section {}, and the leader does not", self.node, part.name);
+            "give every node the same settings; events wait until a node that has them leads"
+                .clone_into(&mut part.next);
+        }
+    }
+
+    /// Messages that nobody wants are no fault, but they explain why a consumer hears nothing.
+    async fn check_messaging(&self) -> ComponentHealth {
+        let now = self.history.shared.now();
+        let held = now.relay.clone().or_else(|| now.full_queue());
+        let mut part = shown("messaging", held_by(self.history.check_messaging().await, held), self.relay());
+        if let (Health::Well, Some((count, key))) = (part.health(), now.unrouted) {
+            part.message
+                .push_str(&format!("; no queue was bound for {count} messages, the last with the key {key}"));
+            part.next = "if you want them, bind a queue to the exchange (the key # takes all); \
+                `stratavore history replay --queue NAME` sends it what it has missed"
+                .to_owned();
+        }
+        part
+    }
+
     /// The leader does the work, so its look counts; when it cannot be asked, this node's own does.
     async fn asked_of_leader(&self, request: &CheckHealthRequest) -> Option<CheckHealthResponse> {
         let leader = self.raft.metrics().leader.filter(|leader| *leader != self.node)?;
@@ -168,7 +262,7 @@ impl Api {
         let mut details = self.leader_detail(now.leads);
         if now.leads {
             details.push(detail("outbox_depth", now.outbox.depth));
-            details.push(detail("outbox_parked", now.outbox.parked));
+            details.push(detail("outbox_parked", now.parked));
         }
         details
     }
@@ -181,6 +275,22 @@ impl Api {
             None => vec![detail("done_by", "nobody, until somebody leads")],
         }
     }
+}
+
+fn query_of(request: ListHistoryRequest) -> Result<Query, Rejected> {
+    check_types(&request.types, |pattern| !fitting(std::slice::from_ref(pattern)).is_empty())?;
+    Ok(Query {
+        after: request.after.map(id::event_id_of),
+        before: request.before.map(id::event_id_of),
+        backwards: request.last,
+        limit: page_size(request.page_size),
+        project: request.project,
+        runner: request.runner,
+        types: request.types,
+        since_ms: request.since_unix_ms,
+        until_ms: request.until_unix_ms,
+        ..Query::default()
+    })
 }
 
 fn detail(name: &str, value: impl ToString) -> HealthDetail {
@@ -219,6 +329,6 @@ pub(super) fn page_size(wanted: u32) -> usize {
     }
 }
 
-pub(super) fn unavailable(trouble: Trouble) -> ApiError {
+fn unavailable(trouble: Trouble) -> ApiError {
     ApiError::HistoryUnavailable { message: trouble.what, next: trouble.next }
 }

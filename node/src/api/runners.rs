@@ -102,7 +102,8 @@ impl Api {
         });
         let (id, runner) = found?;
         let newest_first = self.raft.runner_events(id, EVENTS_SHOWN)?;
-        let events = newest_first.iter().rev().map(event::to_proto).collect();
+        let mut events: Vec<_> = newest_first.iter().rev().map(event::to_proto).collect();
+        self.raft.read(|state| event::name_runners(&mut events, state));
         Ok(GetRunnerResponse { runner: Some(runner), info: Some(info), events })
     }
 

@@ -24,7 +24,7 @@ pub struct Postgresql {
     pub password: Secret,
     /// How far the connection is protected.
     pub tls: Tls,
-    /// Certificates to accept the server's by, with `tls: verify`; without it those of public authorities.
+    /// Certificates to accept the server's by, with `tls: require` or `verify`, beside those of public authorities.
     pub ca_file: Option<String>,
 }
 
@@ -32,12 +32,12 @@ pub struct Postgresql {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tls {
-    /// If the server has it.
+    /// If the server has it and the handshake succeeds.
     #[default]
     Prefer,
     /// Never: for a server on the same machine.
     Off,
-    /// Always, whoever the server is.
+    /// Always; the issuer of its certificate is checked if `ca_file` is set.
     Require,
     /// Always, with a certificate that is checked.
     Verify,

@@ -8,6 +8,9 @@ use crate::config::secret::Secret;
 /// AMQP 0-9-1 carries names of at most so many bytes.
 const SHORT_TEXT_BYTES_MAX: usize = 255;
 
+const AMQP_PORT: u16 = 5672;
+const AMQPS_PORT: u16 = 5671;
+
 /// Section `messaging`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -29,6 +32,8 @@ pub struct Rabbitmq {
     pub exchange: String,
     /// Whether the connection is TLS.
     pub tls: bool,
+    /// Certificates to accept the broker's by, beside those of public authorities.
+    pub ca_file: Option<String>,
     /// Without confirms a message could be lost, so this can only be true.
     pub publisher_confirms: bool,
     /// Whether every load report of a host also says, with the key `runner.heartbeat.RUNNER`, that each of its runners
@@ -40,12 +45,13 @@ impl Default for Rabbitmq {
     fn default() -> Self {
         Self {
             host: None,
-            port: 5672,
+            port: AMQP_PORT,
             vhost: "/".to_owned(),
             user: "stratavore".to_owned(),
             password: Secret::default(),
             exchange: "stratavore.events".to_owned(),
             tls: false,
+            ca_file: None,
             publisher_confirms: true,
             heartbeats: false,
         }
@@ -59,6 +65,11 @@ impl Rabbitmq {
         self.host.is_some()
     }
 
+    /// The ports to try. With TLS the default stands for the usual port of TLS, and then for itself, as in the first release.
+    pub(crate) fn ports(&self) -> Vec<u16> {
+        if self.tls && self.port == AMQP_PORT { vec![AMQPS_PORT, AMQP_PORT] } else { vec![self.port] }
+    }
+
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let Some(host) = &self.host else { return Vec::new() };
         let mut problems = Vec::new();
@@ -70,6 +81,11 @@ impl Rabbitmq {
         check("messaging.rabbitmq.host", !host.is_empty(), "it is empty");
         check("messaging.rabbitmq.port", self.port != 0, "0 is no port");
         check("messaging.rabbitmq.user", !self.user.is_empty(), "it is empty");
+        check(
+            "messaging.rabbitmq.ca_file",
+            self.tls || self.ca_file.is_none(),
+            "it has no effect without `tls: true`",
+        );
         let exchange = &self.exchange;
         check(
             "messaging.rabbitmq.exchange",
@@ -82,5 +98,18 @@ impl Rabbitmq {
             "without confirms messages could be lost; remove this line",
         );
         problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tls_goes_to_its_usual_port_unless_another_is_named() {
+        let tls = Rabbitmq { tls: true, ..Rabbitmq::default() };
+        assert_eq!(Rabbitmq::default().ports(), [5672]);
+        assert_eq!(tls.ports(), [5671, 5672]);
+        assert_eq!(Rabbitmq { port: 443, ..tls }.ports(), [443]);
     }
 }

@@ -1,5 +1,6 @@
 //! Events.
 
+use stratavore_model::State;
 use stratavore_model::event::RecordedEvent;
 use stratavore_proto::v1;
 
@@ -16,6 +17,17 @@ pub(crate) fn to_proto(event: &RecordedEvent) -> v1::Event {
         host: host(event),
         reason: event.reason.clone(),
         actor: event.actor.to_string(),
+        runner_name: String::new(),
+        abandoned: false,
+    }
+}
+
+/// Events hold ids only; the state knows the names.
+pub(crate) fn name_runners(events: &mut [v1::Event], state: &State) {
+    for event in events {
+        if let Some(runner) = event.runner.parse().ok().and_then(|id| state.runner(id)) {
+            event.runner_name = runner.name.to_string();
+        }
     }
 }
 

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions, ExchangeDeclareOptions};
 use lapin::protocol::{AMQPErrorKind, AMQPHardError, AMQPSoftError};
+use lapin::tcp::OwnedTLSConfig;
 use lapin::types::{AMQPValue, FieldTable, ShortString};
 use lapin::uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo};
 use lapin::{
@@ -17,6 +18,7 @@ use lapin::{
 use stratavore_model::Millis;
 
 use crate::config::messaging::Rabbitmq;
+use crate::history::endpoint;
 use crate::history::envelope::{message_id, rfc3339};
 use crate::history::lanes::Message;
 use crate::history::step::{self, Step};
@@ -24,6 +26,14 @@ use crate::history::trouble::Trouble;
 
 /// A broker on the network answers within this time or counts as away.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const SECTION: &str = "messaging.rabbitmq";
+
+/// A confirm takes milliseconds; so long without any is reported.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(30);
+
+/// A blocked connection never answers a goodbye.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Seconds between heartbeats: a broker that hangs is noticed within two of them.
 const HEARTBEAT_SECONDS: u16 = 10;
@@ -33,7 +43,6 @@ const PERSISTENT: u8 = 2;
 
 /// An open channel in confirm mode.
 pub(crate) struct Broker {
-    /// Held so that the channel stays open.
     connection: Connection,
     channel: Channel,
     exchange: ShortString,
@@ -42,6 +51,10 @@ pub(crate) struct Broker {
     unconfirmed: Vec<Unconfirmed>,
     /// Ids of messages that came back and whose confirm has not been seen yet.
     returned: BTreeSet<String>,
+    /// Since when the next confirm has been awaited.
+    awaited: Instant,
+    /// The one queue that gets the messages, instead of the exchange.
+    queue: Option<String>,
 }
 
 /// A message that is on its way, until the broker has confirmed it.
@@ -57,8 +70,18 @@ struct Confirmed {
 #[derive(Debug)]
 pub(crate) struct Settled {
     pub(crate) message: Message,
-    /// Why the broker did not take it; none when it did.
-    pub(crate) refused: Option<String>,
+    pub(crate) fate: Fate,
+}
+
+/// The broker's answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// Every queue that wants it has it.
+    Routed,
+    /// No queue wants it.
+    Unrouted,
+    /// A queue has not taken it (nack); others may have.
+    Refused,
 }
 
 impl Broker {
@@ -71,24 +94,44 @@ impl Broker {
         cluster: String,
         source: String,
     ) -> Result<Self, Trouble> {
-        let opening = Self::open(settings, cluster, source);
-        match tokio::time::timeout(CONNECT_TIMEOUT, opening).await {
-            Ok(opened) => opened.map_err(|error| explain(&error, settings)),
-            Err(_) => Err(away(settings, "it does not answer")),
-        }
+        let (connection, channel) = open(settings, true).await?;
+        let exchange = settings.exchange.as_str().into();
+        let (unconfirmed, returned, awaited) = (Vec::new(), BTreeSet::new(), Instant::now());
+        Ok(Self {
+            connection,
+            channel,
+            exchange,
+            cluster,
+            source,
+            unconfirmed,
+            returned,
+            awaited,
+            queue: None,
+        })
     }
 
-    async fn open(settings: &Rabbitmq, cluster: String, source: String) -> Result<Self, lapin::Error> {
-        let (connection, channel) = open(settings).await?;
-        let exchange = settings.exchange.as_str().into();
-        channel.confirm_select(ConfirmSelectOptions::default()).await?;
-        let (unconfirmed, returned) = (Vec::new(), BTreeSet::new());
-        Ok(Self { connection, channel, exchange, cluster, source, unconfirmed, returned })
+    /// Sends to this queue alone. The default exchange finds it by the header `BCC`, so messages keep their routing keys.
+    pub(crate) fn only_for(self, queue: &str) -> Self {
+        Self { exchange: "".into(), queue: Some(queue.to_owned()), ..self }
+    }
+
+    /// Why messages do not get through although the connection stands.
+    pub(crate) fn hindrance(&self) -> Option<Trouble> {
+        if self.connection.status().blocked() {
+            return Some(Trouble::stalled(
+                "RabbitMQ blocks publishers: it is short of memory or disk space",
+                "free what `rabbitmq-diagnostics alarms` names; messages wait until then",
+            ));
+        }
+        (!self.is_idle() && self.awaited.elapsed() > CONFIRM_WITHIN).then(unconfirming)
     }
 
     /// Sends a message as soon as [`Self::settled`] is waited for, which also says what became of it. Messages do not wait
     /// for each other: the client is through with one only when its bytes are written.
     pub(crate) fn publish(&mut self, message: Message) {
+        if self.is_idle() {
+            self.awaited = Instant::now();
+        }
         let id = message_id(&self.cluster, message.id);
         let properties = self.properties(&message, &id);
         let (channel, exchange) = (self.channel.clone(), self.exchange.clone());
@@ -107,15 +150,25 @@ impl Broker {
         let mut headers = FieldTable::default();
         let time = rfc3339(Millis(message.occurred_at_ms));
         let attributes = [
-            ("cloudEvents:specversion", "1.0"),
-            ("cloudEvents:id", id),
-            ("cloudEvents:source", &self.source),
-            ("cloudEvents:type", &message.kind),
-            ("cloudEvents:subject", &message.subject),
-            ("cloudEvents:time", &time),
+            ("specversion", "1.0"),
+            ("id", id),
+            ("source", &self.source),
+            ("type", &message.kind),
+            ("subject", &message.subject),
+            ("time", &time),
         ];
         for (name, value) in attributes {
-            headers.insert(name.into(), AMQPValue::LongString(value.into()));
+            // The binding prefers the underscore, which JMS selectors need; consumers of the first release read the colon.
+            for separator in ['_', ':'] {
+                headers.insert(
+                    format!("cloudEvents{separator}{name}").into(),
+                    AMQPValue::LongString(value.into()),
+                );
+            }
+        }
+        if let Some(queue) = &self.queue {
+            let queues = vec![AMQPValue::LongString(queue.as_str().into())];
+            headers.insert("BCC".into(), AMQPValue::FieldArray(queues.into()));
         }
         BasicProperties::default()
             .with_content_type("application/json".into())
@@ -135,7 +188,7 @@ impl Broker {
         poll_fn(|context| self.poll_settled(context)).await
     }
 
-    /// P28: a returned message is a failure even though the broker confirms it. The client hands a returned message
+    /// P28: the broker confirms a message that it has returned, too. The client hands a returned message
     /// to whichever confirm of the same frame it comes to, so it is matched by its id here, and only when the frame is
     /// through and has brought nothing new.
     fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<Settled>, lapin::Error>> {
@@ -160,6 +213,7 @@ impl Broker {
         if known.is_empty() {
             return Poll::Pending;
         }
+        self.awaited = Instant::now();
         let settled = known.into_iter().map(|(id, message, nacked)| self.judge(&id, message, nacked));
         Poll::Ready(Ok(settled.collect()))
     }
@@ -183,15 +237,12 @@ impl Broker {
 
     fn judge(&mut self, id: &str, message: Message, nacked: bool) -> Settled {
         let returned = self.returned.remove(id);
-        let refused = match (returned, nacked) {
-            (true, _) => Some(format!(
-                "no queue is bound to exchange {} for key {}",
-                self.exchange, message.routing_key
-            )),
-            (false, true) => Some("the broker refused it (nack)".to_owned()),
-            (false, false) => None,
+        let fate = match (returned, nacked) {
+            (true, _) => Fate::Unrouted,
+            (false, true) => Fate::Refused,
+            (false, false) => Fate::Routed,
         };
-        Settled { message, refused }
+        Settled { message, fate }
     }
 
     /// Whether nothing waits for a confirm.
@@ -202,7 +253,7 @@ impl Broker {
     /// Says goodbye.
     pub(crate) async fn close(self) {
         // It is going anyway.
-        self.connection.close(200, "done".into()).await.ok();
+        tokio::time::timeout(CLOSE_TIMEOUT, self.connection.close(200, "done".into())).await.ok();
     }
 }
 
@@ -210,13 +261,57 @@ impl Broker {
 ///
 /// # Errors
 /// See [`explain`].
-pub(crate) async fn open(settings: &Rabbitmq) -> Result<(Connection, Channel), lapin::Error> {
+pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connection, Channel), Trouble> {
+    endpoint::check_host(SECTION, settings.host.as_deref().unwrap_or_default())?;
+    let ca = match &settings.ca_file {
+        Some(file) => Some(endpoint::read_ca(SECTION, file).await?),
+        None => None,
+    };
+    let ports = settings.ports();
+    let within = CONNECT_TIMEOUT / ports.len() as u32;
+    let mut absent = None;
+    for port in ports {
+        let settings = &Rabbitmq { port, ..settings.clone() };
+        let why = match tokio::time::timeout(within, Box::pin(declare(settings, ca.clone(), confirms))).await
+        {
+            Ok(Ok(opened)) => return Ok(opened),
+            Ok(Err(error)) if is_absence(&error) => explain(&error, settings),
+            Ok(Err(error)) => return Err(explain(&error, settings)),
+            Err(_) => away(settings, "it does not answer"),
+        };
+        absent.get_or_insert(why);
+    }
+    Err(absent.unwrap_or_else(|| away(settings, "it does not answer")))
+}
+
+/// Nobody listens there; a failed handshake is invalid data.
+fn is_absence(error: &lapin::Error) -> bool {
+    matches!(error.kind(), ErrorKind::IOError(error) if error.kind() != std::io::ErrorKind::InvalidData)
+}
+
+pub(crate) fn unconfirming() -> Trouble {
+    Trouble::new(
+        "RabbitMQ takes messages and does not confirm them",
+        "see the broker's log and `rabbitmqctl list_queues name state`",
+    )
+}
+
+async fn declare(
+    settings: &Rabbitmq,
+    ca: Option<String>,
+    confirms: bool,
+) -> Result<(Connection, Channel), lapin::Error> {
+    let tls = OwnedTLSConfig { identity: None, cert_chain: ca };
+    let runtime = lapin::runtime::default_runtime()?;
     let properties = ConnectionProperties::default().with_connection_name("stratavored".into());
-    let connection = Connection::connect_uri(uri(settings), properties).await?;
+    let connection = Connection::connect_uri_with_config(uri(settings), properties, tls, runtime).await?;
     let channel = connection.create_channel().await?;
     let durable = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
     let exchange = settings.exchange.as_str().into();
     channel.exchange_declare(exchange, ExchangeKind::Topic, durable, FieldTable::default()).await?;
+    if confirms {
+        channel.confirm_select(ConfirmSelectOptions::default()).await?;
+    }
     Ok((connection, channel))
 }
 
@@ -249,6 +344,10 @@ fn away(settings: &Rabbitmq, why: &str) -> Trouble {
 
 /// What an error of the driver or the broker means here.
 pub(crate) fn explain(error: &lapin::Error, settings: &Rabbitmq) -> Trouble {
+    let server = format!("RabbitMQ at {}", place(settings));
+    if let Some(trouble) = endpoint::bad_certificate(SECTION, &server, &error.to_string()) {
+        return trouble;
+    }
     let refusal = match error.kind() {
         ErrorKind::ProtocolError(refusal) => refusal,
         ErrorKind::IOError(error) => return away(settings, &error.to_string()),

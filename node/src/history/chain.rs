@@ -68,7 +68,11 @@ impl Chain {
     }
 
     /// The next event goes on from one of these, or begins the chain.
-    pub(crate) fn branches(&mut self, links: Vec<Link>) {
+    pub(crate) fn branches(&mut self, mut links: Vec<Link>) {
+        // An incarnation that was over before Postgres saw it has no cursor to name its end.
+        if let Before::Link(last) = self.before {
+            links.push(last);
+        }
         self.before = Before::OneOf(links);
     }
 

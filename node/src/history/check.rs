@@ -1,14 +1,21 @@
 //! Looks at Postgres and RabbitMQ from this node, now: for `stratavore test` and `stratavore health`.
 
-use sqlx::Connection;
+use std::time::Duration;
+
+use stratavore_raft::Handle;
 
 use crate::config::Config;
 use crate::history::History;
 use crate::history::broker::Broker;
-use crate::history::database::{self, SCHEMA_VERSION};
+use crate::history::database::{Database, Fault};
+use crate::history::projector::Projector;
+use crate::history::schema::{self, NEWEST};
 use crate::history::store;
 use crate::history::trouble::Trouble;
 use crate::program::exit::{Code, Failure};
+
+/// Somebody waits for the answer, so a lock on a table is not waited out.
+const WITHIN: Duration = Duration::from_secs(8);
 
 /// What a look found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +48,20 @@ pub async fn servers(config: &Config) -> Result<String, Failure> {
     Err(Failure::saying(Code::Usage, what.join("; "), next))
 }
 
+/// The first incarnation of a cluster that Postgres has not seen, so that a second restore of one backup has ids of its own.
+/// 0 when Postgres cannot say: a restore never depends on it.
+pub(crate) async fn unused_incarnation(config: &Config, cluster: &str) -> u64 {
+    let settings = &config.database.postgresql;
+    if !settings.is_configured() {
+        return 0;
+    }
+    let asking = Box::pin(async {
+        let cursors = store::cursors(&mut Database::connect(settings).await.ok()?).await.ok()?;
+        cursors.iter().filter(|row| row.cluster == cluster).map(|row| row.incarnation + 1).max()
+    });
+    tokio::time::timeout(WITHIN, asking).await.ok().flatten().unwrap_or(0)
+}
+
 impl History {
     /// Connects to Postgres, asks for its schema, and goes.
     pub(crate) async fn check_database(&self) -> Finding {
@@ -48,23 +69,25 @@ impl History {
         if !settings.is_configured() {
             return Finding::Off("the cluster's own event log serves history".to_owned());
         }
-        let checked = async {
-            let mut connection = database::connect(settings).await?;
-            let version = database::schema_version(&mut connection, settings).await?;
-            database::may_create(&mut connection, settings).await?;
-            // Goodbye is polite, not needed.
-            connection.close().await.ok();
-            Ok(version)
-        };
-        match checked.await {
-            Ok(Some(SCHEMA_VERSION)) => {
-                Finding::Well(format!("connected, serves history, schema version {SCHEMA_VERSION}"))
-            }
-            Ok(version) => Finding::Well(format!(
-                "connected, schema version {} of {SCHEMA_VERSION}: the leader brings it up to date",
-                version.unwrap_or(0)
-            )),
-            Err(trouble) => Finding::Bad(trouble),
+        let checked = Box::pin(async {
+            let mut database = Database::connect(settings).await?;
+            let mut found = match schema::version(&mut database, settings).await? {
+                version @ schema::OF_FIRST_RELEASE.. => {
+                    format!("connected, serves history, schema version {version}")
+                }
+                version => format!(
+                    "connected, schema version {version} of {NEWEST}: the leader brings it up to date"
+                ),
+            };
+            schema::may_change(&mut database, settings).await?;
+            found.extend(database.without_tls.as_ref().map(|why| format!("; {why}")));
+            database.close().await;
+            Ok::<_, Fault>(found)
+        });
+        match tokio::time::timeout(WITHIN, checked).await {
+            Ok(Ok(found)) => Finding::Well(found),
+            Ok(Err(fault)) => Finding::Bad(fault.explain(settings)),
+            Err(_) => Finding::Bad(super::database::silent(settings)),
         }
     }
 
@@ -83,11 +106,16 @@ impl History {
         }
     }
 
-    /// Asks the leader's projector, through Postgres, to seed the tables again.
+    /// Has the tables seeded again. `caught_up` says whether this node has applied all that is committed.
     ///
     /// # Errors
     /// What is wrong with the settings or the server, or that there is no history yet.
-    pub(crate) async fn request_rebuild(&self, cluster: &str) -> Result<(), Trouble> {
+    pub(crate) async fn rebuild(
+        &self,
+        raft: &Handle,
+        take_over: bool,
+        caught_up: impl Future<Output = bool>,
+    ) -> Result<(), Trouble> {
         let settings = &self.settings.postgresql;
         if !settings.is_configured() {
             return Err(Trouble::new(
@@ -95,14 +123,15 @@ impl History {
                 "set database.postgresql.host on every node",
             ));
         }
-        let mut connection = database::connect(settings).await?;
-        let asked = store::request_rebuild(&mut connection, cluster).await;
-        match asked.map_err(|error| database::explain(&error, settings))? {
-            true => Ok(()),
-            false => Err(Trouble::new(
-                "Postgres has no history of this cluster yet",
-                "wait for the first projection",
-            )),
+        let projector = Projector::new(self, raft.clone());
+        let attempt = Box::pin(projector.connect()).await.map_err(|fault| fault.explain(settings))?;
+        // After the cursor was read: a node that lags would take its own leader's rows for another copy's.
+        if !caught_up.await {
+            return Err(Trouble::new(
+                "no quorum confirms this node's history",
+                "look at `stratavore cluster status`",
+            ));
         }
+        Box::pin(projector.rebuild(attempt, take_over)).await.map_err(|fault| fault.explain(settings))
     }
 }

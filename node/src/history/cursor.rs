@@ -4,6 +4,13 @@ use stratavore_model::{EventId, Link};
 
 use crate::history::trouble::Trouble;
 
+/// A projector touches its cursor every five seconds. One that has not for so long is taken to be gone.
+const GONE_AFTER_MS: u64 = 20_000;
+
+/// The next step wherever two copies of a cluster meet in one database.
+pub(crate) const TAKE_OVER: &str = "run `stratavore history rebuild --take-over` on the one that is to keep the database; \
+    stop the other, or give it a database of its own";
+
 /// A row of `projection_cursor`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CursorRow {
@@ -17,6 +24,8 @@ pub(crate) struct CursorRow {
     pub(crate) abandoned_after: Option<u64>,
     /// Somebody asked for the tables to be seeded again.
     pub(crate) rebuild_requested: bool,
+    /// Since its projector last touched it.
+    pub(crate) silent_ms: u64,
 }
 
 /// What this node's event log holds.
@@ -27,8 +36,8 @@ pub(crate) struct LogFacts {
     pub(crate) oldest: EventId,
     /// The last one that was cut, if any was.
     pub(crate) cut_upto: Option<EventId>,
-    /// The newest event of the cursor's incarnation, or where there is none, of those before it.
-    pub(crate) shared: EventId,
+    /// Since this incarnation began.
+    pub(crate) age_ms: u64,
     /// Whether the event that the cursor names is on this history.
     pub(crate) has_cursor: bool,
     /// Whether it is there under another link: the histories parted before it.
@@ -41,7 +50,7 @@ pub(crate) struct LogFacts {
 
 impl LogFacts {
     /// Whether events behind `at` are gone.
-    fn is_cut_behind(&self, at: EventId) -> bool {
+    pub(crate) fn is_cut_behind(&self, at: EventId) -> bool {
         self.cut_upto.is_some_and(|cut| at < cut)
     }
 }
@@ -51,16 +60,14 @@ impl LogFacts {
 pub(crate) enum Begin {
     /// Behind the cursor.
     Resume,
-    /// This node has not applied what the cursor names yet.
-    Wait,
+
     /// An empty history: seed it and begin with the oldest kept event.
     First,
     /// Somebody asked for new tables, or gave up events; `gap`: events behind the cursor are gone.
     Rebuild { gap: bool },
-    /// The incarnation was raised: what Postgres has behind `shared` is of a branch that was left. `after` = none: from
-    /// the oldest kept event.
-    NewIncarnation { shared: EventId, after: Option<EventId>, gap: bool },
-    /// Somebody has to decide.
+    /// The incarnation was raised, and the cluster of before is gone.
+    TakeOver,
+    /// Not now; if it is stalled, somebody has to decide.
     Stop(Trouble),
 }
 
@@ -69,19 +76,24 @@ pub(crate) fn active(rows: &[CursorRow]) -> Option<&CursorRow> {
     rows.iter().filter(|row| row.abandoned_after.is_none()).max_by_key(|row| row.incarnation)
 }
 
+/// A database belongs to one cluster.
+pub(crate) fn check_cluster(rows: &[CursorRow], cluster: &str) -> Result<(), Trouble> {
+    let Some(other) = rows.iter().find(|row| row.cluster != cluster) else { return Ok(()) };
+    Err(Trouble::stalled(
+        format!("the database holds the history of cluster {}", other.cluster),
+        "give each cluster a database of its own: database.postgresql.database",
+    ))
+}
+
+/// Whether this cluster has written the row, as far as its log can tell.
+pub(crate) fn is_ours(row: &CursorRow, log: &LogFacts) -> bool {
+    row.incarnation == log.incarnation && !log.other_link && (log.has_cursor || log.is_cut_behind(row.at))
+}
+
 /// Decides from all rows of the cursor table.
 pub(crate) fn begin(rows: &[CursorRow], cluster: &str, log: &LogFacts) -> Begin {
-    if let Some(other) = rows.iter().find(|row| row.cluster != cluster) {
-        return Begin::Stop(Trouble::stalled(
-            format!("the database holds the history of cluster {}", other.cluster),
-            "give each cluster a database of its own: database.postgresql.database",
-        ));
-    }
-    if let Some(newer) = rows.iter().map(|row| row.incarnation).max().filter(|n| *n > log.incarnation) {
-        return Begin::Stop(Trouble::stalled(
-            format!("the history has gone on in incarnation {newer}, this is {}", log.incarnation),
-            "stop this cluster: another one was made of a backup of it and took its place",
-        ));
+    if let Err(trouble) = check_cluster(rows, cluster) {
+        return Begin::Stop(trouble);
     }
     match active(rows) {
         None if rows.is_empty() => Begin::First,
@@ -89,28 +101,41 @@ pub(crate) fn begin(rows: &[CursorRow], cluster: &str, log: &LogFacts) -> Begin 
             "every row of projection_cursor is abandoned, which no program does",
             "restore the database from its backup, or begin with an empty one",
         )),
-        Some(row) if log.other_link && !row.rebuild_requested => Begin::Stop(Trouble::stalled(
-            format!(
-                "Postgres has another history up to event {}: its link of the audit chain is not ours",
-                row.at
-            ),
-            "see `stratavore audit verify`; restore the database, or go on from there with `stratavore history rebuild`",
-        )),
-        Some(row) if row.incarnation < log.incarnation => branch(row, log),
-        Some(row) => resume(row, log),
+        Some(row) if is_ours(row, log) => resume(row, log),
+        Some(row) if row.incarnation < log.incarnation && !log.other_link => succeed(row, log),
+        Some(row) => Begin::Stop(foreign(row, log)),
     }
 }
 
-/// Goes on where the old branch and this one part.
-fn branch(row: &CursorRow, log: &LogFacts) -> Begin {
-    let shared = log.shared;
-    if shared.incarnation < row.incarnation {
-        // This history never was in that incarnation, so Postgres may lack some of what was before it.
-        return Begin::NewIncarnation { shared, after: None, gap: false };
+/// After a restore. A cluster that has outlived it may be production, and this one a trial.
+fn succeed(row: &CursorRow, log: &LogFacts) -> Begin {
+    let old = row.incarnation;
+    if row.silent_ms < log.age_ms {
+        let what =
+            format!("incarnation {old} of this cluster has used the database since this one was restored");
+        return Begin::Stop(Trouble::stalled(what, TAKE_OVER));
     }
-    let after = row.at.min(shared);
-    let gap = log.is_cut_behind(after);
-    Begin::NewIncarnation { shared, after: (!gap).then_some(after), gap }
+    if row.silent_ms < GONE_AFTER_MS {
+        let what = format!("incarnation {old} of this cluster used the database a moment ago");
+        return Begin::Stop(Trouble::new(what, "wait: if it stays silent, this one takes over"));
+    }
+    Begin::TakeOver
+}
+
+fn foreign(row: &CursorRow, log: &LogFacts) -> Trouble {
+    let CursorRow { at, incarnation, .. } = row;
+    let what = if *incarnation > log.incarnation {
+        format!("a restored copy of this cluster, incarnation {incarnation}, has taken the database over")
+    } else if log.other_link {
+        format!("Postgres has another history up to event {at}: its link of the audit chain is not ours")
+    } else if log.applied_cursor {
+        format!("Postgres names event {at}, which this cluster's history does not have")
+    } else {
+        let next =
+            format!("wait a moment; if it stays so, a copy of this cluster has written there: {TAKE_OVER}");
+        return Trouble::new("Postgres is ahead of this node", next);
+    };
+    Trouble::stalled(what, TAKE_OVER)
 }
 
 fn resume(row: &CursorRow, log: &LogFacts) -> Begin {
@@ -122,21 +147,12 @@ fn resume(row: &CursorRow, log: &LogFacts) -> Begin {
     if log.has_cursor {
         return Begin::Resume;
     }
-    if gap {
-        return Begin::Stop(Trouble::stalled(
-            format!(
-                "Postgres has the history up to event {}, and the event log begins with {}",
-                row.at, log.oldest
-            ),
-            "seed the tables again with `stratavore history rebuild`; the lost stretch becomes a gap row",
-        ));
-    }
-    if !log.applied_cursor {
-        return Begin::Wait;
-    }
     Begin::Stop(Trouble::stalled(
-        format!("Postgres names event {}, which this cluster's history does not have", row.at),
-        "restore the database from its backup, or give the cluster an empty one",
+        format!(
+            "Postgres has the history up to event {}, and the event log begins with {}",
+            row.at, log.oldest
+        ),
+        "seed the tables again with `stratavore history rebuild`; the lost stretch becomes a gap row",
     ))
 }
 
@@ -156,6 +172,7 @@ mod tests {
             link: None,
             abandoned_after: None,
             rebuild_requested: false,
+            silent_ms: 0,
         }
     }
 
@@ -165,7 +182,7 @@ mod tests {
             incarnation: 1,
             oldest: id(1, 1),
             cut_upto: None,
-            shared: id(1, 99),
+            age_ms: 1000,
             has_cursor: true,
             other_link: false,
             applied_cursor: true,
@@ -186,7 +203,7 @@ mod tests {
         assert_eq!(begin(&[], "c", &whole()), Begin::First);
         assert_eq!(begin(&[row(1, id(1, 7))], "c", &whole()), Begin::Resume);
         let behind = LogFacts { has_cursor: false, applied_cursor: false, ..whole() };
-        assert_eq!(begin(&[row(1, id(1, 99))], "c", &behind), Begin::Wait);
+        assert!(!stops(begin(&[row(1, id(1, 99))], "c", &behind)).stalled);
     }
 
     #[test]
@@ -224,35 +241,21 @@ mod tests {
         let raised = LogFacts { incarnation: 2, ..parted };
         assert!(stops(begin(&[row(1, id(1, 7))], "c", &raised)).stalled);
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };
-        assert_eq!(begin(&[asked], "c", &parted), Begin::Rebuild { gap: false });
+        assert!(stops(begin(&[asked], "c", &parted)).stalled, "the other copy has asked");
     }
 
     #[test]
-    fn p27_a_new_incarnation_leaves_the_old_branch_behind_the_last_event_of_both() {
-        // Raised at 41; between the backup and that there were entries without events, on the old branch there were some.
-        let raised = LogFacts { incarnation: 2, shared: id(1, 37), ..whole() };
-        let goes_on = |at, after| {
-            let begun = begin(&[row(1, id(1, at))], "c", &raised);
-            assert_eq!(
-                begun,
-                Begin::NewIncarnation { shared: id(1, 37), after: Some(id(1, after)), gap: false }
-            );
+    fn p27_a_restore_takes_over_by_itself_only_from_a_cluster_that_has_been_silent_since() {
+        let after = |silent_ms, age_ms| {
+            begin(
+                &[CursorRow { silent_ms, ..row(1, id(1, 90)) }],
+                "c",
+                &LogFacts { incarnation: 2, age_ms, ..whole() },
+            )
         };
-        goes_on(90, 37);
-        goes_on(39, 37);
-        goes_on(20, 20);
-        let rows = [row(2, id(2, 45)), CursorRow { abandoned_after: Some(37), ..row(1, id(1, 90)) }];
-        assert_eq!(begin(&rows, "c", &raised), Begin::Resume);
-        let cut = LogFacts { cut_upto: Some(id(1, 30)), ..raised };
-        let begun = begin(&[row(1, id(1, 20))], "c", &cut);
-        assert_eq!(begun, Begin::NewIncarnation { shared: id(1, 37), after: None, gap: true });
-    }
-
-    #[test]
-    fn p27_a_second_restore_goes_back_before_the_first() {
-        let rows = [row(2, id(2, 45)), CursorRow { abandoned_after: Some(37), ..row(1, id(1, 90)) }];
-        let again = LogFacts { incarnation: 3, shared: id(1, 80), has_cursor: false, ..whole() };
-        let begun = begin(&rows, "c", &again);
-        assert_eq!(begun, Begin::NewIncarnation { shared: id(1, 80), after: None, gap: false });
+        assert!(!stops(after(3000, 1000)).stalled);
+        assert_eq!(after(GONE_AFTER_MS, 1000), Begin::TakeOver);
+        assert!(stops(after(500, 1000)).stalled);
+        assert!(stops(after(10 * GONE_AFTER_MS, 11 * GONE_AFTER_MS)).stalled, "an outage of production");
     }
 }

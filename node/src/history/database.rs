@@ -1,167 +1,209 @@
 //! The connection to Postgres: made with every doubt about the server resolved, or refused with the reason.
+//!
+//! Nothing is kept in the session, since a pooler may give each transaction another one: every statement is unnamed and runs
+//! in a transaction, which brings its own settings.
 
+use std::io;
+use std::sync::Once;
 use std::time::Duration;
 
-use sqlx::migrate::{MigrateError, Migration, MigrationType, Migrator};
-use sqlx::postgres::{PgConnectOptions, PgConnection, PgDatabaseError, PgSslMode};
-use sqlx::{ConnectOptions, Connection, SqlSafeStr};
+use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgDatabaseError, PgRow, PgSslMode};
+use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Postgres, Row, SqlSafeStr, Transaction};
 
 use crate::config::database::{Postgresql, Tls};
-use crate::history::sql;
 use crate::history::trouble::Trouble;
+use crate::history::{endpoint, sql};
+
+const SECTION: &str = "database.postgresql";
 
 /// A server on the network answers within this time or counts as away.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest that one statement, and so one lock, may take: a batch takes milliseconds.
-pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A transaction that takes longer has lost its server.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The schema, in order. Append-only: a released file never changes.
-const MIGRATIONS: [(i64, &str, &str); 3] = [
-    (1, "history", include_str!("../../../migrations/0001_history.sql")),
-    (2, "audit", include_str!("../../../migrations/0002_audit.sql")),
-    (3, "indexes", include_str!("../../../migrations/0003_indexes.sql")),
-];
+/// A batch takes milliseconds, and a transaction whose node has vanished must not keep its locks.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = '30s'; \
+    SET LOCAL idle_in_transaction_session_timeout = '30s';";
 
-/// The newest schema version that this program knows.
-pub(crate) const SCHEMA_VERSION: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
+pub(crate) type Statement = sqlx::query::Query<'static, Postgres, PgArguments>;
+
+/// An unnamed statement.
+pub(crate) fn statement(sql: impl SqlSafeStr) -> Statement {
+    sqlx::query(sql).persistent(false)
+}
 
 /// A connection to a primary.
-///
-/// # Errors
-/// What is wrong with the settings or the server.
-pub(crate) async fn connect(settings: &Postgresql) -> Result<PgConnection, Trouble> {
-    connect_with(options(settings), settings).await
+pub(crate) struct Database {
+    connection: PgConnection,
+    /// What begins each transaction.
+    begin: String,
+    /// Why `tls: prefer` went on without TLS although the server offers it.
+    pub(crate) without_tls: Option<Trouble>,
 }
 
-/// The same for what may be forgotten when the server dies: its commits do not wait for the disk.
-///
-/// # Errors
-/// What is wrong with the settings or the server.
-pub(crate) async fn connect_lightly(settings: &Postgresql) -> Result<PgConnection, Trouble> {
-    connect_with(options(settings).options([("synchronous_commit", "off")]), settings).await
-}
-
-async fn connect_with(options: PgConnectOptions, settings: &Postgresql) -> Result<PgConnection, Trouble> {
-    let connecting = PgConnection::connect_with(&options);
-    let mut connection = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-        Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return Err(explain(&error, settings)),
-        Err(_) => return Err(away(settings, "it does not answer")),
-    };
-    let primary: bool = sqlx::query_scalar(sql::IS_PRIMARY)
-        .fetch_one(&mut connection)
-        .await
-        .map_err(|error| explain(&error, settings))?;
-    if primary {
-        return Ok(connection);
-    }
-    Err(Trouble::new(
-        format!("Postgres at {} is a read-only replica", place(settings)),
-        "set database.postgresql.host and .port to the primary",
-    ))
-}
-
-/// Brings the schema to [`SCHEMA_VERSION`].
-///
-/// # Errors
-/// A newer or altered schema, or missing rights.
-pub(crate) async fn migrate(connection: &mut PgConnection, settings: &Postgresql) -> Result<(), Trouble> {
-    let migrations = MIGRATIONS.iter().map(|(version, name, text)| {
-        Migration::new(*version, (*name).into(), MigrationType::Simple, text.into_sql_str(), false)
-    });
-    let migrator = Migrator::with_migrations(migrations.collect());
-    // Without a target: all of them. `run` would do the same and is not `Send` inside a spawned task.
-    match migrator.run_direct(None, connection, false).await {
-        Ok(()) => Ok(()),
-        Err(MigrateError::VersionMissing(version)) => Err(newer(version)),
-        Err(MigrateError::VersionMismatch(version)) => Err(Trouble::stalled(
-            format!("migration {version} in the database is not the one of this program"),
-            "use the database that this cluster made, or an empty one",
-        )),
-        Err(MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _)) => {
-            Err(explain(&error, settings))
-        }
-        Err(error) => {
-            Err(Trouble::new(format!("the schema cannot be migrated: {error}"), "see the server's log"))
+impl Database {
+    /// # Errors
+    /// What is wrong with the settings or the server.
+    pub(crate) async fn connect(settings: &Postgresql) -> Result<Self, Trouble> {
+        let options = options(settings).await?;
+        let opening = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Self::open(options, settings)));
+        match opening.await.map_err(|_| silent(settings))? {
+            Ok((database, true)) => Ok(database),
+            Ok((_, false)) => Err(Trouble::new(
+                format!("Postgres at {} is a read-only replica", place(settings)),
+                "set database.postgresql.host and .port to the primary",
+            )),
+            Err(error) => Err(explain(&error, settings)),
         }
     }
-}
 
-/// The schema version of the database; none before the first migration.
-///
-/// # Errors
-/// A schema newer than this program, or one that cannot be read.
-pub(crate) async fn schema_version(
-    connection: &mut PgConnection,
-    settings: &Postgresql,
-) -> Result<Option<i64>, Trouble> {
-    let explain = |error: sqlx::Error| explain(&error, settings);
-    let present: bool =
-        sqlx::query_scalar(sql::HAS_SCHEMA).fetch_one(&mut *connection).await.map_err(explain)?;
-    if !present {
-        return Ok(None);
+    /// With whether it is a primary.
+    async fn open(options: PgConnectOptions, settings: &Postgresql) -> Result<(Self, bool), sqlx::Error> {
+        static WARNED: Once = Once::new();
+        let (connection, without_tls) = match PgConnection::connect_with(&options).await {
+            Err(error) if settings.tls == Tls::Prefer && is_of_tls(&error) => {
+                let why = explain(&error, settings);
+                let plain = PgConnection::connect_with(&options.ssl_mode(PgSslMode::Disable)).await;
+                // Where the server insists on TLS, the first error is the one to mend.
+                let plain =
+                    plain.map_err(|second| if has_code(&second, "28000") { error } else { second })?;
+                WARNED.call_once(|| tracing::warn!("going on without TLS, as `tls: prefer` allows: {why}"));
+                (plain, Some(why))
+            }
+            connected => (connected?, None),
+        };
+        let mut database = Self { connection, begin: BEGIN.to_owned(), without_tls };
+        let server = database.row(statement(sql::SERVER)).await?;
+        if let Some(quoted) = server.try_get::<Option<String>, _>(1)? {
+            database.begin.push_str(&format!("SET LOCAL search_path = {quoted};"));
+        }
+        Ok((database, server.try_get(0)?))
     }
-    let version: Option<i64> =
-        sqlx::query_scalar(sql::SCHEMA_VERSION).fetch_one(connection).await.map_err(explain)?;
-    match version {
-        Some(version) if version > SCHEMA_VERSION => Err(newer(version)),
-        version => Ok(version),
-    }
-}
 
-/// Tables, and later their months, have to be made.
-///
-/// # Errors
-/// The user may not, or the server cannot be asked.
-pub(crate) async fn may_create(connection: &mut PgConnection, settings: &Postgresql) -> Result<(), Trouble> {
-    let may: bool = sqlx::query_scalar(sql::MAY_CREATE)
-        .fetch_one(connection)
+    /// For what may be forgotten when the server dies: commits do not wait for the disk.
+    pub(crate) fn without_sync(mut self) -> Self {
+        self.begin.push_str("SET LOCAL synchronous_commit = off;");
+        self
+    }
+
+    /// A transaction, after some more `SET LOCAL`.
+    pub(crate) async fn begin(&mut self, settings: &str) -> Result<Transaction<'_, Postgres>, sqlx::Error> {
+        self.connection.begin_with(AssertSqlSafe(format!("{}{settings}", self.begin))).await
+    }
+
+    /// Runs one statement as a transaction, within a time limit.
+    pub(crate) async fn rows(&mut self, statement: Statement) -> Result<Vec<PgRow>, sqlx::Error> {
+        bounded(Box::pin(async {
+            let mut tx = self.begin("").await?;
+            let rows = statement.fetch_all(&mut *tx).await?;
+            tx.commit().await?;
+            Ok(rows)
+        }))
         .await
-        .map_err(|error| explain(&error, settings))?;
-    if may { Ok(()) } else { Err(no_right(settings, "it cannot make tables")) }
+    }
+
+    /// The same for a statement that has one row.
+    pub(crate) async fn row(&mut self, statement: Statement) -> Result<PgRow, sqlx::Error> {
+        self.rows(statement).await?.pop().ok_or(sqlx::Error::RowNotFound)
+    }
+
+    /// Says goodbye, which spares the server's log a line.
+    pub(crate) async fn close(self) {
+        tokio::time::timeout(CONNECT_TIMEOUT, self.connection.close()).await.ok();
+    }
 }
 
-fn no_right(settings: &Postgresql, why: &str) -> Trouble {
-    Trouble::new(
-        format!("user {:?} may not do that in database {}: {why}", settings.user, settings.database),
-        "make that user the owner of the database",
-    )
+/// Gives up on a server that has died without a word: the driver sets no keepalive.
+pub(crate) async fn bounded<T>(
+    asking: impl Future<Output = Result<T, sqlx::Error>>,
+) -> Result<T, sqlx::Error> {
+    tokio::time::timeout(ANSWER_TIMEOUT, asking)
+        .await
+        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-fn newer(version: i64) -> Trouble {
+/// Why work on the database has ended, before it is put into words.
+#[derive(Debug)]
+pub(crate) enum Fault {
+    Driver(sqlx::Error),
+    Trouble(Trouble),
+}
+
+impl From<sqlx::Error> for Fault {
+    fn from(error: sqlx::Error) -> Self {
+        Self::Driver(error)
+    }
+}
+
+impl From<Trouble> for Fault {
+    fn from(trouble: Trouble) -> Self {
+        Self::Trouble(trouble)
+    }
+}
+
+impl Fault {
+    pub(crate) fn explain(self, settings: &Postgresql) -> Trouble {
+        match self {
+            Self::Driver(error) => explain(&error, settings),
+            Self::Trouble(trouble) => trouble,
+        }
+    }
+}
+
+pub(crate) fn no_right(settings: &Postgresql, why: &str) -> Trouble {
     Trouble::stalled(
-        format!("the database has schema version {version}, this program knows up to {SCHEMA_VERSION}"),
-        "run the newer release on every node",
+        format!("user {:?} may not do that in database {}: {why}", settings.user, settings.database),
+        "make that user the owner of the database and of its tables",
     )
 }
 
-fn options(settings: &Postgresql) -> PgConnectOptions {
-    let mode = match settings.tls {
-        Tls::Prefer => PgSslMode::Prefer,
-        Tls::Off => PgSslMode::Disable,
-        Tls::Require => PgSslMode::Require,
-        Tls::Verify => PgSslMode::VerifyFull,
+async fn options(settings: &Postgresql) -> Result<PgConnectOptions, Trouble> {
+    let host = settings.host.as_deref().unwrap_or_default();
+    endpoint::check_host(SECTION, host)?;
+    let (mode, ca_file) = match (settings.tls, &settings.ca_file) {
+        (Tls::Prefer, _) => (PgSslMode::Prefer, None),
+        (Tls::Off, _) => (PgSslMode::Disable, None),
+        (Tls::Require, None) => (PgSslMode::Require, None),
+        // As libpq: whoever names a CA expects it to be used.
+        (Tls::Require, Some(file)) => (PgSslMode::VerifyCa, Some(file)),
+        (Tls::Verify, file) => (PgSslMode::VerifyFull, file.as_ref()),
     };
-    let timeout = format!("{}ms", STATEMENT_TIMEOUT.as_millis());
+    let ca = match ca_file {
+        Some(file) => Some(endpoint::read_ca(SECTION, file).await?),
+        None => None,
+    };
     let options = PgConnectOptions::new_without_pgpass()
-        .host(settings.host.as_deref().unwrap_or_default())
+        .host(host)
         .port(settings.port)
         .database(&settings.database)
         .username(&settings.user)
         .password(settings.password.reveal())
         .application_name("stratavored")
         .ssl_mode(mode)
-        // A transaction whose node has vanished must not hold its locks.
-        .options([
-            ("statement_timeout", timeout.as_str()),
-            ("idle_in_transaction_session_timeout", timeout.as_str()),
-        ])
+        // PgBouncer refuses startup parameters that it does not know.
+        .extra_float_digits(None)
         .disable_statement_logging();
-    match &settings.ca_file {
-        Some(file) => options.ssl_root_cert(file),
+    Ok(match ca {
+        Some(pem) => options.ssl_root_cert_from_pem(pem.into_bytes()),
         None => options,
+    })
+}
+
+/// A failed handshake comes as an I/O error.
+fn is_of_tls(error: &sqlx::Error) -> bool {
+    match error {
+        sqlx::Error::Io(error) => error.kind() == io::ErrorKind::InvalidData,
+        error => matches!(error, sqlx::Error::Tls(_)),
     }
+}
+
+fn has_code(error: &sqlx::Error, code: &str) -> bool {
+    error.as_database_error().and_then(|error| error.code()).is_some_and(|found| found == code)
+}
+
+pub(crate) fn silent(settings: &Postgresql) -> Trouble {
+    away(settings, "it does not answer")
 }
 
 fn place(settings: &Postgresql) -> String {
@@ -178,11 +220,17 @@ fn away(settings: &Postgresql, why: &str) -> Trouble {
 /// What an error of the driver or the server means here.
 pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> Trouble {
     match error {
+        error if is_of_tls(error) => {
+            let server = format!("Postgres at {}", place(settings));
+            endpoint::bad_certificate(SECTION, &server, &error.to_string()).unwrap_or_else(|| {
+                Trouble::new(
+                    format!("no TLS with {server}: {error}"),
+                    "correct database.postgresql.tls and .ca_file",
+                )
+            })
+        }
+        sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut => silent(settings),
         sqlx::Error::Io(error) => away(settings, &error.to_string()),
-        sqlx::Error::Tls(error) => Trouble::new(
-            format!("no TLS with Postgres at {}: {error}", place(settings)),
-            "correct database.postgresql.tls and .ca_file",
-        ),
         sqlx::Error::Database(error) => explain_refusal(error.downcast_ref::<PgDatabaseError>(), settings),
         error => Trouble::new(
             format!("Postgres at {} cannot be used: {error}", place(settings)),
@@ -208,6 +256,15 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> Trouble {
             "create it (createdb), or correct database.postgresql.database",
         ),
         "42501" => return no_right(settings, error.message()),
+        // PgBouncer has this one code for all its refusals.
+        "08P01" => (
+            format!("Postgres or its connection pooler at {} refuses: {}", place(settings), error.message()),
+            "check user, password and database there; PgBouncer needs pool_mode transaction or session",
+        ),
+        "55P03" | "57014" => (
+            format!("Postgres at {} takes too long: {}", place(settings), error.message()),
+            "look in pg_stat_activity for a session that holds a lock; the cluster runs on and catches up later",
+        ),
         "25006" => (
             format!("Postgres at {} takes no writes: {}", place(settings), error.message()),
             "set database.postgresql.host and .port to the primary",

@@ -15,6 +15,7 @@ use crate::config::messaging::Rabbitmq;
 use crate::convert::id;
 use crate::history::envelope::rfc3339;
 use crate::history::progress::Pause;
+use crate::history::trouble::Trouble;
 use crate::history::{History, broker};
 use crate::link::hub::Hub;
 
@@ -67,17 +68,19 @@ async fn publish(
     raft: &Handle,
     hub: &Hub,
     pause: &mut Pause,
-) -> Result<std::convert::Infallible, lapin::Error> {
+) -> Result<std::convert::Infallible, Trouble> {
     // The connection lives as long as it is held.
-    let (_connection, channel) = broker::open(settings).await?;
-    pause.reset();
+    let (_connection, channel) = broker::open(settings, false).await?;
     loop {
         for (host, load) in hub.new_loads() {
             for heartbeat in raft.read(|state| of_host(state, host, &load, id::now())) {
-                send(&channel, settings, &heartbeat).await?;
+                send(&channel, settings, &heartbeat)
+                    .await
+                    .map_err(|error| broker::explain(&error, settings))?;
             }
         }
         tokio::time::sleep(LOOK).await;
+        pause.reset();
     }
 }
 

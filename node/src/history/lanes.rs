@@ -25,17 +25,20 @@ pub(crate) const REFILL_ROWS: usize = 256;
 /// The first pause after a failure; each further one is twice as long …
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 
-/// … up to this, for ever: a message is never given up.
+/// … up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Failures after which a row counts as parked: about two minutes of trying.
-pub(crate) const PARK_AFTER: u32 = 8;
+/// Refusals after which a message is parked: 7.5 s of trying, enough for a queue to elect a leader.
+const PARK_AFTER: u32 = 5;
+
+/// A queue counts as full until nothing was refused for so long.
+const FULL_FOR: Duration = Duration::from_secs(120);
 
 /// What waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Depth {
     pub(crate) depth: u64,
-    pub(crate) parked: u64,
+
     pub(crate) oldest_ms: u64,
 }
 
@@ -100,7 +103,6 @@ pub(crate) struct Reached {
 pub(crate) struct Failed {
     pub(crate) id: EventId,
     pub(crate) attempts: u32,
-    pub(crate) parked: bool,
 }
 
 /// The relay's memory.
@@ -114,6 +116,8 @@ pub(crate) struct Lanes {
     held: usize,
     /// Keys that were late when this memory began.
     late_before: BTreeSet<String>,
+    /// When the last message was parked, and how many were since a queue has been full.
+    full: Option<(Duration, u64)>,
 }
 
 impl Lanes {
@@ -146,13 +150,23 @@ impl Lanes {
     /// What waits here, at this time in milliseconds.
     pub(crate) fn depth(&self, now_ms: u64) -> Depth {
         let heads = self.lanes.values().filter_map(|lane| lane.queue.front());
-        let oldest = heads.clone().map(|head| head.occurred_at_ms).min();
-        let parked = heads.filter(|head| head.attempts >= PARK_AFTER).count() as u64;
-        Depth {
-            depth: self.held as u64,
-            parked,
-            oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)),
-        }
+        let oldest = heads.map(|head| head.occurred_at_ms).min();
+
+        Depth { depth: self.held as u64, oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)) }
+    }
+
+    /// Whether messages of this key are on their way.
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.lanes.contains_key(key)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    /// Messages that were parked for a queue that still counts as full.
+    pub(crate) fn parked(&self, now: Duration) -> u64 {
+        self.full.filter(|(last, _)| now < *last + FULL_FOR).map_or(0, |(_, count)| count)
     }
 
     /// Whether another page may be read.
@@ -212,9 +226,16 @@ impl Lanes {
         }
     }
 
-    /// The broker did not take the head of this key: it waits, and with it its key.
+    /// A queue has refused the head of this key: it waits, and with it its key. None: it is parked and the key goes on, since
+    /// the other queues have it and wait for the next. While a queue is full, that happens at the first refusal.
     pub(crate) fn failed(&mut self, key: &str, now: Duration) -> Option<Failed> {
+        let parked = self.parked(now);
         let lane = self.lanes.get_mut(key)?;
+        if parked > 0 || lane.queue.front()?.attempts >= PARK_AFTER - 1 {
+            self.full = Some((now, parked + 1));
+            self.confirmed(key);
+            return None;
+        }
         let behind = lane.queue.len().saturating_sub(1);
         lane.queue.truncate(1);
         lane.spilled |= behind > 0;
@@ -226,7 +247,7 @@ impl Lanes {
         let until = now + backoff(head.attempts);
         lane.phase = Phase::Waiting { until };
         self.waiting.insert((until, key.to_owned()));
-        Some(Failed { id: head.id, attempts: head.attempts, parked: head.attempts >= PARK_AFTER })
+        Some(Failed { id: head.id, attempts: head.attempts })
     }
 
     /// Lets those try again whose pause is over.
@@ -318,7 +339,7 @@ mod tests {
         lanes.take_in(vec![message("a", 1), message("a", 2), message("b", 3), message("b", 4)]);
         sent(&mut lanes);
         let failed = lanes.failed("a", START).unwrap();
-        assert_eq!((failed.id.index, failed.attempts, failed.parked), (1, 1, false));
+        assert_eq!((failed.id.index, failed.attempts), (1, 1));
         lanes.confirmed("b");
         lanes.take_in(vec![message("a", 5), message("b", 6)]);
         assert_eq!(sent(&mut lanes), [of("b", 4)]);
@@ -333,22 +354,23 @@ mod tests {
     }
 
     #[test]
-    fn p28_failures_back_off_to_a_cap_and_park_without_giving_up() {
+    fn p28_a_full_queue_delays_the_others_once() {
         let mut lanes = Lanes::default();
-        lanes.take_in(vec![message("a", 1)]);
+        lanes.take_in((1..=3).map(|n| message("a", n)).collect());
         let mut now = START;
-        let mut pauses = Vec::new();
-        for attempt in 1..=40 {
-            assert_eq!(sent(&mut lanes), [of("a", 1)], "attempt {attempt}");
-            let failed = lanes.failed("a", now).unwrap();
-            assert_eq!(failed.parked, attempt >= PARK_AFTER);
-            let due = lanes.next_wake().unwrap();
-            pauses.push(due - now);
-            now = due;
+        for _ in 1..PARK_AFTER {
+            assert_eq!(sent(&mut lanes), [of("a", 1)]);
+            lanes.failed("a", now).unwrap();
+            now = lanes.next_wake().unwrap();
             lanes.wake(now);
         }
-        assert!(pauses.is_sorted() && pauses[0] == BACKOFF_FIRST);
-        assert_eq!(pauses[39], BACKOFF_MAX);
+        assert_eq!((now.as_millis(), sent(&mut lanes)), (7500, vec![of("a", 1)]));
+        assert_eq!(lanes.failed("a", now), None);
+        lanes.refill("a", vec![message("a", 2), message("a", 3)]);
+        assert_eq!(sent(&mut lanes), [of("a", 2)]);
+        assert_eq!((lanes.failed("a", now), lanes.parked(now)), (None, 2));
+        assert_eq!(sent(&mut lanes), [of("a", 3)]);
+        assert!(lanes.failed("a", now + FULL_FOR).is_some(), "a later refusal may be a passing one");
     }
 
     fn id(index: u64) -> EventId {

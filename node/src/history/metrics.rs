@@ -22,6 +22,7 @@ pub(crate) struct Counted {
     events: AtomicU64,
     delivered: AtomicU64,
     refused: AtomicU64,
+    unrouted: AtomicU64,
     confirms: Histogram,
 }
 
@@ -38,6 +39,7 @@ impl Counted {
             events: AtomicU64::new(0),
             delivered: AtomicU64::new(0),
             refused: AtomicU64::new(0),
+            unrouted: AtomicU64::new(0),
             confirms,
         })
     }
@@ -50,6 +52,10 @@ impl Counted {
         self.delivered.fetch_add(1, Ordering::Relaxed);
         let took = id::now().since(Millis(message.occurred_at_ms));
         self.confirms.observe(took as f64 / 1000.0);
+    }
+
+    pub(crate) fn unrouted(&self) {
+        self.unrouted.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn refused(&self) {
@@ -132,8 +138,8 @@ impl History {
             ),
             one(
                 "stratavore_outbox_parked",
-                "Messages that the broker keeps refusing.",
-                now.outbox.parked as f64,
+                "Messages that were given up for a queue that keeps refusing them.",
+                now.parked as f64,
             ),
             one(
                 "stratavore_outbox_oldest_seconds",
@@ -151,6 +157,7 @@ impl History {
                 [
                     (labels(&[("result", "confirmed")]), read(&counted.delivered)),
                     (labels(&[("result", "refused")]), read(&counted.refused)),
+                    (labels(&[("result", "unrouted")]), read(&counted.unrouted)),
                 ],
             ),
         ];

@@ -2,13 +2,14 @@
 //! authority: nothing on the path of a command waits for anything here. The leader projects and relays; what makes it
 //! exactly once in and at least once out is the cursor in Postgres (P27) and the outbox (P28), not leadership.
 
-pub(crate) mod audit;
 mod broker;
 mod chain;
 pub mod check;
 mod cursor;
 mod database;
+mod endpoint;
 mod envelope;
+mod fork;
 mod heartbeat;
 mod lanes;
 pub(crate) mod metrics;
@@ -22,11 +23,14 @@ mod projector;
 pub(crate) mod query;
 mod reader;
 mod relay;
+mod replay;
 pub(crate) mod retention;
 mod rows;
 #[cfg(test)]
 mod sample;
+mod schema;
 mod seal;
+mod search;
 mod sessions;
 mod sql;
 mod step;
@@ -36,8 +40,8 @@ pub(crate) mod verify;
 
 use std::sync::Arc;
 
-use stratavore_model::DAY_MS;
 use stratavore_model::command::EventRetention;
+use stratavore_model::{DAY_MS, Millis};
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -68,6 +72,8 @@ struct Settings {
     keep: KeepWindow,
     /// P26: bytes of events that may wait for Postgres or the broker.
     bytes_max: u64,
+    /// When this node read it.
+    started: Millis,
 }
 
 impl History {
@@ -82,13 +88,18 @@ impl History {
         let postgresql = config.database.postgresql.clone();
         let rabbitmq = config.messaging.rabbitmq.clone();
         let bytes_max = config.history.backlog_bytes_max;
-        let settings = Settings { postgresql, rabbitmq, keep, bytes_max };
+        let settings = Settings { postgresql, rabbitmq, keep, bytes_max, started: crate::convert::id::now() };
         Ok(Self { settings: Arc::new(settings), shared: Shared::new()? })
     }
 
     /// Whether Postgres serves; else the event log of the cluster does.
     pub(crate) fn is_projected(&self) -> bool {
         self.settings.postgresql.is_configured()
+    }
+
+    /// Whether this node is told of a broker.
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.settings.rabbitmq.is_configured()
     }
 
     /// What answers questions about the past.

@@ -26,16 +26,34 @@ impl Month {
         events.iter().map(|event| Self::of(event.at)).collect()
     }
 
-    /// The statement that makes its partition.
-    pub(crate) fn partition(self) -> String {
+    pub(crate) fn next(self) -> Self {
+        match self.month {
+            12 if self.year < Date::MAX.year() => Self { year: self.year + 1, month: 1 },
+            12 => self,
+            month => Self { month: month + 1, ..self },
+        }
+    }
+
+    /// What the name of its partition begins with.
+    pub(crate) fn name(self) -> String {
+        format!("events_{:04}_{:02}", self.year, self.month)
+    }
+
+    /// The statements that make its partition, under a name that is not `taken` by one that was detached. Unlike
+    /// `PARTITION OF`, attaching neither waits for readers nor holds them up.
+    pub(crate) fn partition(self, taken: &[String]) -> String {
         let Self { year, month } = self;
         let first = date(year, month, 1);
         let end = first
             .last_of_month()
             .tomorrow()
             .map_or_else(|_| "MAXVALUE".to_owned(), |next| format!("'{next} 00:00:00+00'"));
+        let mut name = self.name();
+        while taken.contains(&name) {
+            name.push_str("_again");
+        }
         format!(
-            "CREATE TABLE IF NOT EXISTS events_{year:04}_{month:02} PARTITION OF events \
+            "CREATE TABLE {name} (LIKE events INCLUDING ALL); ALTER TABLE events ATTACH PARTITION {name} \
              FOR VALUES FROM ('{first} 00:00:00+00') TO ({end})"
         )
     }
@@ -51,10 +69,11 @@ mod tests {
         assert_eq!(Month::of(at("2026-11-30T23:59:59.999Z")), Month { year: 2026, month: 11 });
         assert_eq!(Month::of(at("2026-12-01T00:00:00Z")), Month { year: 2026, month: 12 });
         assert_eq!(
-            Month { year: 2026, month: 12 }.partition(),
-            "CREATE TABLE IF NOT EXISTS events_2026_12 PARTITION OF events \
+            Month { year: 2026, month: 12 }.partition(&[]),
+            "CREATE TABLE events_2026_12 (LIKE events INCLUDING ALL); ALTER TABLE events ATTACH PARTITION events_2026_12 \
              FOR VALUES FROM ('2026-12-01 00:00:00+00') TO ('2027-01-01 00:00:00+00')"
         );
-        assert!(Month::of(Millis(u64::MAX)).partition().ends_with("TO (MAXVALUE)"));
+        assert_eq!(Month { year: 2026, month: 12 }.next(), Month { year: 2027, month: 1 });
+        assert!(Month::of(Millis(u64::MAX)).partition(&[]).ends_with("TO (MAXVALUE)"));
     }
 }

@@ -40,7 +40,18 @@ impl Notes {
     pub(crate) async fn look(&mut self, history: &History, term: &Term, at_once: bool) {
         let since = self.last.filter(|_| !at_once).map(|last| last.elapsed());
         let (wanted, bytes_max) = (history.wanted(), history.bytes_max());
-        let Some(note) = term.raft.read(|state| due(state, wanted, bytes_max, since)) else { return };
+        let Some(mut note) = term.raft.read(|state| due(state, wanted, bytes_max, since)) else { return };
+        if history.settings.rabbitmq.is_configured()
+            && history.shared.projected().is_none()
+            && term.raft.read(|state| state.history().is_none())
+        {
+            // Where messaging begins is decided once, for every later leader.
+            let begin = history.relay_cursor(&term.raft);
+            if !history.is_projected() {
+                note.upto = begin.upto;
+            }
+            note.relay = Some(begin).filter(|begin| *begin != RelayCursor::default()).or(note.relay);
+        }
         let of_relay = note.relay.is_some();
         match term.propose(Command::NoteHistory(note)).await {
             Ok(_) => {
@@ -85,7 +96,9 @@ fn next(row: Option<&HistoryRecord>, wanted: Wanted, bytes_max: u64) -> Option<N
         // What a person wanted elsewhere is given up by a person only.
         Wanted::Nowhere => said(row?),
         Wanted::InPostgres(Some(Projected { upto, at })) => (upto, at, None),
-        Wanted::InPostgres(None) => same(false).map(said).unwrap_or_default(),
+        // What the broker has is remembered until the outbox table takes over.
+        Wanted::InPostgres(None) => same(false)
+            .map_or_else(|| (EventId::default(), Millis(0), row.and_then(|row| row.relay.clone())), said),
         Wanted::AtBroker(Some((upto, cursor))) => (upto, Millis(0), Some(cursor)),
         Wanted::AtBroker(None) => {
             same(true).map_or_else(|| (EventId::default(), Millis(0), Some(RelayCursor::default())), said)

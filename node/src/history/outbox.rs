@@ -1,22 +1,18 @@
 //! Where messages wait until the broker has them: in Postgres, written with their events; without Postgres in the event
 //! log itself, behind a replicated cursor (P28).
 
-use std::time::Duration;
-
-use sqlx::postgres::PgConnection;
 use stratavore_model::{EventId, RecordedEvent, RelayCursor, RunnerId};
 use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
 
 use crate::config::database::Postgresql;
+use crate::history::History;
+use crate::history::database::{self, Database};
 use crate::history::lanes::{Depth, Failed, Lanes, Message, REFILL_ROWS};
+use crate::history::outbox_table::{self, Done};
 use crate::history::trouble::Trouble;
-use crate::history::{database, outbox_table};
 
 /// Rows of one read.
 const PAGE: usize = 1_000;
-
-/// A statement that takes longer has lost its server.
-const ASK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Messages in the order of their ids.
 pub(crate) struct Page {
@@ -28,7 +24,7 @@ pub(crate) struct Page {
 
 /// One of the two places.
 pub(crate) enum Outbox {
-    Postgres { connection: PgConnection, settings: Postgresql },
+    Postgres { connection: Box<Database>, settings: Postgresql },
     Log { raft: Handle, cursor: RelayCursor },
 }
 
@@ -39,14 +35,8 @@ impl Outbox {
     /// What is wrong with the settings or the server.
     pub(crate) async fn in_postgres(settings: &Postgresql) -> Result<Self, Trouble> {
         // A mark that is forgotten repeats a message, which P28 allows.
-        let connection = database::connect_lightly(settings).await?;
+        let connection = Box::new(Database::connect(settings).await?.without_sync());
         Ok(Self::Postgres { connection, settings: settings.clone() })
-    }
-
-    /// The event log, from where this term or the replicated cursor says.
-    pub(crate) fn in_log(raft: &Handle, known: Option<RelayCursor>) -> Self {
-        let noted = raft.read(|state| state.history().and_then(|history| history.relay.clone()));
-        Self::Log { raft: raft.clone(), cursor: known.or(noted).unwrap_or_default() }
     }
 
     /// What the relay shall remember from before.
@@ -100,17 +90,13 @@ impl Outbox {
     ///
     /// # Errors
     /// The place cannot be written: the messages go out once more.
-    pub(crate) async fn mark(
-        &mut self,
-        confirmed: &[EventId],
-        failed: &[(Failed, String)],
-    ) -> Result<(), Trouble> {
+    pub(crate) async fn mark(&mut self, confirmed: &[Done], failed: &[Failed]) -> Result<(), Trouble> {
         let Self::Postgres { connection, settings } = self else { return Ok(()) };
         if !confirmed.is_empty() {
-            ask(settings, outbox_table::mark_delivered(connection, confirmed)).await?;
+            ask(settings, connection.rows(outbox_table::mark_delivered(confirmed))).await?;
         }
         if !failed.is_empty() {
-            ask(settings, outbox_table::mark_failed(connection, failed)).await?;
+            ask(settings, connection.rows(outbox_table::mark_failed(failed))).await?;
         }
         Ok(())
     }
@@ -126,14 +112,25 @@ impl Outbox {
         }
     }
 
-    /// Forgets what was delivered long ago.
+    /// Whether an undelivered row up to `read_upto` is in no lane: somebody has set it back.
+    pub(crate) async fn has_passed_over(
+        &mut self,
+        read_upto: Option<EventId>,
+        lanes: &Lanes,
+    ) -> Result<bool, Trouble> {
+        let Self::Postgres { connection, settings } = self else { return Ok(false) };
+        let oldest = ask(settings, outbox_table::page(connection, None, 1)).await?.pop();
+        Ok(oldest.is_some_and(|oldest| Some(oldest.id) <= read_upto && !lanes.has(&oldest.order_key)))
+    }
+
+    /// Forgets some of what was delivered long ago; whether there may be more.
     ///
     /// # Errors
     /// The place cannot be written.
-    pub(crate) async fn prune(&mut self) -> Result<(), Trouble> {
+    pub(crate) async fn prune(&mut self) -> Result<bool, Trouble> {
         match self {
             Self::Postgres { connection, settings } => ask(settings, outbox_table::prune(connection)).await,
-            Self::Log { .. } => Ok(()),
+            Self::Log { .. } => Ok(false),
         }
     }
 }
@@ -142,16 +139,40 @@ async fn ask<T>(
     settings: &Postgresql,
     asking: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, Trouble> {
-    match tokio::time::timeout(ASK_TIMEOUT, asking).await {
-        Ok(answer) => answer.map_err(|error| database::explain(&error, settings)),
-        Err(_) => {
-            Err(Trouble::new("Postgres does not answer", "see the server; messages wait in the outbox"))
+    asking.await.map_err(|error| database::explain(&error, settings))
+}
+
+impl History {
+    /// What the broker has according to the cluster, where no outbox table says it.
+    pub(crate) fn relay_cursor(&self, raft: &Handle) -> RelayCursor {
+        let noted = raft.read(|state| state.history().map(|row| row.relay.clone().unwrap_or_default()));
+        noted.unwrap_or_else(|| RelayCursor { upto: self.before_messaging(raft), held: Vec::new() })
+    }
+
+    /// Where messaging begins when it is new: after the last event from before this node was started with it. A cluster that had
+    /// no project by then is new itself, and sends everything.
+    pub(crate) fn before_messaging(&self, raft: &Handle) -> EventId {
+        let started = self.settings.started;
+        let near = raft.read(|state| {
+            state.projects().find(|project| project.created_at < started)?;
+            let segment = state.segments().find(|segment| segment.newest >= started);
+            segment.or_else(|| state.segments().next_back()).map(|segment| segment.last)
+        });
+        let Some(mut upto) = near else { return EventId::default() };
+        while let Ok(events) = raft.events_upto(upto, PAGE)
+            && let Some(oldest) = events.last()
+        {
+            if let Some(event) = events.iter().find(|event| event.at < started) {
+                return event.id;
+            }
+            upto = oldest.id.previous();
         }
+        EventId::default()
     }
 }
 
 /// Everything below this was delivered.
-fn first_wanted(cursor: &RelayCursor) -> EventId {
+pub(crate) fn first_wanted(cursor: &RelayCursor) -> EventId {
     let held = cursor.held.iter().map(|held| held.first.previous());
     held.fold(cursor.upto, EventId::min)
 }
@@ -161,8 +182,7 @@ fn is_wanted(cursor: &RelayCursor, message: &Message) -> bool {
     message.id > cursor.upto || cursor.held.iter().any(is_held)
 }
 
-/// Events behind `after`. What was cut before it was delivered was given up by a person, or found no queue for as long as
-/// the log keeps anything.
+/// Events behind `after`. What was cut before it was delivered was given up by a person.
 fn read(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, Trouble> {
     let events = match raft.events_after(after, PAGE) {
         Err(EventError::Trimmed { .. }) => raft.events_after(None, PAGE),

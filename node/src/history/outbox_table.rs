@@ -1,78 +1,95 @@
-//! The table in which messages wait until the broker has them.
+//! The table in which messages wait until the broker has them. Errors are those of the server.
 
 use sqlx::Row;
-use sqlx::postgres::{PgConnection, PgRow};
-use stratavore_model::EventId;
+use sqlx::postgres::PgRow;
+use stratavore_model::{EventId, RecordedEvent};
 
+use crate::history::database::{Database, Statement, statement};
 use crate::history::lanes::{Depth, Failed, Message, REFILL_ROWS};
-use crate::history::sql;
-use crate::history::store::{Write, event_id, ids, inserting, number, text, unsigned};
+use crate::history::store::{self, event_id, inserting, number, unsigned};
+use crate::history::{sql, verify};
 
-/// Puts the messages of a batch in.
-///
-/// # Errors
-/// Those of the server.
-pub(crate) async fn insert(connection: &mut PgConnection, write: &Write) -> Result<(), sqlx::Error> {
-    let batch = &write.batch;
-    if batch.envelopes.is_empty() {
-        return Ok(());
+/// A message that the relay is through with, and why a queue did not get it, if so.
+pub(crate) type Done = (EventId, Option<&'static str>);
+
+/// Puts messages in; `overlaps`: some may be there.
+pub(crate) fn insert(messages: &[Message], overlaps: bool) -> Statement {
+    let column = |of: fn(&Message) -> &str| messages.iter().map(of).collect::<Vec<_>>();
+    let times: Vec<_> = messages.iter().map(|message| store::ms(message.occurred_at_ms)).collect();
+    with_ids(
+        statement(inserting(sql::INSERT_OUTBOX, overlaps)).bind(times),
+        messages.iter().map(|message| message.id),
+    )
+    .bind(column(|message| &message.order_key))
+    .bind(column(|message| &message.routing_key))
+    .bind(column(|message| &message.kind))
+    .bind(column(|message| &message.subject))
+    .bind(column(|message| &message.payload))
+}
+
+fn with_ids(statement: Statement, ids: impl Iterator<Item = EventId>) -> Statement {
+    let (incarnations, indexes, ordinals): (Vec<_>, Vec<_>, Vec<_>) = ids.map(store::id).collect();
+    statement.bind(incarnations).bind(indexes).bind(ordinals)
+}
+
+/// The last event for which a message was made.
+pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
+    database.rows(statement(sql::NEWEST_MESSAGE)).await?.first().map(event_id).transpose()
+}
+
+/// Notes where messaging begins, as a row that is not sent.
+pub(crate) async fn begin_after(database: &mut Database, event: &RecordedEvent) -> Result<(), sqlx::Error> {
+    let mut tx = database.begin("").await?;
+    if insert(&[Message::of(event)], true).execute(&mut *tx).await?.rows_affected() > 0 {
+        mark_delivered(&[(event.id, Some("skipped"))]).execute(&mut *tx).await?;
     }
-    let messages = || batch.envelopes.iter();
-    let (at, incarnation, index, ordinal) = ids(batch);
-    sqlx::query(inserting(sql::INSERT_OUTBOX, write))
-        .bind(at)
-        .bind(incarnation)
-        .bind(index)
-        .bind(ordinal)
-        .bind(messages().map(|message| message.order_key.clone()).collect::<Vec<_>>())
-        .bind(messages().map(|message| message.routing_key.clone()).collect::<Vec<_>>())
-        .bind(messages().map(|message| message.kind.clone()).collect::<Vec<_>>())
-        .bind(messages().map(|message| message.subject.clone()).collect::<Vec<_>>())
-        .bind(messages().map(|message| message.payload.clone()).collect::<Vec<_>>())
-        .execute(connection)
-        .await?;
+    tx.commit().await
+}
+
+/// Makes the messages of events that were projected without them.
+pub(crate) async fn backfill(
+    database: &mut Database,
+    after: EventId,
+    upto: EventId,
+) -> Result<(), sqlx::Error> {
+    let mut after = store::id(after);
+    while after < store::id(upto) {
+        let rows = verify::page(database, after, upto).await?;
+        let Some(last) = rows.last() else { break };
+        after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
+        let mut messages = Vec::new();
+        for row in &rows {
+            messages.extend(verify::event_of(row, event_id(row)?)?.as_ref().map(Message::of));
+        }
+        database.rows(insert(&messages, true)).await?;
+    }
     Ok(())
 }
 
 /// Undelivered messages behind `after`, oldest first, at most `limit`.
-///
-/// # Errors
-/// Those of the server.
 pub(crate) async fn page(
-    connection: &mut PgConnection,
+    database: &mut Database,
     after: Option<EventId>,
     limit: usize,
 ) -> Result<Vec<Message>, sqlx::Error> {
-    let after =
-        after.map_or((-1, -1, -1), |id| (number(id.incarnation), number(id.index), i64::from(id.ordinal)));
-    let rows = sqlx::query(sql::OUTBOX_PAGE)
-        .bind(after.0)
-        .bind(after.1)
-        .bind(after.2)
-        .bind(limit as i64)
-        .fetch_all(connection)
-        .await?;
-    rows.iter().map(message).collect()
+    let after = after.map_or((-1, -1, -1), store::id);
+    let page = statement(sql::OUTBOX_PAGE).bind(after.0).bind(after.1).bind(after.2).bind(limit as i64);
+    database.rows(page).await?.iter().map(message).collect()
 }
 
 /// The oldest undelivered messages of one key up to `upto`, at most [`REFILL_ROWS`].
-///
-/// # Errors
-/// Those of the server.
 pub(crate) async fn of_key(
-    connection: &mut PgConnection,
+    database: &mut Database,
     key: &str,
     upto: EventId,
 ) -> Result<Vec<Message>, sqlx::Error> {
-    let rows = sqlx::query(sql::OUTBOX_OF_KEY)
+    let page = statement(sql::OUTBOX_OF_KEY)
         .bind(key)
         .bind(number(upto.incarnation))
         .bind(number(upto.index))
         .bind(i64::from(upto.ordinal))
-        .bind(REFILL_ROWS as i64)
-        .fetch_all(connection)
-        .await?;
-    rows.iter().map(message).collect()
+        .bind(REFILL_ROWS as i64);
+    database.rows(page).await?.iter().map(message).collect()
 }
 
 fn message(row: &PgRow) -> Result<Message, sqlx::Error> {
@@ -88,60 +105,26 @@ fn message(row: &PgRow) -> Result<Message, sqlx::Error> {
     })
 }
 
-/// The broker has them.
-///
-/// # Errors
-/// Those of the server: they stay undelivered and go out once more.
-pub(crate) async fn mark_delivered(
-    connection: &mut PgConnection,
-    ids: &[EventId],
-) -> Result<(), sqlx::Error> {
-    sqlx::query(sql::MARK_DELIVERED)
-        .bind(ids.iter().map(|id| number(id.incarnation)).collect::<Vec<_>>())
-        .bind(ids.iter().map(|id| number(id.index)).collect::<Vec<_>>())
-        .bind(ids.iter().map(|id| i64::from(id.ordinal)).collect::<Vec<_>>())
-        .execute(connection)
-        .await?;
-    Ok(())
+/// They are not sent again.
+pub(crate) fn mark_delivered(done: &[Done]) -> Statement {
+    with_ids(statement(sql::MARK_DELIVERED), done.iter().map(|(id, _)| *id))
+        .bind(done.iter().map(|(_, why)| *why).collect::<Vec<_>>())
 }
 
-/// The broker did not take them, and why.
-///
-/// # Errors
-/// Those of the server.
-pub(crate) async fn mark_failed(
-    connection: &mut PgConnection,
-    failed: &[(Failed, String)],
-) -> Result<(), sqlx::Error> {
-    let rows = || failed.iter();
-    sqlx::query(sql::MARK_FAILED)
-        .bind(rows().map(|(row, _)| number(row.id.incarnation)).collect::<Vec<_>>())
-        .bind(rows().map(|(row, _)| number(row.id.index)).collect::<Vec<_>>())
-        .bind(rows().map(|(row, _)| i64::from(row.id.ordinal)).collect::<Vec<_>>())
-        .bind(rows().map(|(row, _)| i64::from(row.attempts)).collect::<Vec<_>>())
-        .bind(rows().map(|(row, _)| row.parked).collect::<Vec<_>>())
-        .bind(rows().map(|(_, why)| text(why)).collect::<Vec<_>>())
-        .execute(connection)
-        .await?;
-    Ok(())
+/// They are tried again.
+pub(crate) fn mark_failed(failed: &[Failed]) -> Statement {
+    with_ids(statement(sql::MARK_FAILED), failed.iter().map(|row| row.id))
+        .bind(failed.iter().map(|row| i64::from(row.attempts)).collect::<Vec<_>>())
 }
 
-/// Undelivered messages, parked ones among them, and the age of the oldest in milliseconds.
-///
-/// # Errors
-/// Those of the server.
-pub(crate) async fn depth(connection: &mut PgConnection) -> Result<Depth, sqlx::Error> {
-    let row = sqlx::query(sql::OUTBOX_DEPTH).fetch_one(connection).await?;
-    let age: Option<i64> = row.try_get(2)?;
-    let oldest_ms = u64::try_from(age.unwrap_or(0)).unwrap_or(0);
-    Ok(Depth { depth: unsigned(&row, 0)?, parked: unsigned(&row, 1)?, oldest_ms })
+/// Undelivered messages, and the age of the oldest.
+pub(crate) async fn depth(database: &mut Database) -> Result<Depth, sqlx::Error> {
+    let row = database.row(statement(sql::OUTBOX_DEPTH)).await?;
+    let age: Option<i64> = row.try_get(1)?;
+    Ok(Depth { depth: unsigned(&row, 0)?, oldest_ms: u64::try_from(age.unwrap_or(0)).unwrap_or(0) })
 }
 
-/// Forgets messages that were delivered long ago.
-///
-/// # Errors
-/// Those of the server.
-pub(crate) async fn prune(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
-    sqlx::query(sql::PRUNE_OUTBOX).execute(connection).await?;
-    Ok(())
+/// Forgets some of the messages that were delivered long ago; whether there were any.
+pub(crate) async fn prune(database: &mut Database) -> Result<bool, sqlx::Error> {
+    Ok(!database.rows(statement(sql::PRUNE_OUTBOX)).await?.is_empty())
 }

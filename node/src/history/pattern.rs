@@ -1,7 +1,7 @@
 //! What a subscriber may write after `--type`: a type, a prefix of types, `alerts`, or a pattern of routing keys as a
 //! topic exchange takes it (`runner.*.web`, `#.web`).
 
-use stratavore_model::RecordedEvent;
+use stratavore_model::{EventKind, RecordedEvent};
 
 use crate::history::envelope::routing_key;
 use crate::history::query::type_fits;
@@ -14,10 +14,7 @@ pub(crate) fn fits(event: &RecordedEvent, patterns: &[String]) -> bool {
     if type_fits(event.kind.as_str(), patterns) {
         return true;
     }
-    let is_topic = |pattern: &&String| {
-        let words = || pattern.split('.');
-        words().take(WORDS_MAX + 1).count() <= WORDS_MAX && words().any(|word| word == "*" || word == "#")
-    };
+    let is_topic = |pattern: &&String| is_short(pattern);
     let mut topics = patterns.iter().filter(is_topic).peekable();
     if topics.peek().is_none() {
         return false;
@@ -25,6 +22,23 @@ pub(crate) fn fits(event: &RecordedEvent, patterns: &[String]) -> bool {
     let key = routing_key(event);
     let words: Vec<&str> = key.split('.').collect();
     topics.any(|pattern| topic(&pattern.split('.').collect::<Vec<_>>(), &words))
+}
+
+/// Whether any event could fit: otherwise it is a typing error.
+pub(crate) fn can_fit(pattern: &String) -> bool {
+    let words: Vec<&str> = pattern.split('.').collect();
+    let fits_key = |kind: &str| {
+        let kind: Vec<&str> = kind.split('.').collect();
+        topic(&words, &kind) || words.iter().any(|name| topic(&words, &[&kind[..], &[*name]].concat()))
+    };
+    is_short(pattern)
+        && EventKind::ALL
+            .iter()
+            .any(|kind| type_fits(kind.as_str(), std::slice::from_ref(pattern)) || fits_key(kind.as_str()))
+}
+
+fn is_short(pattern: &str) -> bool {
+    pattern.split('.').nth(WORDS_MAX).is_none()
 }
 
 /// AMQP's rule: `*` is one word, `#` is any number of words.
@@ -45,20 +59,30 @@ fn topic(pattern: &[&str], words: &[&str]) -> bool {
 mod tests {
     use super::*;
     use crate::history::sample::event;
-    use stratavore_model::EventKind;
 
     #[test]
     fn types_alerts_and_keys_fit() {
         let mut started = event(1, EventKind::RunnerStarted);
         started.project = Some("web".parse().unwrap());
         let wants = |pattern: &str| fits(&started, &[pattern.to_owned()]);
-        for pattern in ["runner.started", "runner.*", "runner.*.web", "runner.started.*", "#.web", "#"] {
-            assert!(wants(pattern), "{pattern}");
+        for pattern in [
+            "runner.started",
+            "runner.*",
+            "runner.*.web",
+            "runner.started.*",
+            "#.web",
+            "#",
+            "runner.started.web",
+        ] {
+            assert!(wants(pattern) && can_fit(&pattern.to_owned()), "{pattern}");
         }
         for pattern in ["runner.stopped", "runner.*.api", "*.web", "alerts", "runner", "#.api"] {
             assert!(!wants(pattern), "{pattern}");
         }
         assert!(fits(&event(1, EventKind::SystemAlert), &["alerts".to_owned()]));
         assert!(fits(&started, &[]));
+        for typo in ["runer.*", "runner.startd", "runner", "runner.startd.*"] {
+            assert!(!can_fit(&typo.to_owned()), "{typo}");
+        }
     }
 }

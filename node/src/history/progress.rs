@@ -35,11 +35,23 @@ pub(crate) struct Progress {
     pub(crate) projector: Option<Trouble>,
     pub(crate) relay: Option<Trouble>,
     pub(crate) outbox: Depth,
+    /// What will stop the projector when the month ends.
+    pub(crate) next_month: Option<Trouble>,
+    /// Messages that were given up for a queue that is still full.
+    pub(crate) parked: u64,
+    /// How many messages of this term no queue wanted, and the last one's routing key.
+    pub(crate) unrouted: Option<(u64, String)>,
     /// Without Postgres: how far the broker has everything.
     pub(crate) relayed: Option<Reached>,
 }
 
 impl Progress {
+    pub(crate) fn full_queue(&self) -> Option<Trouble> {
+        (self.parked > 0).then(|| Trouble::new(
+ format!("{} messages are parked: a queue refuses them, most likely a full one; the other queues have them", self.parked),
+ "find it with `rabbitmqctl list_queues`, make room, then `stratavore history replay --queue NAME --since TIME`"))
+    }
+
     /// What does not end by waiting (P27), and what the broker keeps refusing (P28).
     pub(crate) fn alarms(&self) -> Vec<String> {
         let stalled = |what: &str, trouble: &Option<Trouble>| {
@@ -48,14 +60,9 @@ impl Progress {
                 .filter(|trouble| trouble.stalled)
                 .map(|trouble| format!("{what} has stopped: {trouble}"))
         };
-        let parked = self.outbox.parked;
-        let parked = (parked > 0).then(|| {
-            format!(
-                "{parked} messages are parked: the broker keeps refusing them, mostly since no queue is bound for their \
-                 keys (`stratavore health messaging --verbose`)"
-            )
-        });
-        [stalled(PROJECTION, &self.projector), stalled(RELAY, &self.relay), parked]
+        let parked = self.full_queue().map(|trouble| trouble.to_string());
+        let month = self.next_month.as_ref().map(|trouble| format!("{PROJECTION} will stop: {trouble}"));
+        [stalled(PROJECTION, &self.projector), stalled(RELAY, &self.relay), parked, month]
             .into_iter()
             .flatten()
             .collect()
@@ -95,10 +102,7 @@ impl Shared {
 
     /// The cursor is at `upto`, whose event happened at `at`.
     pub(crate) fn committed(&self, upto: EventId, at: Millis) {
-        let mut now = self.lock();
-        now.projected = Some(Projected { upto, at });
-        now.projector = None;
-        drop(now);
+        self.lock().projected = Some(Projected { upto, at });
         self.0.committed.send_modify(|n| *n = n.wrapping_add(1));
     }
 
@@ -122,6 +126,33 @@ impl Shared {
             say(RELAY, &trouble);
             now.relay = Some(trouble);
         }
+    }
+
+    pub(crate) fn projector_is_free(&self) {
+        self.lock().projector = None;
+    }
+
+    pub(crate) fn next_month(&self, trouble: Option<Trouble>) {
+        let mut now = self.lock();
+        if let (None, Some(trouble)) = (&now.next_month, &trouble) {
+            tracing::warn!("{PROJECTION} will stop: {trouble}");
+        }
+        now.next_month = trouble;
+    }
+
+    pub(crate) fn parked(&self, count: u64) {
+        let mut now = self.lock();
+        if std::mem::replace(&mut now.parked, count) == 0
+            && let Some(trouble) = now.full_queue()
+        {
+            tracing::error!("{trouble}");
+        }
+    }
+
+    pub(crate) fn unrouted(&self, key: String) {
+        self.counted().unrouted();
+        let mut now = self.lock();
+        now.unrouted = Some((now.unrouted.as_ref().map_or(1, |(count, _)| count + 1), key));
     }
 
     pub(crate) fn relay_is_free(&self) {

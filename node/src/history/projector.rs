@@ -5,42 +5,47 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sqlx::postgres::PgConnection;
+use stratavore_model::command::REVISED_SINCE;
 use stratavore_model::{EventId, Link, Millis};
 use stratavore_raft::{EventError, Handle};
+use tokio::time::Instant;
 
 use crate::config::database::Postgresql;
+use crate::convert::id;
 use crate::history::cursor::{self, Begin, CursorRow, LogFacts};
+use crate::history::database::{Database, Fault, bounded, statement};
+use crate::history::fork::{self, Fork};
 use crate::history::months::Month;
 use crate::history::progress::{Pause, Shared};
-use crate::history::reader::{Reader, unreadable};
+use crate::history::reader::Reader;
 use crate::history::rows::Batch;
 use crate::history::seal::{Gap, Seal};
 use crate::history::store::{self, CursorMove, Write};
 use crate::history::trouble::Trouble;
-use crate::history::{History, database};
+use crate::history::{History, outbox, outbox_table, schema, sql};
 
-/// The cursor row is looked at this often although nothing happens, for a wish to rebuild.
+/// The cursor row is touched this often although nothing happens.
 const LOOK: Duration = Duration::from_secs(5);
 
 /// What is new waits so long for more: a launch has begun by then and need not share the processor with its history, and
 /// one transaction has the events of several. The broker's confirm is due within 50 ms.
 const LINGER: Duration = Duration::from_millis(10);
 
-/// A transaction that takes longer has lost its server.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The loop of one term.
 pub(crate) struct Projector {
     raft: Handle,
     settings: Postgresql,
-    with_messages: bool,
+    history: History,
     shared: Shared,
 }
 
 /// A connection and where it stands.
-struct Attempt {
-    connection: PgConnection,
+pub(crate) struct Attempt {
+    database: Database,
+    /// As they were when the attempt began.
+    cursors: Vec<CursorRow>,
+    /// Of this incarnation, just before those were read.
+    age_ms: u64,
     months: BTreeSet<Month>,
     cluster: String,
     incarnation: u64,
@@ -52,20 +57,12 @@ struct Attempt {
     reader: Reader,
 }
 
-/// How the next transaction begins an attempt.
-struct Opening {
-    cursor: CursorMove,
-    after: Option<EventId>,
-    seed: bool,
-    gap: bool,
-}
-
 impl Projector {
     pub(crate) fn new(history: &History, raft: Handle) -> Self {
         Self {
             raft,
             settings: history.settings.postgresql.clone(),
-            with_messages: history.settings.rabbitmq.is_configured(),
+            history: history.clone(),
             shared: history.shared.clone(),
         }
     }
@@ -74,244 +71,284 @@ impl Projector {
     pub(crate) async fn run(self) {
         let mut pause = Pause::default();
         loop {
-            match self.attempt(&mut pause).await {
-                Ok(never) => match never {},
-                Err(trouble) => self.shared.projector_is_held(trouble),
-            }
+            let Err(fault) = Box::pin(self.follow(&mut pause)).await;
+            self.shared.projector_is_held(fault.explain(&self.settings));
             pause.wait().await;
         }
     }
 
     /// Connects, finds the place, and follows.
-    async fn attempt(&self, pause: &mut Pause) -> Result<std::convert::Infallible, Trouble> {
-        let mut connection = database::connect(&self.settings).await?;
-        database::migrate(&mut connection, &self.settings).await?;
-        let mut attempt = self.begin(connection).await?;
-        pause.reset();
+    async fn follow(&self, pause: &mut Pause) -> Result<std::convert::Infallible, Fault> {
+        let mut attempt = self.connect().await?;
+        self.begin(&mut attempt).await?;
+        // Without the event nothing is known of its age, and nothing is cut by age.
+        let time = fork::event_at(&self.raft, attempt.at)?.map_or(Millis(0), |event| event.at);
+        self.shared.committed(attempt.at, time);
         let mut applied = self.raft.applied();
-        let mut looked = tokio::time::Instant::now();
+        let mut looked = Instant::now();
         let mut next = None;
         loop {
+            if looked.elapsed() >= LOOK {
+                self.look(&mut attempt).await?;
+                looked = Instant::now();
+            }
             if next.is_none() {
                 applied.mark_unchanged();
                 next = attempt.reader.next(attempt.at).await?;
             }
-            if let Some(batch) = next {
+            let is_idle = next.is_none();
+            if let Some(batch) = next.take() {
                 next = self.forward(&mut attempt, batch).await?;
-                continue;
             }
-            tokio::select! {
+            // Only now: a server that takes connections may still refuse every write.
+            pause.reset();
+            self.shared.projector_is_free();
+            if is_idle && let Ok(changed) = tokio::time::timeout_at(looked + LOOK, applied.changed()).await {
                 // The sender lives as long as the node.
-                changed = applied.changed() => {
-                    tokio::time::sleep(if changed.is_ok() { LINGER } else { LOOK }).await;
-                }
-                () = tokio::time::sleep_until(looked + LOOK) => {
-                    self.look(&mut attempt).await?;
-                    looked = tokio::time::Instant::now();
-                }
+                tokio::time::sleep(if changed.is_ok() { LINGER } else { LOOK }).await;
             }
         }
+    }
+
+    /// Connects, makes the tables, and reads the cursor.
+    pub(crate) async fn connect(&self) -> Result<Attempt, Fault> {
+        let mut database = Database::connect(&self.settings).await?;
+        let (cluster, incarnation, seal, is_revised) = self.raft.read(|state| {
+            let id = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
+            (id, state.incarnation(), Seal::of(state), state.is_at(REVISED_SINCE))
+        });
+        let wanted = if is_revised { schema::NEWEST } else { schema::OF_FIRST_RELEASE };
+        Box::pin(schema::migrate(&mut database, &self.settings, wanted)).await?;
+        let start = EventId { incarnation, index: 0, ordinal: 0 };
+        let first = self.raft.events_after(Some(start), 1).ok().and_then(|mut events| events.pop());
+        let age_ms = first.map_or(u64::MAX, |event| id::now().since(event.at));
+        let cursors = store::cursors(&mut database).await?;
+        let (at, link) = cursor::active(&cursors).map_or((start, None), |row| (row.at, row.link));
+        let newest = store::newest(&mut database).await?;
+        let reader = Reader { raft: self.raft.clone(), messages_after: None, seal };
+        Ok(Attempt {
+            database,
+            cursors,
+            age_ms,
+            months: BTreeSet::new(),
+            cluster,
+            incarnation,
+            at,
+            link,
+            newest,
+            reader,
+        })
     }
 
     /// Finds where to go on, and writes what has to be written first.
-    async fn begin(&self, mut connection: PgConnection) -> Result<Attempt, Trouble> {
-        let rows = self.ask(store::cursors(&mut connection)).await?;
-        let (cluster, incarnation, seal) = self.raft.read(|state| {
-            let id = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-            (id, state.incarnation(), Seal::of(state))
-        });
-        let row = cursor::active(&rows);
-        let facts = self.facts(row, incarnation)?;
-        let begin = cursor::begin(&rows, &cluster, &facts);
-        let at = row.map_or(EventId { incarnation, index: 0, ordinal: 0 }, |row| row.at);
-        let link = row.and_then(|row| row.link);
-        let newest = self.ask(store::newest(&mut connection)).await?;
-        let months = BTreeSet::new();
-        let reader = Reader { raft: self.raft.clone(), with_messages: self.with_messages, seal };
-        let mut attempt = Attempt { connection, months, cluster, incarnation, at, link, newest, reader };
-        let opening = match (begin, row) {
-            (Begin::Resume, Some(_)) => {
-                self.resumed(at);
-                return Ok(attempt);
+    async fn begin(&self, attempt: &mut Attempt) -> Result<(), Fault> {
+        let facts = self.facts(attempt)?;
+        let opening = match cursor::begin(&attempt.cursors, &attempt.cluster, &facts) {
+            Begin::Stop(trouble) => return Err(trouble.into()),
+            Begin::TakeOver => {
+                let fork = Fork::find(&mut attempt.database, &self.raft, &attempt.cursors).await?;
+                return self.take_over(attempt, fork, &facts).await;
             }
-            (Begin::Stop(trouble), _) => return Err(trouble),
-            (Begin::Wait, _) => {
-                return Err(Trouble::new("this node has not applied what is projected yet", "wait a moment"));
-            }
-            (opening, row) => opening_of(&opening, row, &facts),
+            Begin::Resume => None,
+            Begin::First => Some((CursorMove::First, facts.cut_upto.is_some())),
+            Begin::Rebuild { gap } => Some((CursorMove::Forward { from: attempt.at, rebuilt: true }, gap)),
         };
-        self.open(&mut attempt, opening).await?;
-        Ok(attempt)
+        let switched_on = self.catch_up_messages(attempt).await?;
+        if let Some((cursor, gap)) = opening {
+            self.open(attempt, cursor, gap).await?;
+        }
+        if let Some(after) = switched_on
+            && let Some(event) = fork::event_at(&self.raft, after)?
+        {
+            bounded(outbox_table::begin_after(&mut attempt.database, &event)).await?;
+        }
+        Ok(())
     }
 
-    /// The first transaction of a history, an incarnation, or a rebuild.
-    async fn open(&self, attempt: &mut Attempt, opening: Opening) -> Result<(), Trouble> {
-        let events = attempt.reader.page(opening.after)?;
-        let first = events.first().map(|event| (event.id, event.at));
-        let (upto, link) = events.last().map_or((attempt.at, attempt.link), |event| (event.id, event.link));
-        let at = events.last().map_or(Millis(0), |event| event.at);
-        let (batch, seed) = attempt.reader.rows(events, opening.seed);
-        let gap = first.filter(|_| opening.gap).map(|(before, at)| {
-            let reason = match &opening.cursor {
-                CursorMove::Forward { from, .. } | CursorMove::Branch { from, .. } => {
-                    format!("events after {from} were cut before they were projected")
-                }
-                CursorMove::First => "earlier events were cut before history was switched on".to_owned(),
+    /// `history rebuild`, on any node that has applied what the attempt's cursor may name.
+    pub(crate) async fn rebuild(&self, mut attempt: Attempt, take_over: bool) -> Result<(), Fault> {
+        cursor::check_cluster(&attempt.cursors, &attempt.cluster)?;
+        let facts = self.facts(&attempt)?;
+        let row = cursor::active(&attempt.cursors).ok_or_else(|| {
+            Trouble::new("Postgres has no history of this cluster yet", "wait for the first projection")
+        })?;
+        if cursor::is_ours(row, &facts) {
+            attempt
+                .database
+                .rows(statement(sql::REQUEST_REBUILD).bind(store::number(row.incarnation)))
+                .await?;
+            return Ok(());
+        }
+        let fork = Fork::find(&mut attempt.database, &self.raft, &attempt.cursors).await?;
+        if !take_over && (fork.displaces || row.incarnation != attempt.incarnation) {
+            return Err(Trouble::stalled(
+                "the database is held by another copy of this cluster",
+                cursor::TAKE_OVER,
+            )
+            .into());
+        }
+        self.take_over(&mut attempt, fork, &facts).await
+    }
+
+    /// The first events after the fork go into the same transaction, so the other copy cannot take the cursor for its own.
+    async fn take_over(&self, attempt: &mut Attempt, fork: Fork, facts: &LogFacts) -> Result<(), Fault> {
+        if fork.displaces {
+            Box::pin(schema::migrate(&mut attempt.database, &self.settings, schema::NEWEST)).await?;
+        }
+        (attempt.at, attempt.link) = fork.shared;
+        self.catch_up_messages(attempt).await?;
+        // Later rows of the outbox are the other branch's.
+        attempt.reader.messages_after = attempt.reader.messages_after.min(Some(attempt.at));
+        let gap = facts.is_cut_behind(attempt.at);
+        self.open(attempt, CursorMove::TakeOver(fork), gap).await
+    }
+
+    /// P28: the newest row of the outbox says how far messages were made, so those that a leader without a broker left out are
+    /// made now. Without any row messaging is new: the answer is the event after which it begins.
+    async fn catch_up_messages(&self, attempt: &mut Attempt) -> Result<Option<EventId>, Fault> {
+        if !self.history.settings.rabbitmq.is_configured() {
+            return Ok(None);
+        }
+        let newest = outbox_table::newest(&mut attempt.database).await?;
+        let after = match newest {
+            Some(newest) => newest,
+            None if attempt.cursors.is_empty() => {
+                outbox::first_wanted(&self.history.relay_cursor(&self.raft))
+            }
+            None => self.history.before_messaging(&self.raft).min(attempt.at),
+        };
+        outbox_table::backfill(&mut attempt.database, after, attempt.at).await?;
+        attempt.reader.messages_after = Some(after);
+        Ok(newest.is_none().then_some(after))
+    }
+
+    /// The first transaction of a history, a takeover, or a rebuild.
+    async fn open(&self, attempt: &mut Attempt, cursor: CursorMove, has_gap: bool) -> Result<(), Fault> {
+        let is_first = cursor == CursorMove::First;
+        let events = attempt.reader.page((!has_gap && !is_first).then_some(attempt.at))?;
+        let gap = events.first().filter(|_| has_gap).map(|first| {
+            let reason = match is_first {
+                true => "earlier events were cut before history was switched on".to_owned(),
+                false => format!("events after {} were cut before they were projected", attempt.at),
             };
-            let link = self.raft.read(|state| state.link_before(before));
-            let gap = Gap { before, at, reason, link };
+            let link = self.raft.read(|state| state.link_before(first.id));
+            let gap = Gap { before: first.id, at: first.at, reason, link };
             let hmac = attempt.reader.seal.gap(&gap);
             (gap, hmac)
         });
-        let what = if opening.gap { "with a gap" } else { "without a gap" };
-        tracing::info!(%upto, "history in Postgres begins or is seeded again, {what}");
-        let write = Write {
-            cluster: attempt.cluster.clone(),
-            incarnation: attempt.incarnation,
-            cursor: opening.cursor,
-            upto,
-            link,
-            from_link: attempt.link,
-            seed,
-            gap,
-            overlaps: attempt.overlaps(&batch),
-            batch,
-        };
-        self.write(attempt, &write, at).await
+        let (batch, seed) = attempt.reader.rows(events, true);
+        let write = Write { seed, gap, ..attempt.transaction(cursor, batch) };
+        Box::pin(self.write(attempt, &write)).await?;
+        let what = if has_gap { "with a gap" } else { "without a gap" };
+        tracing::info!(upto = %write.upto, "history in Postgres begins or is seeded again, {what}");
+        Ok(())
     }
 
     /// Writes what was read, and reads on meanwhile.
-    async fn forward(&self, attempt: &mut Attempt, batch: Batch) -> Result<Option<Batch>, Trouble> {
-        let Some(last) = batch.events.last() else { return Ok(None) };
-        let (upto, at, link) = (last.id, last.at, last.link);
+    async fn forward(&self, attempt: &mut Attempt, batch: Batch) -> Result<Option<Batch>, Fault> {
+        let Some((upto, at)) = batch.events.last().map(|last| (last.id, last.at)) else { return Ok(None) };
         if upto.incarnation > attempt.incarnation {
-            return Err(Trouble::new("the incarnation was raised", "the history follows"));
+            return Err(Trouble::new("the incarnation was raised", "the history follows").into());
         }
-        let write = Write {
-            cluster: attempt.cluster.clone(),
-            incarnation: attempt.incarnation,
-            cursor: CursorMove::Forward { from: attempt.at, rebuilt: false },
-            upto,
-            link,
-            from_link: attempt.link,
-            seed: None,
-            gap: None,
-            overlaps: attempt.overlaps(&batch),
-            batch,
-        };
+        let write = attempt.transaction(CursorMove::Forward { from: attempt.at, rebuilt: false }, batch);
         let reader = attempt.reader.clone();
-        let (written, next) = tokio::join!(self.write(attempt, &write, at), reader.next(upto));
+        let writing = async { self.write(attempt, &write).await.map(|()| self.shared.committed(upto, at)) };
+        let (written, next) = tokio::join!(writing, reader.next(upto));
         written?;
-        next
+        Ok(next?)
     }
 
-    async fn write(&self, attempt: &mut Attempt, write: &Write, at: Millis) -> Result<(), Trouble> {
-        let gap = write.gap.as_ref().map(|(gap, _)| Month::of(gap.at));
-        for month in Month::all_of(&write.batch.events).into_iter().chain(gap) {
-            if !attempt.months.contains(&month) {
-                self.ask(store::make_month(&mut attempt.connection, month)).await?;
-                attempt.months.insert(month);
-            }
+    async fn write(&self, attempt: &mut Attempt, write: &Write) -> Result<(), Fault> {
+        for month in Month::all_of(&write.batch.events) {
+            self.make_month(attempt, month).await?;
         }
-        if !self.ask(store::write(&mut attempt.connection, write)).await? {
+        if !bounded(Box::pin(store::write(&mut attempt.database, write))).await? {
             return Err(Trouble::new(
                 "another node has moved the cursor",
                 "nothing was written here; the place is looked up again",
-            ));
+            )
+            .into());
         }
         (attempt.at, attempt.link) = (write.upto, write.link);
-        self.shared.committed(write.upto, at);
         self.shared.counted().projected(write.batch.events.len());
         Ok(())
     }
 
-    /// Whether somebody asked for new tables: then the attempt begins again.
-    async fn look(&self, attempt: &mut Attempt) -> Result<(), Trouble> {
-        let rows = self.ask(store::cursors(&mut attempt.connection)).await?;
-        match cursor::active(&rows) {
-            Some(row) if (row.at, row.link) == (attempt.at, attempt.link) && !row.rebuild_requested => Ok(()),
-            _ => Err(Trouble::new("the cursor was changed", "the place is looked up again")),
+    async fn make_month(&self, attempt: &mut Attempt, month: Month) -> Result<(), Fault> {
+        if attempt.months.contains(&month) {
+            return Ok(());
         }
+        if let Err(error) = bounded(Box::pin(store::make_month(&mut attempt.database, month))).await {
+            if error.as_database_error().is_some() {
+                schema::may_change(&mut attempt.database, &self.settings).await?;
+            }
+            return Err(error.into());
+        }
+        attempt.months.insert(month);
+        Ok(())
     }
 
-    fn facts(&self, row: Option<&CursorRow>, incarnation: u64) -> Result<LogFacts, Trouble> {
-        let read = |after, limit| match self.raft.events_after(after, limit) {
-            Ok(events) => Ok(events),
-            // What is asked for is older than what is kept.
-            Err(EventError::Trimmed { .. }) => Ok(Vec::new()),
-            Err(error) => Err(unreadable(&error)),
-        };
-        let oldest = self.raft.oldest_event().map_err(|error| unreadable(&error))?.unwrap_or_default();
-        let mut facts = LogFacts {
-            incarnation,
-            oldest,
-            cut_upto: self.raft.events_cut_upto().map_err(|error| unreadable(&error))?,
-            shared: EventId::default(),
-            has_cursor: false,
-            other_link: false,
-            applied_cursor: true,
-            dropped: self.raft.read(|state| state.history().and_then(|history| history.dropped)),
-        };
-        let Some(row) = row else { return Ok(facts) };
-        facts.shared = self.shared_with(row.incarnation)?;
-        facts.applied_cursor = *self.raft.applied().borrow() >= row.at.index;
-        let link = if facts.cut_upto == Some(row.at) {
+    /// Touches the cursor; if somebody has changed it, the attempt begins again. Makes the next month ahead, so that there are
+    /// weeks to mend what stands in the way.
+    async fn look(&self, attempt: &mut Attempt) -> Result<(), Fault> {
+        let at = store::id(attempt.at);
+        let touch = statement(sql::TOUCH_CURSOR)
+            .bind(store::number(attempt.incarnation))
+            .bind(at.0)
+            .bind(at.1)
+            .bind(at.2)
+            .bind(attempt.link);
+        if attempt.database.rows(touch).await?.is_empty() {
+            return Err(Trouble::new("the cursor was changed", "the place is looked up again").into());
+        }
+        match self.make_month(attempt, Month::of(id::now()).next()).await {
+            Ok(()) => self.shared.next_month(None),
+            Err(Fault::Trouble(trouble)) => self.shared.next_month(Some(trouble)),
+            Err(Fault::Driver(sqlx::Error::Database(error))) => {
+                tracing::debug!(%error, "the next month has to wait")
+            }
+            Err(fault) => return Err(fault),
+        }
+        Ok(())
+    }
+
+    fn facts(&self, attempt: &Attempt) -> Result<LogFacts, EventError> {
+        let oldest = self.raft.oldest_event()?.unwrap_or_default();
+        let cut_upto = self.raft.events_cut_upto()?;
+        let applied_cursor = *self.raft.applied().borrow() >= attempt.at.index;
+        let link = if cut_upto == Some(attempt.at) {
             // The state may be ahead of the log on disk, and then says nothing about this place.
-            Some(self.raft.read(|state| state.link_before(oldest)).or(row.link))
+            Some(self.raft.read(|state| state.link_before(oldest)).or(attempt.link))
         } else {
-            let found = read(Some(row.at.previous()), 1)?.pop();
-            found.filter(|event| event.id == row.at).map(|event| event.link)
+            fork::event_at(&self.raft, attempt.at)?.map(|event| event.link)
         };
-        facts.has_cursor = link.is_some();
-        facts.other_link = link.is_some_and(|link| link != row.link);
-        Ok(facts)
-    }
-
-    /// The newest event that this history has of an incarnation or of those before it.
-    fn shared_with(&self, incarnation: u64) -> Result<EventId, Trouble> {
-        let end = EventId { incarnation, index: u64::MAX, ordinal: u32::MAX };
-        let newest = self.raft.newest_event_upto(end).map_err(|error| unreadable(&error))?;
-        // When even later ones were cut, the entry that raised the incarnation is the nearest that is known.
-        let raised = || self.raft.read(|state| state.cluster().map_or(0, |cluster| cluster.raised_at_index));
-        Ok(newest.unwrap_or_else(|| EventId { index: raised().saturating_sub(1), ..end }))
-    }
-
-    fn resumed(&self, at: EventId) {
-        let event = self.raft.events_after(Some(at.previous()), 1).ok();
-        let time = event.and_then(|events| events.first().map(|event| event.at));
-        // Without the event nothing is known of its age, and nothing is cut by age.
-        self.shared.committed(at, time.unwrap_or(Millis(0)));
-    }
-
-    /// Waits for the server, within bounds.
-    async fn ask<T>(&self, asking: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, Trouble> {
-        match tokio::time::timeout(WRITE_TIMEOUT, asking).await {
-            Ok(answer) => answer.map_err(|error| database::explain(&error, &self.settings)),
-            Err(_) => Err(Trouble::new(
-                "Postgres does not answer",
-                "see the server; the cluster runs on and catches up later",
-            )),
-        }
+        Ok(LogFacts {
+            incarnation: attempt.incarnation,
+            oldest,
+            cut_upto,
+            age_ms: attempt.age_ms,
+            has_cursor: link.is_some(),
+            other_link: link.is_some_and(|link| link != attempt.link),
+            applied_cursor,
+            dropped: self.raft.read(|state| state.history().and_then(|history| history.dropped)),
+        })
     }
 }
 
 impl Attempt {
-    fn overlaps(&self, batch: &Batch) -> bool {
-        batch.events.first().map(|event| event.id) <= self.newest
-    }
-}
-
-fn opening_of(begin: &Begin, row: Option<&CursorRow>, facts: &LogFacts) -> Opening {
-    match (begin, row) {
-        (Begin::NewIncarnation { shared, after, gap }, Some(row)) => {
-            let cursor =
-                CursorMove::Branch { old_incarnation: row.incarnation, from: row.at, shared: *shared };
-            Opening { cursor, after: *after, seed: true, gap: *gap }
+    fn transaction(&self, cursor: CursorMove, batch: Batch) -> Write {
+        let (upto, link) = batch.events.last().map_or((self.at, self.link), |event| (event.id, event.link));
+        Write {
+            cluster: self.cluster.clone(),
+            incarnation: self.incarnation,
+            cursor,
+            upto,
+            link,
+            from_link: self.link,
+            seed: None,
+            gap: None,
+            overlaps: batch.events.first().map(|event| event.id) <= self.newest,
+            batch,
         }
-        (Begin::Rebuild { gap }, Some(row)) => {
-            let cursor = CursorMove::Forward { from: row.at, rebuilt: true };
-            Opening { cursor, after: (!gap).then_some(row.at), seed: true, gap: *gap }
-        }
-        _ => Opening { cursor: CursorMove::First, after: None, seed: true, gap: facts.cut_upto.is_some() },
     }
 }

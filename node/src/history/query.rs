@@ -1,38 +1,63 @@
-//! Questions about the past: the same answers from Postgres and from the event log.
+//! Questions about the past, and how the answers of Postgres and of the event log become one page. Pure.
 
-use sqlx::Row;
-use sqlx::postgres::PgRow;
-use stratavore_model::{EventId, EventKind, RecordedEvent};
+use stratavore_model::{EventId, EventKind, Link, RecordedEvent};
 use stratavore_proto::v1;
-use stratavore_raft::{EventError, Handle};
 
-use crate::convert::{event, id};
-use crate::history::trouble::Trouble;
-use crate::history::{History, database, sql, store};
+use crate::convert::event;
 
-/// Events of the log looked at for one page: a filter that fits nothing must not read a million at once.
-const SCANNED_MAX: usize = 50_000;
-
-/// Events read from the log at a time.
-const SCAN_PAGE: usize = 1_000;
-
-/// What is asked for.
+/// What is asked for; empty = any.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Query {
     pub(crate) after: Option<EventId>,
+    pub(crate) before: Option<EventId>,
+    /// From the newest event on.
+    pub(crate) backwards: bool,
     pub(crate) limit: usize,
     pub(crate) project: String,
     pub(crate) runner: String,
+    pub(crate) actor: String,
     pub(crate) types: Vec<String>,
+    /// Only what people asked for.
+    pub(crate) audited: bool,
+    pub(crate) verbs: Vec<String>,
     pub(crate) since_ms: u64,
     pub(crate) until_ms: u64,
 }
 
-/// A page, and where the next one begins.
+/// An event that fits.
+#[derive(Debug)]
+pub(crate) struct Found {
+    pub(crate) id: EventId,
+    pub(crate) link: Option<Link>,
+    pub(crate) shown: v1::Event,
+    /// Verb, arguments and outcome.
+    pub(crate) request: [String; 3],
+    /// None for a gap, and for a row that this version cannot have written.
+    pub(crate) recorded: Option<RecordedEvent>,
+}
+
+impl From<RecordedEvent> for Found {
+    fn from(event: RecordedEvent) -> Self {
+        let request = event
+            .audit
+            .as_ref()
+            .map(|audit| [audit.verb.to_string(), audit.arguments.clone(), audit.outcome.to_string()]);
+        Self {
+            id: event.id,
+            link: event.link,
+            shown: event::to_proto(&event),
+            request: request.unwrap_or_default(),
+            recorded: Some(event),
+        }
+    }
+}
+
+/// Events, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
-    pub(crate) events: Vec<v1::Event>,
-    pub(crate) next: Option<v1::EventId>,
+    pub(crate) found: Vec<Found>,
+    /// Where the search stopped, if there may be more beyond.
+    pub(crate) stopped: Option<EventId>,
 }
 
 /// The type of the rows for what was lost, which no event has.
@@ -51,125 +76,73 @@ pub(crate) fn type_fits(kind: &str, patterns: &[String]) -> bool {
     patterns.is_empty() || patterns.iter().any(fits)
 }
 
-impl History {
-    /// A page from Postgres.
-    ///
-    /// # Errors
-    /// What is wrong with the settings or the server.
-    pub(crate) async fn query(&self, query: &Query) -> Result<Page, Trouble> {
-        let settings = &self.settings.postgresql;
-        let mut connection = database::connect(settings).await?;
-        let after = query
-            .after
-            .map(|id| (store::number(id.incarnation), store::number(id.index), i64::from(id.ordinal)));
-        let (incarnation, index, ordinal) = after.unwrap_or((-1, -1, -1));
-        let rows = sqlx::query(sql::HISTORY_PAGE)
-            .bind(incarnation)
-            .bind(index)
-            .bind(ordinal)
-            .bind(&query.project)
-            .bind(fitting(&query.types))
-            .bind(&query.runner)
-            .bind(store::ms(query.since_ms))
-            .bind(store::ms(query.until_ms))
-            .bind(query.limit as i64)
-            .fetch_all(&mut connection)
-            .await
-            .map_err(|error| database::explain(&error, settings))?;
-        let events = rows.iter().map(event_of).collect::<Result<Vec<_>, _>>();
-        let events = events.map_err(|error| database::explain(&error, settings))?;
-        let next = events.last().filter(|_| events.len() == query.limit).and_then(|event| event.id);
-        Ok(Page { events, next })
-    }
-
-    /// A page from the event log of this node.
-    ///
-    /// # Errors
-    /// The log cannot be read.
-    pub(crate) fn query_log(raft: &Handle, query: &Query) -> Result<Page, EventError> {
-        let show = |found: &RecordedEvent| fits(found, query).then(|| event::to_proto(found));
-        let (events, next) = scan(raft, query.after, query.limit, show)?;
-        Ok(Page { events, next })
-    }
-}
-
-/// What `show` makes of up to `limit` events behind `after`, and where to go on, if there may be more.
-///
-/// # Errors
-/// The log cannot be read.
-pub(crate) fn scan<T>(
-    raft: &Handle,
-    mut after: Option<EventId>,
-    limit: usize,
-    show: impl Fn(&RecordedEvent) -> Option<T>,
-) -> Result<(Vec<T>, Option<v1::EventId>), EventError> {
-    let mut shown = Vec::new();
-    for _ in 0..SCANNED_MAX / SCAN_PAGE {
-        let events = match raft.events_after(after, SCAN_PAGE) {
-            // What is older than what is kept is not there, and the page begins with what is.
-            Err(EventError::Trimmed { .. }) => raft.events_after(None, SCAN_PAGE)?,
-            read => read?,
-        };
-        if events.is_empty() {
-            return Ok((shown, None));
-        }
-        for event in &events {
-            shown.extend(show(event));
-            after = Some(event.id);
-            if shown.len() == limit {
-                return Ok((shown, after.map(id::event_id)));
-            }
-        }
-    }
-    Ok((shown, after.map(id::event_id)))
-}
-
-fn fits(event: &RecordedEvent, query: &Query) -> bool {
-    let same = |wanted: &str, is: Option<&str>| wanted.is_empty() || is == Some(wanted);
-    same(&query.project, event.project.as_ref().map(|project| project.as_str()))
-        && same(&query.runner, event.runner.as_ref().map(|runner| runner.as_str()))
-        && type_fits(event.kind.as_str(), &query.types)
-        && event.at.0 >= query.since_ms
-        && (query.until_ms == 0 || event.at.0 < query.until_ms)
-}
-
 /// The types that fit the patterns, none for no patterns: names have an index.
-fn fitting(patterns: &[String]) -> Vec<String> {
-    if patterns.is_empty() {
-        return Vec::new();
-    }
+pub(crate) fn fitting(patterns: &[String]) -> Vec<&'static str> {
     let names = EventKind::ALL.iter().map(|kind| kind.as_str()).chain([GAP]);
-    let mut found: Vec<_> = names.filter(|name| type_fits(name, patterns)).map(str::to_owned).collect();
-    // Patterns that fit nothing find nothing.
-    found.push(String::new());
-    found
+    names.filter(|name| !patterns.is_empty() && type_fits(name, patterns)).collect()
 }
 
-fn event_of(row: &PgRow) -> Result<v1::Event, sqlx::Error> {
-    let text =
-        |column: usize| Ok::<_, sqlx::Error>(row.try_get::<Option<String>, _>(column)?.unwrap_or_default());
-    let epoch = text(7)?.parse::<stratavore_model::Epoch>().ok();
-    Ok(v1::Event {
-        id: Some(v1::EventId {
-            incarnation: store::unsigned(row, 0)?,
-            index: store::unsigned(row, 1)?,
-            // A gap row stands before the first event of its entry.
-            ordinal: u32::try_from(store::unsigned(row, 2)?).unwrap_or(u32::MAX),
-        }),
-        time_unix_ms: row.try_get(10)?,
-        r#type: text(3)?,
-        actor: text(4)?,
-        project: text(5)?,
-        runner: text(6)?,
-        epoch: epoch.map(id::epoch),
-        host: text(8)?,
-        reason: text(9)?,
-    })
+impl Query {
+    /// Apart from its id.
+    pub(crate) fn fits(&self, event: &RecordedEvent) -> bool {
+        let same = |wanted: &str, is: Option<&str>| wanted.is_empty() || is == Some(wanted);
+        let verb = event.audit.as_ref().map(|audit| &*audit.verb);
+        same(&self.project, event.project.as_ref().map(|project| project.as_str()))
+            && same(&self.runner, event.runner.as_ref().map(|runner| runner.as_str()))
+            && type_fits(event.kind.as_str(), &self.types)
+            && (!self.audited || verb.is_some())
+            && (self.verbs.is_empty() || self.verbs.iter().any(|wanted| verb == Some(wanted)))
+            && event.at.0 >= self.since_ms
+            && (self.until_ms == 0 || event.at.0 < self.until_ms)
+            && (self.actor.is_empty() || self.actor == event.actor.to_string())
+    }
+
+    /// One page of several sources. It ends where the first of them stopped, and never between two rows of one id, since the next
+    /// page begins beyond that id.
+    pub(crate) fn merge(&self, sources: Vec<Page>) -> Page {
+        let stops: Vec<_> = sources.iter().filter_map(|page| page.stopped).collect();
+        let mut found: Vec<_> = sources.into_iter().flat_map(|page| page.found).collect();
+        found.sort_by_key(|one| (one.id, one.shown.r#type != GAP, one.link, one.shown.abandoned));
+        found.dedup_by_key(|one| (one.id, one.shown.r#type != GAP, one.link));
+        let spare = found.len().checked_sub(self.limit).filter(|spare| *spare > 0);
+        let last = spare
+            .and_then(|spare| found.get(if self.backwards { spare } else { self.limit.saturating_sub(1) }));
+        let stops = stops.into_iter().chain(last.map(|one| one.id));
+        let stopped = if self.backwards { stops.max() } else { stops.min() };
+        found.retain(|one| {
+            stopped.is_none_or(|end| if self.backwards { one.id >= end } else { one.id <= end })
+        });
+        Page { found, stopped }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::sample;
+
+    fn page(branch: u8, indexes: &[u64], stopped: Option<u64>) -> Page {
+        let event =
+            |index| RecordedEvent { link: Some([branch; 32]), ..sample::event(index, EventKind::QuotaSet) };
+        Page {
+            found: indexes.iter().map(|index| event(*index).into()).collect(),
+            stopped: stopped.map(|index| event(index).id),
+        }
+    }
+
+    fn merged(limit: usize, backwards: bool, sources: [Page; 2]) -> (Vec<u64>, Option<u64>) {
+        let page = Query { limit, backwards, ..Query::default() }.merge(sources.into());
+        (page.found.iter().map(|one| one.id.index).collect(), page.stopped.map(|id| id.index))
+    }
+
+    #[test]
+    fn a_page_of_two_sources_skips_and_doubles_nothing() {
+        let both = |branch| [page(0, &[1, 2], None), page(branch, &[2, 3], None)];
+        assert_eq!(merged(3, false, both(0)), (vec![1, 2, 3], None));
+        assert_eq!(merged(2, true, both(0)), (vec![2, 3], Some(2)));
+        assert_eq!(merged(2, false, both(1)), (vec![1, 2, 2], Some(2)));
+        assert_eq!(merged(5, true, [page(0, &[1], None), page(0, &[9], Some(7))]), (vec![9], Some(7)));
+    }
 
     #[test]
     fn a_pattern_means_the_same_in_both_worlds() {
@@ -179,8 +152,8 @@ mod tests {
         assert!(type_fits("anything", &[]));
         assert!(type_fits("system.alert", &["alerts".to_owned()]));
         let types = |pattern: &str| fitting(&[pattern.to_owned()]).join(" ");
-        assert_eq!(types("alerts"), "system.alert ");
-        assert_eq!(types("history.*"), "history.dropped history.gap ");
+        assert_eq!(types("alerts"), "system.alert");
+        assert_eq!(types("history.*"), "history.dropped history.gap");
         assert_eq!((types("nothing"), fitting(&[])), (String::new(), vec![]));
     }
 }

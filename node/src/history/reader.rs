@@ -14,7 +14,8 @@ const BATCH: usize = 1_000;
 #[derive(Clone)]
 pub(crate) struct Reader {
     pub(crate) raft: Handle,
-    pub(crate) with_messages: bool,
+    /// Later events have a message; none without a broker.
+    pub(crate) messages_after: Option<EventId>,
     pub(crate) seal: Seal,
 }
 
@@ -53,7 +54,7 @@ impl Reader {
         let (batch, seed) = self.raft.read_with_index(|state, index| {
             (Batch::of(state, index, &events), with_seed.then(|| Batch::seed(state, index)))
         });
-        (batch.with(events, &self.seal, self.with_messages), seed)
+        (batch.with(events, &self.seal, self.messages_after), seed)
     }
 }
 

@@ -11,13 +11,14 @@ use tokio::time::Instant;
 
 use crate::config::database::Postgresql;
 use crate::config::messaging::Rabbitmq;
-use crate::history::broker::{self, Broker, Settled};
-use crate::history::lanes::{Failed, Lanes, Message};
+use crate::history::broker::{self, Broker, Fate, Settled};
+use crate::history::lanes::{Failed, Lanes};
 use crate::history::outbox::Outbox;
+use crate::history::outbox_table::Done;
 use crate::history::progress::{Pause, Shared};
 use crate::history::step::{self, Step};
 use crate::history::trouble::Trouble;
-use crate::history::{History, envelope};
+use crate::history::{History, cursor, envelope};
 
 /// Rows marked at once at most …
 const MARKS: usize = 500;
@@ -36,6 +37,7 @@ const PRUNE: Duration = Duration::from_secs(600);
 
 /// The loop of one term.
 pub(crate) struct Relay {
+    history: History,
     raft: Handle,
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
@@ -51,8 +53,12 @@ struct Attempt {
     read_upto: Option<EventId>,
     /// Whether there may be rows behind it.
     more: bool,
-    confirmed: Vec<EventId>,
-    failed: Vec<(Failed, String)>,
+    /// Rows were set back: reading begins again when the lanes are empty.
+    rewinds: bool,
+    /// A message has gone all the way, or none waited. A connection alone proves nothing.
+    works: bool,
+    confirmed: Vec<Done>,
+    failed: Vec<Failed>,
     /// When the oldest of these came.
     unmarked_since: Option<Instant>,
     began: Instant,
@@ -64,6 +70,7 @@ struct Attempt {
 impl Relay {
     pub(crate) fn new(history: &History, raft: Handle) -> Self {
         Self {
+            history: history.clone(),
             raft,
             postgresql: history.settings.postgresql.clone(),
             rabbitmq: history.settings.rabbitmq.clone(),
@@ -75,7 +82,7 @@ impl Relay {
     pub(crate) async fn run(self) {
         let mut pause = Pause::default();
         loop {
-            match self.attempt(&mut pause).await {
+            match Box::pin(self.attempt(&mut pause)).await {
                 Ok(never) => match never {},
                 Err(trouble) => self.shared.relay_is_held(trouble),
             }
@@ -90,10 +97,12 @@ impl Relay {
         let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
         let cluster = cluster.ok_or_else(|| Trouble::new("there is no cluster here yet", "run init"))?;
         let broker = Broker::connect(&self.rabbitmq, cluster.to_string(), envelope::source(cluster)).await?;
-        self.shared.relay_is_free();
-        pause.reset();
+
         let mut attempt = Attempt::new(outbox, broker);
         let end = self.follow(&mut attempt, &mut news).await;
+        if attempt.works {
+            pause.reset();
+        }
         // What the broker has confirmed is worth marking even now.
         self.mark(&mut attempt).await.ok();
         self.say_reached(&attempt);
@@ -106,7 +115,8 @@ impl Relay {
     async fn open(&self) -> Result<(Outbox, watch::Receiver<u64>), Trouble> {
         if !self.postgresql.is_configured() {
             let known = self.shared.now().relayed.map(|reached| reached.cursor);
-            return Ok((Outbox::in_log(&self.raft, known), self.raft.applied()));
+            let cursor = known.unwrap_or_else(|| self.history.relay_cursor(&self.raft));
+            return Ok((Outbox::Log { raft: self.raft.clone(), cursor }, self.raft.applied()));
         }
         let mut commits = self.shared.commits();
         // The projector makes the tables; without its first word there is nothing to relay.
@@ -124,11 +134,24 @@ impl Relay {
         news: &mut watch::Receiver<u64>,
     ) -> Result<std::convert::Infallible, Trouble> {
         loop {
+            // The outbox is the other copy's then, whose broker may be another.
+            if let Some(lost) =
+                self.shared.now().projector.filter(|trouble| trouble.next == cursor::TAKE_OVER)
+            {
+                return Err(lost);
+            }
             self.upkeep(attempt).await?;
             self.read(attempt).await?;
             while let Some(message) = attempt.lanes.next() {
                 attempt.broker.publish(message);
             }
+            attempt.works |= attempt.lanes.is_empty() && attempt.confirmed.is_empty();
+            match attempt.broker.hindrance() {
+                Some(trouble) => self.shared.relay_is_held(trouble),
+                None if attempt.works => self.shared.relay_is_free(),
+                None => {}
+            }
+            self.shared.parked(attempt.lanes.parked(attempt.began.elapsed()));
             let due = attempt.next_due();
             let busy = !attempt.broker.is_idle();
             tokio::select! {
@@ -157,12 +180,14 @@ impl Relay {
         }
         if now >= attempt.counted + COUNT {
             attempt.counted = now;
+            self.mark(attempt).await?;
+            attempt.rewinds |= attempt.outbox.has_passed_over(attempt.read_upto, &attempt.lanes).await?;
             self.shared.outbox(attempt.outbox.depth(&attempt.lanes).await?);
             self.say_reached(attempt);
         }
         if now >= attempt.pruned + PRUNE {
-            attempt.pruned = now;
-            attempt.outbox.prune().await?;
+            let more = attempt.outbox.prune().await?;
+            attempt.pruned = if more { now + POLL - PRUNE } else { now };
         }
         attempt.lanes.wake(now - attempt.began);
         Ok(())
@@ -176,7 +201,10 @@ impl Relay {
             let rows = attempt.outbox.of_key(&key, through, upto).await?;
             attempt.lanes.refill(&key, rows);
         }
-        while attempt.more && attempt.lanes.has_room() {
+        if attempt.rewinds && attempt.lanes.is_empty() {
+            (attempt.read_upto, attempt.more, attempt.rewinds) = (None, true, false);
+        }
+        while attempt.more && !attempt.rewinds && attempt.lanes.has_room() {
             self.mark(attempt).await?;
             let page = attempt.outbox.page(attempt.read_upto).await?;
             attempt.more = page.more;
@@ -189,27 +217,25 @@ impl Relay {
 
     fn settle(&self, attempt: &mut Attempt, settled: Vec<Settled>) {
         let now = Instant::now();
-        for Settled { message, refused } in settled {
+        for Settled { message, fate } in settled {
             attempt.unmarked_since.get_or_insert(now);
-            match refused {
-                None => {
-                    step::reached(Step::Confirmed);
-                    self.shared.counted().delivered(&message);
-                    attempt.lanes.confirmed(&message.order_key);
-                    attempt.confirmed.push(message.id);
+            if fate == Fate::Refused {
+                self.shared.counted().refused();
+                match attempt.lanes.failed(&message.order_key, now - attempt.began) {
+                    Some(failed) => attempt.failed.push(failed),
+                    None => attempt.confirmed.push((message.id, Some("refused"))),
                 }
-                Some(why) => self.note_failure(attempt, &message, why, now),
+                continue;
+            }
+            step::reached(Step::Confirmed);
+            attempt.lanes.confirmed(&message.order_key);
+            attempt.confirmed.push((message.id, (fate == Fate::Unrouted).then_some("unrouted")));
+            if fate == Fate::Unrouted {
+                self.shared.unrouted(message.routing_key);
+            } else {
+                self.shared.counted().delivered(&message);
             }
         }
-    }
-
-    fn note_failure(&self, attempt: &mut Attempt, message: &Message, why: String, now: Instant) {
-        self.shared.counted().refused();
-        let Some(failed) = attempt.lanes.failed(&message.order_key, now - attempt.began) else { return };
-        if failed.parked && failed.attempts == crate::history::lanes::PARK_AFTER {
-            tracing::error!(event = %failed.id, key = message.routing_key, "a message is parked: {why}");
-        }
-        attempt.failed.push((failed, why));
     }
 
     async fn mark(&self, attempt: &mut Attempt) -> Result<(), Trouble> {
@@ -217,6 +243,7 @@ impl Relay {
         let confirmed = std::mem::take(&mut attempt.confirmed);
         let failed = std::mem::take(&mut attempt.failed);
         attempt.outbox.mark(&confirmed, &failed).await?;
+        attempt.works |= !confirmed.is_empty();
         if !confirmed.is_empty() && self.postgresql.is_configured() {
             step::reached(Step::Marked);
         }
@@ -243,6 +270,8 @@ impl Attempt {
             broker,
             read_upto: None,
             more: true,
+            rewinds: false,
+            works: false,
             confirmed: Vec::new(),
             failed: Vec::new(),
             unmarked_since: None,

@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use stratavore_model::{EventKind, ProjectName, ProjectRecord, RecordedEvent, RunnerId, RunnerRecord, State};
+use stratavore_model::{
+    EventId, EventKind, ProjectName, ProjectRecord, RecordedEvent, RunnerId, RunnerRecord, State,
+};
 
-use crate::history::envelope::Envelope;
+use crate::history::lanes::Message;
 use crate::history::seal::Seal;
 use crate::history::sessions::SessionRows;
 
@@ -18,8 +20,8 @@ pub(crate) struct Batch {
     pub(crate) projects: Vec<ProjectRow>,
     pub(crate) runners: Vec<RunnerRow>,
     pub(crate) sessions: SessionRows,
-    /// Beside the events, one each; empty when there is no broker.
-    pub(crate) envelopes: Vec<Envelope>,
+    /// Empty when there is no broker.
+    pub(crate) messages: Vec<Message>,
     /// The state that the rows were taken from.
     pub(crate) seen_incarnation: u64,
     pub(crate) seen_index: u64,
@@ -89,10 +91,16 @@ impl Batch {
 
     /// The same with the events themselves, sealed, and their messages if somebody wants them. Needs no state, which is
     /// locked while it is read.
-    pub(crate) fn with(self, events: Vec<RecordedEvent>, seal: &Seal, messages: bool) -> Self {
-        let envelopes = if messages { events.iter().map(Envelope::of).collect() } else { Vec::new() };
+    pub(crate) fn with(
+        self,
+        events: Vec<RecordedEvent>,
+        seal: &Seal,
+        messages_after: Option<EventId>,
+    ) -> Self {
+        let wanted = events.iter().filter(|event| messages_after.is_some_and(|after| event.id > after));
+        let messages = wanted.map(Message::of).collect();
         let hmacs = events.iter().map(|event| seal.event(event)).collect();
-        Self { events, hmacs, envelopes, ..self }
+        Self { events, hmacs, messages, ..self }
     }
 
     /// Every row of the state, for a new or rebuilt history.
@@ -186,13 +194,17 @@ mod tests {
         let mut touched = event(9, EventKind::QuotaSet);
         touched.project = Some("web".parse().unwrap());
         let touched = [touched.clone(), touched];
-        let batch = Batch::of(&state, 12, &touched).with(touched.to_vec(), &Seal::of(&state), true);
+        let batch = Batch::of(&state, 12, &touched).with(
+            touched.to_vec(),
+            &Seal::of(&state),
+            Some(EventId::default()),
+        );
         assert_eq!(batch.projects.len(), 1);
         assert_eq!(
             (batch.projects[0].max_runners, batch.projects[0].command.as_str()),
             (7, r#"["a","b c"]"#)
         );
-        assert_eq!((batch.events.len(), batch.envelopes.len(), batch.seen_index), (2, 2, 12));
+        assert_eq!((batch.events.len(), batch.messages.len(), batch.seen_index), (2, 2, 12));
         assert_eq!(Batch::seed(&state, 12).projects.len(), 2);
     }
 
@@ -205,10 +217,10 @@ mod tests {
             RecordedEvent { runner: Some(id), project, ..event(index, kind) }
         };
         let events = vec![of(1, EventKind::RunnerStarted), of(2, EventKind::RunnerFailed)];
-        let batch = Batch::of(&state, 9, &events).with(events, &Seal::of(&state), false);
+        let batch = Batch::of(&state, 9, &events).with(events, &Seal::of(&state), None);
         assert_eq!(batch.runners.len(), 1);
         let row = &batch.runners[0];
         assert_eq!((row.state.as_str(), row.ended_at_ms, row.name.clone()), ("failed", Some(2), None));
-        assert!(batch.envelopes.is_empty());
+        assert!(batch.messages.is_empty());
     }
 }

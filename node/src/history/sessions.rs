@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use sqlx::PgConnection;
 use stratavore_model::{EventKind, Millis, RecordedEvent, SessionRecord, State};
 
+use crate::history::database::statement;
 use crate::history::sql;
 
 /// What one transaction changes.
@@ -41,7 +42,7 @@ impl SessionRows {
         let time = |at: Millis| number(at.0.min(1 << 47));
         let rows = || self.present.iter();
         if !self.present.is_empty() {
-            let query = sqlx::query(sql::UPSERT_SESSIONS)
+            let query = statement(sql::UPSERT_SESSIONS)
                 .bind(rows().map(|(row, _)| row.id.to_string()).collect::<Vec<_>>())
                 .bind(rows().map(|(row, _)| row.project.to_string()).collect::<Vec<_>>())
                 .bind(rows().map(|(row, _)| row.runner.map(|id| id.to_string())).collect::<Vec<_>>())
@@ -51,7 +52,7 @@ impl SessionRows {
             query.execute(&mut *connection).await?;
         }
         if !self.deleted.is_empty() {
-            sqlx::query(sql::DELETE_SESSIONS).bind(&self.deleted).execute(connection).await?;
+            statement(sql::DELETE_SESSIONS).bind(&self.deleted).execute(connection).await?;
         }
         Ok(())
     }

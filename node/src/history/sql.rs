@@ -1,22 +1,47 @@
 //! Every statement of the history, in one place. A test prepares each of them against a migrated server. Only what makes
-//! tables stands elsewhere: `migrations/` and `months.rs`.
+//! tables stands elsewhere: `migrations/`, `schema.rs` and `months.rs`.
 
-/// P27: a replica, or a primary that takes no writes, is no place for history.
-pub(crate) const IS_PRIMARY: &str =
-    "SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off'";
+/// Whether it takes writes, and the schema of the tables: where they are counts, whatever has come first in the search path since.
+pub(crate) const SERVER: &str = "\
+SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off',
+       quote_ident(coalesce((
+           SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+           WHERE c.relname = 'projection_cursor'
+             AND (n.nspname = ANY (current_schemas(false)) OR pg_get_userbyid(c.relowner) = current_user)
+           ORDER BY array_position(current_schemas(false), n.nspname), c.oid LIMIT 1), current_schema()))";
 
-pub(crate) const HAS_SCHEMA: &str = "SELECT to_regclass('_sqlx_migrations') IS NOT NULL";
+pub(crate) const ENCODING: &str = "SELECT current_setting('server_encoding')";
 
-pub(crate) const SCHEMA_VERSION: &str = "SELECT max(version) FROM _sqlx_migrations WHERE success";
+pub(crate) const HAS_TABLE: &str = "SELECT to_regclass($1) IS NOT NULL";
 
-/// Tables, and later their months, have to be made.
-pub(crate) const MAY_CREATE: &str =
-    "SELECT coalesce(has_schema_privilege(current_schema(), 'CREATE'), false)";
+pub(crate) const MIGRATIONS: &str =
+    "SELECT version, checksum FROM _sqlx_migrations WHERE success ORDER BY version";
+
+pub(crate) const NOTE_MIGRATION: &str = "\
+INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time) VALUES ($1, $2, true, $3, $4)";
+
+/// One at a time makes tables or cursors. The key is "stratavo" in ASCII.
+pub(crate) const LOCK_SCHEMA: &str =
+    "SELECT pg_backend_pid() FROM pg_advisory_xact_lock(8319400174550087279)";
+
+pub(crate) const HOLDS_SCHEMA: &str = "SELECT 1 FROM pg_locks WHERE pid = $1 AND locktype = 'advisory'";
+
+/// Whether tables may be made, and who owns `events` if this user does not.
+pub(crate) const RIGHTS: &str = "\
+SELECT coalesce(has_schema_privilege(current_schema(), 'CREATE'), false),
+       (SELECT pg_get_userbyid(relowner)::text FROM pg_class
+        WHERE oid = to_regclass('events') AND NOT pg_has_role(relowner, 'USAGE'))";
+
+/// Tables whose names begin so, and whether each is a partition of `events`.
+pub(crate) const MONTH_TABLES: &str = "\
+SELECT relname::text, EXISTS (SELECT 1 FROM pg_inherits WHERE inhrelid = c.oid AND inhparent = 'events'::regclass)
+FROM pg_class c WHERE relkind IN ('r', 'p') AND starts_with(relname, $1)";
 
 /// The rows of the cursor, the newest incarnation first.
 pub(crate) const CURSORS: &str = "\
 SELECT cluster, incarnation, at_incarnation, at_index, at_ordinal,
-       CASE WHEN state = 'abandoned' THEN coalesce(abandoned_after, 0) END, rebuild_requested, link
+       CASE WHEN state = 'abandoned' THEN coalesce(abandoned_after, 0) END, rebuild_requested, link,
+       (extract(epoch FROM clock_timestamp() - updated_at) * 1000)::bigint
 FROM projection_cursor ORDER BY incarnation DESC";
 
 /// P27: compare-and-swap. One row, or somebody else has written.
@@ -27,25 +52,61 @@ SET at_incarnation = $3, at_index = $4, at_ordinal = $5, rebuild_requested = reb
 WHERE cluster = $1 AND incarnation = $2 AND state = 'active'
   AND at_incarnation = $6 AND at_index = $7 AND at_ordinal = $8 AND link IS NOT DISTINCT FROM $11";
 
-/// The first row of an incarnation. The primary key makes it a compare-and-swap with nothing.
+/// Shows a restored copy that this cluster lives. No row: the cursor was changed.
+pub(crate) const TOUCH_CURSOR: &str = "\
+UPDATE projection_cursor SET updated_at = now()
+WHERE incarnation = $1 AND state = 'active' AND NOT rebuild_requested
+  AND (at_incarnation, at_index, at_ordinal) = ($2, $3, $4) AND link IS NOT DISTINCT FROM $5
+RETURNING 1";
+
+/// Waits for a batch that is being written, and keeps the next one out.
+pub(crate) const LOCK_CURSOR: &str =
+    "SELECT incarnation FROM projection_cursor WHERE state = 'active' FOR UPDATE";
+
 pub(crate) const INSERT_CURSOR: &str = "\
 INSERT INTO projection_cursor (cluster, incarnation, at_incarnation, at_index, at_ordinal, state, link)
 VALUES ($1, $2, $3, $4, $5, 'active', $6)";
 
-/// P27: the row of the incarnation that a restore has left.
+/// P27: this history leaves an earlier incarnation behind an index.
 pub(crate) const ABANDON_CURSOR: &str = "\
-UPDATE projection_cursor SET state = 'abandoned', abandoned_after = $3, updated_at = now()
-WHERE cluster = $1 AND incarnation = $2 AND state = 'active'
-  AND at_incarnation = $4 AND at_index = $5 AND at_ordinal = $6";
+UPDATE projection_cursor SET state = 'abandoned', abandoned_after = $2, updated_at = now() WHERE incarnation = $1";
 
-/// P27: a later backup was restored, so this one goes on longer than it was thought to.
-pub(crate) const REJOIN_CURSOR: &str = "\
-UPDATE projection_cursor SET abandoned_after = $3, updated_at = now()
-WHERE cluster = $1 AND incarnation = $2 AND state = 'abandoned'";
+/// Lets this transaction past the trigger that keeps `events` append-only.
+pub(crate) const ALLOW_DISPLACING: &str = "SELECT set_config('stratavore.displacing', 'on', true)";
+
+/// Frees the ids after a fork: those of incarnation $4 and later, and of the earlier ones in $5.
+pub(crate) const DISPLACE_EVENTS: &str = "\
+WITH moved AS (
+    DELETE FROM events
+    WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation >= $4 OR incarnation = ANY ($5::bigint[]))
+    RETURNING *)
+INSERT INTO displaced_events SELECT * FROM moved ON CONFLICT DO NOTHING";
+
+/// Whether [`DISPLACE_EVENTS`] would move any.
+pub(crate) const ANY_TO_DISPLACE: &str = "\
+SELECT 1 FROM events
+WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation >= $4 OR incarnation = ANY ($5::bigint[]))
+ORDER BY incarnation, log_index, ordinal LIMIT 1";
+
+/// See [`DISPLACE_EVENTS`].
+pub(crate) const DISPLACE_MESSAGES: &str = "\
+DELETE FROM outbox
+WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation >= $4 OR incarnation = ANY ($5::bigint[]))";
+
+/// See [`DISPLACE_EVENTS`].
+pub(crate) const DISPLACE_CURSORS: &str = "\
+DELETE FROM projection_cursor
+WHERE ((at_incarnation, at_index, at_ordinal) > ($1, $2, $3) AND at_incarnation = ANY ($5::bigint[])) OR incarnation >= $4";
+
+/// Ids and links up to an id, the newest first.
+pub(crate) const LINKS_BACKWARDS: &str = "\
+SELECT incarnation, log_index, ordinal, link FROM events
+WHERE (incarnation, log_index, ordinal) <= ($1, $2, $3) AND ordinal >= 0
+ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 256";
 
 /// Asks the leader's projector to seed the tables again.
 pub(crate) const REQUEST_REBUILD: &str = "\
-UPDATE projection_cursor SET rebuild_requested = true WHERE cluster = $1 AND state = 'active'";
+UPDATE projection_cursor SET rebuild_requested = true WHERE incarnation = $1 AND state = 'active'";
 
 pub(crate) const NEWEST: &str = "\
 SELECT incarnation, log_index, ordinal FROM events ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1";
@@ -129,15 +190,19 @@ ON CONFLICT (id) DO UPDATE SET runner = excluded.runner, ended_at = excluded.end
 
 pub(crate) const DELETE_SESSIONS: &str = "DELETE FROM sessions WHERE id = ANY ($1::text[])";
 
-/// P27: rows that only the branch knew that was left: newer than where it was left, and not seeded again.
+/// P27: rows that were written after a fork go back to it, so that the seed overwrites those that this history knows.
 pub(crate) const ABANDON_PROJECTS: &str = "\
-UPDATE projects SET abandoned = true
-WHERE seen_incarnation < $1 AND (seen_incarnation, seen_index) > ($2, $3)";
+UPDATE projects SET abandoned = true, seen_incarnation = $1, seen_index = $2 WHERE (seen_incarnation, seen_index) > ($1, $2)";
 
 /// See [`ABANDON_PROJECTS`].
+pub(crate) const ABANDON_QUOTAS: &str = "\
+UPDATE resource_quotas SET seen_incarnation = $1, seen_index = $2 WHERE (seen_incarnation, seen_index) > ($1, $2)";
+
+/// See [`ABANDON_PROJECTS`]. The seed lacks runners that ended long ago, so their events decide.
 pub(crate) const ABANDON_RUNNERS: &str = "\
-UPDATE runners SET abandoned = true
-WHERE seen_incarnation < $1 AND (seen_incarnation, seen_index) > ($2, $3)";
+UPDATE runners SET abandoned = NOT EXISTS (SELECT 1 FROM current_events e WHERE e.runner = runners.id),
+    seen_incarnation = $1, seen_index = $2
+WHERE abandoned OR (seen_incarnation, seen_index) > ($1, $2)";
 
 /// A row for what is not known: it stands just before the first event that is.
 pub(crate) const INSERT_GAP: &str = "\
@@ -159,40 +224,37 @@ SELECT incarnation, log_index, ordinal, order_key, routing_key, type, subject, p
 FROM outbox WHERE NOT delivered AND order_key = $1 AND (incarnation, log_index, ordinal) <= ($2, $3, $4)
 ORDER BY incarnation, log_index, ordinal LIMIT $5";
 
+pub(crate) const NEWEST_MESSAGE: &str = "\
+SELECT incarnation, log_index, ordinal FROM outbox ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1";
+
+/// The relay is through with them; `last_error` says if a queue did not get one.
 pub(crate) const MARK_DELIVERED: &str = "\
-UPDATE outbox SET delivered = true, delivered_at = now(), parked = false, last_error = NULL
-FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[]) AS t(incarnation, log_index, ordinal)
+UPDATE outbox SET delivered = true, delivered_at = now(), parked = t.error IS NOT DISTINCT FROM 'refused', last_error = t.error
+FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::text[]) AS t(incarnation, log_index, ordinal, error)
 WHERE outbox.incarnation = t.incarnation AND outbox.log_index = t.log_index AND outbox.ordinal = t.ordinal";
 
 pub(crate) const MARK_FAILED: &str = "\
-UPDATE outbox SET attempts = t.attempts, parked = t.parked, last_error = t.error
-FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[], $5::boolean[], $6::text[])
-     AS t(incarnation, log_index, ordinal, attempts, parked, error)
+UPDATE outbox SET attempts = t.attempts, last_error = 'refused'
+FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[]) AS t(incarnation, log_index, ordinal, attempts)
 WHERE outbox.incarnation = t.incarnation AND outbox.log_index = t.log_index AND outbox.ordinal = t.ordinal
   AND NOT outbox.delivered";
 
+/// Counting millions would hold up the relay that is to send them: from 100,000 on the server's estimate does.
 pub(crate) const OUTBOX_DEPTH: &str = "\
-SELECT count(*), count(*) FILTER (WHERE parked), (extract(epoch FROM now() - min(occurred_at)) * 1000)::bigint
-FROM outbox WHERE NOT delivered";
+SELECT CASE WHEN count(*) < 100000 THEN count(*)
+            ELSE greatest(count(*), (SELECT reltuples::bigint FROM pg_class WHERE oid = to_regclass('outbox_undelivered'))) END,
+       (extract(epoch FROM now() - min(occurred_at)) * 1000)::bigint
+FROM (SELECT occurred_at FROM outbox WHERE NOT delivered ORDER BY incarnation, log_index, ordinal LIMIT 100000) AS oldest";
 
-/// Delivered messages leave after a week, a few thousand at a time.
+/// Delivered messages leave after a week, a few thousand at a time. The newest stays: it says how far messages were made.
 pub(crate) const PRUNE_OUTBOX: &str = "\
 DELETE FROM outbox USING (
     SELECT incarnation, log_index, ordinal FROM outbox
-    WHERE delivered AND delivered_at < now() - interval '7 days' LIMIT 5000) AS old
-WHERE outbox.incarnation = old.incarnation AND outbox.log_index = old.log_index AND outbox.ordinal = old.ordinal";
-
-/// A page of what people asked for, on the branch that the cluster lives on.
-pub(crate) const AUDIT_PAGE: &str = "\
-SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint, actor, verb, project, arguments, outcome
-FROM current_events
-WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND verb IS NOT NULL
-  AND ($4 = '' OR actor = $4)
-  AND ($5 = '' OR project = $5)
-  AND (cardinality($6::text[]) = 0 OR verb = ANY ($6::text[]))
-  AND ($7 = 0 OR occurred_at >= 'epoch'::timestamptz + $7 * interval '1 millisecond')
-  AND ($8 = 0 OR occurred_at < 'epoch'::timestamptz + $8 * interval '1 millisecond')
-ORDER BY incarnation, log_index, ordinal LIMIT $9";
+    WHERE delivered AND delivered_at < now() - interval '7 days' AND (incarnation, log_index, ordinal) <> (
+        SELECT incarnation, log_index, ordinal FROM outbox ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1)
+    LIMIT 5000) AS aged
+WHERE outbox.incarnation = aged.incarnation AND outbox.log_index = aged.log_index AND outbox.ordinal = aged.ordinal
+RETURNING 1";
 
 /// Every column of the rows between two ids, branches that were left included.
 pub(crate) const EVENT_ROWS: &str = "\
@@ -213,15 +275,23 @@ pub(crate) const LINKS_UPTO: &str = "\
 SELECT link FROM events WHERE incarnation = $1 AND log_index <= $2 AND link IS NOT NULL
 ORDER BY log_index DESC, ordinal DESC LIMIT 64";
 
-/// A page of the branch that the cluster lives on.
+/// A page of events: the columns of [`EVENT_ROWS`], whether its branch was left, and the runner's name.
 pub(crate) const HISTORY_PAGE: &str = "\
-SELECT incarnation, log_index, ordinal, type, actor, project, runner, epoch, coalesce(host, host_id), reason,
-       (extract(epoch FROM occurred_at) * 1000)::bigint
-FROM current_events
-WHERE (incarnation, log_index, ordinal) > ($1, $2, $3)
-  AND ($4 = '' OR project = $4)
-  AND (cardinality($5::text[]) = 0 OR type = ANY ($5::text[]))
-  AND ($6 = '' OR runner = $6)
-  AND ($7 = 0 OR occurred_at >= 'epoch'::timestamptz + $7 * interval '1 millisecond')
-  AND ($8 = 0 OR occurred_at < 'epoch'::timestamptz + $8 * interval '1 millisecond')
-ORDER BY incarnation, log_index, ordinal LIMIT $9";
+SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint, type, actor, project, runner,
+       epoch, host_id, host, reason, verb, arguments, outcome, link, hmac,
+       EXISTS (SELECT 1 FROM projection_cursor c
+               WHERE c.state = 'abandoned' AND c.incarnation = e.incarnation AND e.log_index > c.abandoned_after),
+       (SELECT name FROM runners r WHERE r.id = e.runner)
+FROM events e
+WHERE (incarnation, log_index, ordinal) > ($1, $2, $3) AND (incarnation, log_index, ordinal) < ($4, $5, $6)
+  AND ($7 = '' OR project = $7) AND ($8 = '' OR runner = $8) AND ($9 = '' OR actor = $9)
+  AND (cardinality($10::text[]) = 0 OR type = ANY ($10::text[]))
+  AND (NOT $11 OR verb IS NOT NULL) AND (cardinality($12::text[]) = 0 OR verb = ANY ($12::text[]))
+  AND ($13 = 0 OR occurred_at >= 'epoch'::timestamptz + $13 * interval '1 millisecond')
+  AND ($14 = 0 OR occurred_at < 'epoch'::timestamptz + $14 * interval '1 millisecond')
+ORDER BY incarnation ASC, log_index ASC, ordinal ASC LIMIT $15";
+
+/// Runners by name or by a prefix of the id; exact hits first, and of those the newest.
+pub(crate) const FIND_RUNNER: &str = "\
+SELECT id, id = $1 OR name IS NOT DISTINCT FROM $1 AS exact FROM runners WHERE name = $1 OR starts_with(id, $1)
+ORDER BY exact DESC, created_at DESC NULLS LAST LIMIT 2";

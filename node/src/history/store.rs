@@ -1,10 +1,12 @@
 //! What is written to Postgres, and read back: each method is one transaction.
 
 use sqlx::postgres::{PgConnection, PgRow};
-use sqlx::{AssertSqlSafe, Connection, Row, SqlSafeStr, SqlStr};
+use sqlx::{AssertSqlSafe, Executor, Row, SqlSafeStr, SqlStr};
 use stratavore_model::{AuditRecord, EventId, Link, RecordedEvent};
 
 use crate::history::cursor::CursorRow;
+use crate::history::database::{Database, statement};
+use crate::history::fork::Fork;
 use crate::history::months::Month;
 use crate::history::rows::Batch;
 use crate::history::seal::Gap;
@@ -18,8 +20,8 @@ pub(crate) enum CursorMove {
     Forward { from: EventId, rebuilt: bool },
     /// The first row of a new history.
     First,
-    /// P27: the old incarnation's row is left, a new one begins; `shared` is the last event that both have.
-    Branch { old_incarnation: u64, from: EventId, shared: EventId },
+    /// P27: another branch is left, and a new row begins.
+    TakeOver(Fork),
 }
 
 /// One transaction of the projector.
@@ -46,15 +48,15 @@ pub(crate) struct Write {
 ///
 /// # Errors
 /// Those of the server; whether the transaction is there is then unknown, and the cursor says it.
-pub(crate) async fn write(connection: &mut PgConnection, write: &Write) -> Result<bool, sqlx::Error> {
-    let mut tx = connection.begin().await?;
+pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool, sqlx::Error> {
+    let mut tx = database.begin("").await?;
     if !move_cursor(&mut tx, write).await? {
         tx.rollback().await?;
         return Ok(false);
     }
     step::reached(Step::CursorMoved);
     if let Some((gap, hmac)) = &write.gap {
-        sqlx::query(sql::INSERT_GAP)
+        statement(sql::INSERT_GAP)
             .bind(ms(gap.at.0))
             .bind(number(gap.before.incarnation))
             .bind(number(gap.before.index))
@@ -69,16 +71,8 @@ pub(crate) async fn write(connection: &mut PgConnection, write: &Write) -> Resul
     }
     insert_events(&mut tx, write).await?;
     insert_rows(&mut tx, &write.batch).await?;
-    outbox_table::insert(&mut tx, write).await?;
-    if let CursorMove::Branch { shared, .. } = write.cursor {
-        for statement in [sql::ABANDON_PROJECTS, sql::ABANDON_RUNNERS] {
-            sqlx::query(statement)
-                .bind(number(write.incarnation))
-                .bind(number(shared.incarnation))
-                .bind(number(shared.index))
-                .execute(&mut *tx)
-                .await?;
-        }
+    if !write.batch.messages.is_empty() {
+        outbox_table::insert(&write.batch.messages, write.overlaps).execute(&mut *tx).await?;
     }
     step::reached(Step::Projected);
     tx.commit().await?;
@@ -91,7 +85,7 @@ async fn move_cursor(connection: &mut PgConnection, write: &Write) -> Result<boo
     let upto = write.upto;
     match &write.cursor {
         CursorMove::Forward { from, rebuilt } => {
-            let moved = sqlx::query(sql::MOVE_CURSOR)
+            let moved = statement(sql::MOVE_CURSOR)
                 .bind(&write.cluster)
                 .bind(number(write.incarnation))
                 .bind(number(upto.incarnation))
@@ -107,53 +101,44 @@ async fn move_cursor(connection: &mut PgConnection, write: &Write) -> Result<boo
                 .await?;
             Ok(moved.rows_affected() == 1)
         }
-        CursorMove::First => insert_cursor(connection, write).await,
-        CursorMove::Branch { old_incarnation, from, shared } => {
-            // An incarnation that the restored one never was in is left whole, and the one before it goes on longer.
-            let is_older = shared.incarnation < *old_incarnation;
-            let left = sqlx::query(sql::ABANDON_CURSOR)
-                .bind(&write.cluster)
-                .bind(number(*old_incarnation))
-                .bind(number(if is_older { 0 } else { shared.index }))
-                .bind(number(from.incarnation))
-                .bind(number(from.index))
-                .bind(i64::from(from.ordinal))
-                .execute(&mut *connection)
-                .await?;
-            if is_older {
-                sqlx::query(sql::REJOIN_CURSOR)
-                    .bind(&write.cluster)
-                    .bind(number(shared.incarnation))
-                    .bind(number(shared.index))
-                    .execute(&mut *connection)
-                    .await?;
-            }
-            Ok(left.rows_affected() == 1 && insert_cursor(connection, write).await?)
-        }
+        CursorMove::First => insert_cursor(connection, write, None).await,
+        CursorMove::TakeOver(fork) => insert_cursor(connection, write, Some(fork)).await,
     }
 }
 
-async fn insert_cursor(connection: &mut PgConnection, write: &Write) -> Result<bool, sqlx::Error> {
-    let inserted = sqlx::query(sql::INSERT_CURSOR)
+/// Under a lock, since an empty table has no row to compare: two clusters may begin at the same moment.
+async fn insert_cursor(
+    connection: &mut PgConnection,
+    write: &Write,
+    fork: Option<&Fork>,
+) -> Result<bool, sqlx::Error> {
+    statement(sql::LOCK_SCHEMA).execute(&mut *connection).await?;
+    let active = statement(sql::LOCK_CURSOR).fetch_optional(&mut *connection).await?;
+    if active.map(|row| unsigned(&row, 0)).transpose()? != fork.and_then(|fork| fork.holder) {
+        return Ok(false);
+    }
+    if let Some(fork) = fork
+        && !fork.leave(connection).await?
+    {
+        return Ok(false);
+    }
+    let upto = id(write.upto);
+    statement(sql::INSERT_CURSOR)
         .bind(&write.cluster)
         .bind(number(write.incarnation))
-        .bind(number(write.upto.incarnation))
-        .bind(number(write.upto.index))
-        .bind(i64::from(write.upto.ordinal))
+        .bind(upto.0)
+        .bind(upto.1)
+        .bind(upto.2)
         .bind(write.link)
         .execute(connection)
-        .await;
-    match inserted {
-        Ok(_) => Ok(true),
-        Err(sqlx::Error::Database(error)) if error.is_unique_violation() => Ok(false),
-        Err(error) => Err(error),
-    }
+        .await?;
+    Ok(true)
 }
 
 /// A statement that inserts: told to pass over what is there only where something may be, since that costs half as much
 /// again for each row.
-pub(crate) fn inserting(statement: &'static str, write: &Write) -> SqlStr {
-    if write.overlaps {
+pub(crate) fn inserting(statement: &'static str, overlaps: bool) -> SqlStr {
+    if overlaps {
         AssertSqlSafe(format!("{statement} ON CONFLICT DO NOTHING")).into_sql_str()
     } else {
         statement.into_sql_str()
@@ -173,7 +158,7 @@ async fn insert_events(connection: &mut PgConnection, write: &Write) -> Result<(
         event.audit.as_deref().map(|a| of(a).to_owned())
     };
     let (at, incarnation, index, ordinal) = ids(batch);
-    sqlx::query(inserting(sql::INSERT_EVENTS, write))
+    statement(inserting(sql::INSERT_EVENTS, write.overlaps))
         .bind(at)
         .bind(incarnation)
         .bind(index)
@@ -197,7 +182,7 @@ async fn insert_events(connection: &mut PgConnection, write: &Write) -> Result<(
 }
 
 /// Times, incarnations, indexes and ordinals of a batch's events.
-pub(crate) fn ids(batch: &Batch) -> (Vec<i64>, Vec<i64>, Vec<i64>, Vec<i64>) {
+fn ids(batch: &Batch) -> (Vec<i64>, Vec<i64>, Vec<i64>, Vec<i64>) {
     let events = || batch.events.iter();
     (
         events().map(|event| ms(event.at.0)).collect(),
@@ -213,7 +198,7 @@ async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(),
     if !batch.projects.is_empty() {
         let names = projects().map(|row| row.name.clone()).collect::<Vec<_>>();
         let quotas = projects().map(|row| i64::from(row.max_runners)).collect::<Vec<_>>();
-        sqlx::query(sql::UPSERT_PROJECTS)
+        statement(sql::UPSERT_PROJECTS)
             .bind(&names)
             .bind(projects().map(|row| text(&row.path)).collect::<Vec<_>>())
             .bind(projects().map(|row| json(&row.command)).collect::<Vec<_>>())
@@ -223,7 +208,7 @@ async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(),
             .bind(index)
             .execute(&mut *connection)
             .await?;
-        sqlx::query(sql::UPSERT_QUOTAS)
+        statement(sql::UPSERT_QUOTAS)
             .bind(&names)
             .bind(&quotas)
             .bind(incarnation)
@@ -238,7 +223,7 @@ async fn insert_rows(connection: &mut PgConnection, batch: &Batch) -> Result<(),
 async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<(), sqlx::Error> {
     let rows = || batch.runners.iter();
     let time = |at: Option<u64>| at.map(ms);
-    sqlx::query(sql::UPSERT_RUNNERS)
+    statement(sql::UPSERT_RUNNERS)
         .bind(rows().map(|row| row.id.clone()).collect::<Vec<_>>())
         .bind(rows().map(|row| row.project.clone()).collect::<Vec<_>>())
         .bind(rows().map(|row| row.name.clone()).collect::<Vec<_>>())
@@ -268,18 +253,21 @@ async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<
 /// Makes a month's partition, if it is not there.
 ///
 /// # Errors
-/// Those of the server. Another projector may be making it too; then it is there.
-pub(crate) async fn make_month(connection: &mut PgConnection, month: Month) -> Result<(), sqlx::Error> {
-    let made = sqlx::query(AssertSqlSafe(month.partition())).execute(connection).await;
-    match made {
-        Ok(_) => Ok(()),
-        // duplicate_table, and the unique violation of the catalog when both began at once
-        Err(sqlx::Error::Database(error))
-            if error.is_unique_violation() || error.code().as_deref() == Some("42P07") =>
-        {
-            Ok(())
+/// Those of the server.
+pub(crate) async fn make_month(database: &mut Database, month: Month) -> Result<(), sqlx::Error> {
+    let mut tx = database.begin("SET LOCAL lock_timeout = '2s'").await?;
+    statement(sql::LOCK_SCHEMA).execute(&mut *tx).await?;
+    let mut taken = Vec::new();
+    for table in statement(sql::MONTH_TABLES).bind(month.name()).fetch_all(&mut *tx).await? {
+        if table.try_get(1)? {
+            return tx.commit().await;
         }
-        Err(error) => Err(error),
+        taken.push(table.try_get(0)?);
+    }
+    // The connection is used on after a failure, so its lock must go now.
+    match (&mut *tx).execute(AssertSqlSafe(month.partition(&taken))).await {
+        Ok(_) => tx.commit().await,
+        Err(error) => tx.rollback().await.and(Err(error)),
     }
 }
 
@@ -287,8 +275,8 @@ pub(crate) async fn make_month(connection: &mut PgConnection, month: Month) -> R
 ///
 /// # Errors
 /// Those of the server.
-pub(crate) async fn cursors(connection: &mut PgConnection) -> Result<Vec<CursorRow>, sqlx::Error> {
-    let rows = sqlx::query(sql::CURSORS).fetch_all(connection).await?;
+pub(crate) async fn cursors(database: &mut Database) -> Result<Vec<CursorRow>, sqlx::Error> {
+    let rows = database.rows(statement(sql::CURSORS)).await?;
     rows.iter()
         .map(|row| {
             Ok(CursorRow {
@@ -304,6 +292,7 @@ pub(crate) async fn cursors(connection: &mut PgConnection) -> Result<Vec<CursorR
                     .map(|index| u64::try_from(index).unwrap_or(0)),
                 rebuild_requested: row.try_get(6)?,
                 link: link(row, 7)?,
+                silent_ms: unsigned(row, 8)?,
             })
         })
         .collect()
@@ -313,21 +302,8 @@ pub(crate) async fn cursors(connection: &mut PgConnection) -> Result<Vec<CursorR
 ///
 /// # Errors
 /// Those of the server.
-pub(crate) async fn newest(connection: &mut PgConnection) -> Result<Option<EventId>, sqlx::Error> {
-    let row = sqlx::query(sql::NEWEST).fetch_optional(connection).await?;
-    row.as_ref().map(event_id).transpose()
-}
-
-/// Asks the projector for new tables. False when there is no history of this cluster yet.
-///
-/// # Errors
-/// Those of the server.
-pub(crate) async fn request_rebuild(
-    connection: &mut PgConnection,
-    cluster: &str,
-) -> Result<bool, sqlx::Error> {
-    let asked = sqlx::query(sql::REQUEST_REBUILD).bind(cluster).execute(connection).await?;
-    Ok(asked.rows_affected() > 0)
+pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
+    database.rows(statement(sql::NEWEST)).await?.first().map(event_id).transpose()
 }
 
 /// Postgres counts to half of what we count to; no index or time gets there.

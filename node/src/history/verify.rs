@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use sqlx::postgres::{PgConnection, PgRow};
-use sqlx::{Row, query, query_scalar};
+use sqlx::Row;
+use sqlx::postgres::PgRow;
 use stratavore_model::{AuditRecord, EventId, Link, Millis, RecordedEvent, SegmentRecord};
 use stratavore_proto::v1;
 use stratavore_raft::Handle;
@@ -14,9 +14,10 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::history::chain::{Break, Chain};
 use crate::history::cursor::{self, CursorRow};
+use crate::history::database::{self, Database, statement};
 use crate::history::seal::{Gap, Seal};
 use crate::history::trouble::Trouble;
-use crate::history::{History, database, sql, store};
+use crate::history::{History, schema, sql, store};
 
 /// Events looked at between two words about how far it is.
 const PAGE: usize = 1_000;
@@ -138,7 +139,7 @@ impl Verification {
 
     /// The rows against their seals, the chain, and the cursor.
     async fn postgres(&self) -> Result<Course, Stop> {
-        let mut connection = database::connect(&self.history.settings.postgresql).await?;
+        let mut connection = Database::connect(&self.history.settings.postgresql).await?;
         let cursors = store::cursors(&mut connection).await?;
         let (Some(active), Some(mut after)) = (cursor::active(&cursors), self.begin(&mut connection).await?)
         else {
@@ -151,7 +152,13 @@ impl Verification {
         let mut course = Course::new("postgres", chain);
         loop {
             let rows = page(&mut connection, after, upto).await?;
-            let Some(last) = rows.last() else { return Ok(course.ended()) };
+            let Some(last) = rows.last() else {
+                let mut course = course.ended();
+                if course.broken.is_none() {
+                    course.broken = self.displaced(&mut connection, &seal).await?;
+                }
+                return Ok(course);
+            };
             after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
             for row in &rows {
                 let row = Stored::of(row)?;
@@ -166,12 +173,39 @@ impl Verification {
         }
     }
 
+    /// Displaced events are listed too, so each must bear its seal. They form no single chain.
+    async fn displaced(&self, connection: &mut Database, seal: &Seal) -> Result<Option<Break>, sqlx::Error> {
+        if !schema::has_table(connection, "displaced_events").await? {
+            return Ok(None);
+        }
+        let sql = sql::EVENT_ROWS.replace("FROM events", "FROM displaced_events");
+        let sql = sql.replace("LIMIT $7", "FETCH FIRST $7 ROWS WITH TIES");
+        let mut after = (-1, -1, -1);
+        loop {
+            let rows = connection.rows(between(sql.clone(), after, super::fork::end_of(u64::MAX))).await?;
+            let Some(last) = rows.last() else { return Ok(None) };
+            after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
+            for row in &rows {
+                let Stored { id, content, hmac } = Stored::of(row)?;
+                let hmac = hmac.unwrap_or_default();
+                let is_sealed = match content {
+                    Content::Event(event) => seal.proves(&event, &hmac),
+                    Content::Gap(gap) => seal.proves_gap(&gap, &hmac),
+                    Content::Other => false,
+                };
+                if !is_sealed && store::unsigned(row, 3)? >= self.since_ms {
+                    return Ok(Some(Break::Altered(id)));
+                }
+            }
+        }
+    }
+
     /// The place before the first row that is asked for; none when there is no such row.
-    async fn begin(&self, connection: &mut PgConnection) -> Result<Option<(i64, i64, i64)>, sqlx::Error> {
+    async fn begin(&self, connection: &mut Database) -> Result<Option<(i64, i64, i64)>, sqlx::Error> {
         if self.since_ms == 0 {
             return Ok(Some((-1, -1, -1)));
         }
-        let row = query(sql::FIRST_SINCE).bind(store::ms(self.since_ms)).fetch_optional(connection).await?;
+        let row = connection.rows(statement(sql::FIRST_SINCE).bind(store::ms(self.since_ms))).await?.pop();
         row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get::<i64, _>(2)? - 1))).transpose()
     }
 
@@ -269,7 +303,7 @@ impl Stored {
 }
 
 /// None when a column holds what no event has.
-fn event_of(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>, sqlx::Error> {
+pub(crate) fn event_of(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>, sqlx::Error> {
     let text = |column: usize| row.try_get::<Option<String>, _>(column);
     let audit = match (text(12)?, text(13)?, text(14)?) {
         (Some(verb), Some(arguments), Some(outcome)) => {
@@ -305,13 +339,18 @@ fn parsed<T: FromStr>(text: Option<String>) -> Result<Option<T>, T::Err> {
     text.map(|text| text.parse()).transpose()
 }
 
-async fn page(
-    connection: &mut PgConnection,
+/// The next rows of `events` between two ids.
+pub(crate) async fn page(
+    connection: &mut Database,
     after: (i64, i64, i64),
     upto: EventId,
 ) -> Result<Vec<PgRow>, sqlx::Error> {
+    connection.rows(between(sql::EVENT_ROWS.to_owned(), after, upto)).await
+}
+
+fn between(sql: String, after: (i64, i64, i64), upto: EventId) -> database::Statement {
     let upto = store::id(upto);
-    query(sql::EVENT_ROWS)
+    statement(sqlx::AssertSqlSafe(sql))
         .bind(after.0)
         .bind(after.1)
         .bind(after.2)
@@ -319,26 +358,23 @@ async fn page(
         .bind(upto.1)
         .bind(upto.2)
         .bind(PAGE as i64)
-        .fetch_all(connection)
-        .await
 }
 
 /// What the first event of an incarnation may follow: the newest links of each older one, before its own index and where
 /// that one is left today. The first of these is what it follows unless later backups were restored after it.
 async fn links_before(
-    connection: &mut PgConnection,
+    connection: &mut Database,
     cursors: &[CursorRow],
     id: EventId,
 ) -> Result<Vec<Link>, sqlx::Error> {
     let mut links = Vec::new();
     for older in cursors.iter().filter(|row| row.incarnation < id.incarnation) {
         for upto in [older.abandoned_after, id.index.checked_sub(1)].into_iter().flatten() {
-            let found: Vec<Vec<u8>> = query_scalar(sql::LINKS_UPTO)
-                .bind(store::number(older.incarnation))
-                .bind(store::number(upto))
-                .fetch_all(&mut *connection)
-                .await?;
-            links.extend(found.into_iter().filter_map(|link| Link::try_from(link).ok()));
+            let newest =
+                statement(sql::LINKS_UPTO).bind(store::number(older.incarnation)).bind(store::number(upto));
+            for row in connection.rows(newest).await? {
+                links.extend(store::link(&row, 0)?);
+            }
         }
     }
     Ok(links)

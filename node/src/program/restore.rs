@@ -103,6 +103,8 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
     let removed = list.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
     let dir = DataDir::create(data_dir).map_err(|failure| other_directory(failure, &header))?;
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
+    let unused = crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await;
+    let incarnation_min = incarnation_min.max(unused);
     let plan = Plan { config: config.clone(), advertise, nonce, incarnation_min, removed: removed.clone() };
     let (restored, birth) = stratavore_raft::restore_from_file(&file, dir.path(), move |header, state| {
         plan.decide(header, state)

@@ -190,6 +190,14 @@ impl Handle {
         events::read_after(&self.shared.state.db(), after, limit)
     }
 
+    /// Kept events up to `upto`, newest first, at most `limit` and [`crate::EVENTS_READ_MAX`].
+    ///
+    /// # Errors
+    /// When the log cannot be read.
+    pub fn events_upto(&self, upto: EventId, limit: usize) -> Result<Vec<RecordedEvent>, EventError> {
+        events::read_upto(&self.shared.state.db(), upto, limit)
+    }
+
     /// The oldest kept event.
     ///
     /// # Errors

@@ -112,6 +112,20 @@ pub(crate) fn read_after(
     Ok(events)
 }
 
+/// Kept events up to `upto`, newest first, at most `limit` and [`EVENTS_READ_MAX`].
+pub(crate) fn read_upto(
+    store: &StateDb,
+    upto: EventId,
+    limit: usize,
+) -> Result<Vec<RecordedEvent>, EventError> {
+    let db = store.db()?;
+    let items = db.iterator_cf(family(db, EVENTS)?, IteratorMode::From(&event_key(upto), Direction::Reverse));
+    items
+        .take(limit.min(EVENTS_READ_MAX))
+        .map(|item| Ok(decode_event(&item.map_err(to_io)?.1).map_err(io::Error::from)?))
+        .collect()
+}
+
 /// The oldest kept event.
 pub(crate) fn oldest(store: &StateDb) -> io::Result<Option<EventId>> {
     first_of(store, IteratorMode::Start)

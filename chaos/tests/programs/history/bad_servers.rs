@@ -42,6 +42,13 @@ fn everything_that_can_be_wrong_with_postgres_is_said() {
     let wrong = right.replace(PASSWORD, "not-the-password");
     says(&wrong, "database", "Postgres refuses the password of user");
     says(&right.replace("stratavore_state", "nowhere"), "database", "there is no database nowhere");
+    says(
+        &right.replace("127.0.0.1", &format!("postgres://u:{PASSWORD}@127.0.0.1/x")),
+        "database",
+        "more than a host name",
+    );
+    postgres.sql("CREATE DATABASE latin OWNER stratavore ENCODING 'LATIN1' TEMPLATE template0");
+    says(&right.replace("stratavore_state", "latin"), "database", "has the encoding LATIN1");
     let verified = format!("{right}    tls: require\n");
     says(&verified, "database", "no TLS with Postgres");
     postgres.sql("REVOKE CREATE ON SCHEMA public FROM public, pg_database_owner");
@@ -74,14 +81,20 @@ fn first_schema(postgres: &Postgres) {
     ));
 }
 
+/// The first index that is made takes longer than any other statement may.
+const SLOW_INDEX: &str = "CREATE FUNCTION slow() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN \
+    PERFORM pg_sleep(32) WHERE to_regclass('events_audited') IS NULL; END $$; \
+    CREATE EVENT TRIGGER slow ON ddl_command_start WHEN TAG IN ('CREATE INDEX') EXECUTE FUNCTION slow()";
+
 #[test]
-fn an_older_schema_is_brought_up_to_date_and_a_newer_one_is_left_alone() {
+fn an_older_schema_is_brought_up_to_date_however_long_it_takes_and_a_newer_one_is_left_alone() {
     let postgres = Postgres::start();
     first_schema(&postgres);
+    postgres.sql(SLOW_INDEX);
     let plan = Plan::default().configured(&postgres.configuration());
     let farm = plan.start();
     super::checks::agrees_in_sql(&farm, &postgres);
-    assert!(farm.cli(&["test", "database"]).ok().stdout.contains("schema version 3"));
+    assert!(farm.cli(&["test", "database"]).ok().stdout.contains("schema version 4"));
     drop(farm);
     postgres.sql(
         "INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time) \
@@ -103,6 +116,11 @@ fn everything_that_can_be_wrong_with_rabbitmq_is_said() {
     let right = rabbitmq.configuration();
     let wrong = again(&right.replace(PASSWORD, "not-the-password"));
     says(&wrong, "messaging", "or the password");
+    says(
+        &right.replace("127.0.0.1", &format!("amqp://u:{PASSWORD}@127.0.0.1")),
+        "messaging",
+        "more than a host name",
+    );
     let elsewhere = Vhost { name: "nowhere".to_owned(), ..rabbitmq.clone() };
     says(&again(&elsewhere.configuration()), "messaging", "into vhost nowhere");
     says(

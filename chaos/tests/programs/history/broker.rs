@@ -1,99 +1,147 @@
-//! What a broker can do to messages: no queue, a queue that went, an exchange that went, a hang.
+//! What a broker can do to messages: no queue, a full one, an exchange that went, an alarm, a hang.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
-use stratavore_chaos::farm::{LocalFarm, Plan};
-use stratavore_chaos::services::{Consumer, Postgres, SharedRabbitmq};
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::ports::Ports;
+use stratavore_chaos::services::{Authority, Consumer, Postgres, Rabbitmq, SharedRabbitmq, Vhost};
 
-use super::checks::{Stage, agrees_in_sql, consumer_has_everything};
+use super::checks::{
+    Stage, agrees_in_sql, config_check, consumer_has_everything, health_says, launches, reconfigure,
+    set_quota,
+};
 
-/// Longer than the pause after the first failures.
-const A_WHILE: Duration = Duration::from_secs(3);
+const WAITING: &str = "SELECT count(*) FROM outbox WHERE NOT delivered";
 
-#[test]
-fn p28_unroutable_messages_wait_hold_back_their_key_only_and_arrive_when_a_queue_is_bound() {
-    let (postgres, rabbitmq) = (Postgres::start(), SharedRabbitmq::start());
-    // Only one project's runners have a queue.
-    let chosen = Consumer::start(&rabbitmq, "chosen", "runner.*.chosen");
-    let farm =
-        Plan::default().configured(&postgres.configuration()).configured(&rabbitmq.configuration()).start();
-    for project in ["chosen", "other"] {
-        farm.project(project);
-        for _ in 0..3 {
-            let runner = farm.launch(project, &[], &["true"]);
-            farm.await_runner(&stratavore_chaos::farm::text(&runner, "id"), "terminated");
-        }
-    }
-    // Many that come back at once: none of them may be taken for another one.
-    farm.cli(&["launch", "other", "--count", "60", "--detach", "--", "true"]).ok();
-    eventually_true("them to end", SOON, || farm.runners().iter().all(|r| r["state"] == "terminated"));
-    agrees_in_sql(&farm, &postgres);
-    eventually("the chosen project's messages to arrive", SOON, || {
-        let left = postgres
-            .number("SELECT count(*) FROM outbox WHERE NOT delivered AND routing_key LIKE 'runner.%.chosen'");
-        if left == 0 { Ok(()) } else { Err(format!("{left} wait")) }
-    });
-    let waiting = "SELECT count(*) FROM outbox WHERE NOT delivered AND routing_key LIKE 'runner.%.other'";
-    std::thread::sleep(A_WHILE);
-    let others = farm
-        .events()
-        .iter()
-        .filter(|event| event["project"] == "other" && !event["runner"].is_null())
-        .count();
-    assert_eq!(postgres.number(waiting), others as u64, "a returned message was taken for delivered");
-    let tried = "SELECT count(*) FROM outbox WHERE attempts > 0 AND last_error LIKE 'no queue is bound%'";
-    assert!(postgres.number(tried) > 0);
-    let everything = Consumer::start(&rabbitmq, "everything", "#");
-    eventually_true("the rest to arrive", Duration::from_secs(150), || {
-        postgres.number("SELECT count(*) FROM outbox WHERE NOT delivered") == 0
-    });
-    every_event_is_seen_by(&farm, [&chosen, &everything]);
-}
-
-/// By one of them: what is delivered arrives a moment later.
+/// So many different messages arrive, all with this key.
 #[track_caller]
-fn every_event_is_seen_by(farm: &LocalFarm, consumers: [&Consumer; 2]) {
-    eventually("every event to be seen", SOON, || {
-        let seen = consumers.iter().flat_map(|consumer| consumer.seen());
-        let ids: BTreeSet<String> = seen.map(|message| message.id).collect();
-        let events = farm.events().len();
-        if ids.len() == events { Ok(()) } else { Err(format!("{} of {events}", ids.len())) }
+fn gets(consumer: &Consumer, count: usize, key: &str) {
+    eventually("the messages to arrive", SOON, || {
+        let seen: BTreeSet<_> =
+            consumer.seen().into_iter().map(|message| (message.id, message.key)).collect();
+        if seen.len() == count && seen.iter().all(|(_, found)| found == key) {
+            Ok(())
+        } else {
+            Err(format!("{seen:?}"))
+        }
     });
 }
 
 #[test]
-fn p28_a_deleted_queue_and_a_deleted_exchange_cost_nothing() {
+fn p28_what_no_queue_wants_holds_back_nothing_and_can_be_replayed() {
+    for postgres in [Some(Postgres::start()), None] {
+        let rabbitmq = SharedRabbitmq::start();
+        let database = postgres.as_ref().map(Postgres::configuration).unwrap_or_default();
+        let farm = Plan::default().configured(&(database + &rabbitmq.configuration())).start();
+        farm.project("demo");
+        let health = health_says(&farm, "messaging", "no queue was bound").ok();
+        assert!(health.stdout.contains("history replay --queue"), "{health}");
+
+        let ends = Consumer::start(&rabbitmq, "ends", "runner.stopped.*");
+        farm.cli(&["launch", "demo", "--count", "30", "--detach", "--", "true"]).ok();
+        gets(&ends, 30, "runner.stopped.demo");
+        if let Some(postgres) = &postgres {
+            eventually_true("every mark", SOON, || postgres.number(WAITING) == 0);
+            // Many come back at once: none may be taken for another.
+            let marks =
+                "SELECT DISTINCT routing_key = 'runner.stopped.demo', last_error FROM outbox ORDER BY 1";
+            assert_eq!(postgres.sql(marks), ["f\tunrouted", "t\t"]);
+        }
+
+        let late = Consumer::start(&rabbitmq, "late", "#");
+        farm.cli(&["history", "replay", "--queue", "late", "--type", "runner.launched", "--since", "1h"])
+            .ok();
+        gets(&late, 30, "runner.launched.demo");
+        farm.cli(&["history", "replay", "--queue", "late"]).ok();
+        consumer_has_everything(&farm, &late);
+        assert_eq!(ends.seen().len(), 30, "a replay is for one queue");
+        assert!(ends.seen().iter().all(|message| late.seen().contains(message)));
+        farm.cli(&["history", "replay", "--queue", "lat"]).says(&["there is no queue \"lat\""]);
+    }
+}
+
+#[test]
+fn p28_a_full_queue_silences_no_other_and_rows_that_are_set_back_go_out_again() {
     let stage = Stage::start(Plan::default());
+    stage.rabbitmq.bind_tiny_queue("tiny");
     stage.farm.project("demo");
     stage.launches(2);
+    health_says(&stage.farm, "messaging", "a queue refuses them").exits(1);
     stage.agrees();
-    stage.rabbitmq.delete_queue("everything");
-    stage.launches(2);
-    // Its consumer makes it again, and misses nothing.
+    stage.farm.cli(&["history", "replay", "--queue", "tiny"]).says(&["it is full", "--after"]);
+
+    stage.rabbitmq.delete_queue("tiny");
+    let again = Consumer::start(&stage.rabbitmq, "again", "#");
+    stage
+        .postgres
+        .sql("UPDATE outbox SET delivered = false WHERE parked AND routing_key = 'runner.stopped.demo'");
+    gets(&again, 2, "runner.stopped.demo");
+}
+
+#[test]
+fn p28_a_deleted_exchange_is_made_again() {
+    let stage = Stage::start(Plan::default().agents(0));
+    stage.farm.project("demo");
     stage.agrees();
     stage.rabbitmq.delete_exchange();
-    stage.launches(2);
-    // The exchange is made again by the relay, the binding by whoever wants the messages.
-    let again = Consumer::start(&stage.rabbitmq, "everything", "#");
-    stage.launches(2);
-    eventually("all messages to be delivered", Duration::from_secs(150), || {
-        let left = stage.postgres.number("SELECT count(*) FROM outbox WHERE NOT delivered");
-        if left == 0 { Ok(()) } else { Err(format!("{left} wait")) }
+    set_quota(&stage.farm, 1);
+    // Its bindings went with it.
+    eventually_true("the message to find the new exchange", SOON, || {
+        stage.postgres.number("SELECT count(*) FROM outbox WHERE last_error = 'unrouted'") == 1
     });
-    every_event_is_seen_by(&stage.farm, [&stage.consumer, &again]);
+    stage.farm.cli(&["history", "replay", "--queue", "everything", "--type", "quota.set"]).ok();
+    stage.agrees();
 }
 
 #[test]
-fn a_broker_that_hangs_delays_its_messages_and_nothing_else() {
-    let stage = Stage::with_own_broker(Plan::default());
-    stage.farm.project("demo");
-    stage.launches(1);
-    stage.rabbitmq.freeze();
-    stage.launches(3);
-    agrees_in_sql(&stage.farm, &stage.postgres);
-    stage.rabbitmq.thaw();
-    consumer_has_everything(&stage.farm, &stage.consumer);
-    stage.agrees();
+fn p28_messaging_begins_when_it_is_switched_on_and_a_leader_without_it_loses_nothing() {
+    // Whether there is a Postgres before messaging, and with it.
+    for (before, with) in [(true, true), (false, true), (false, false)] {
+        let (postgres, rabbitmq) = (with.then(Postgres::start), SharedRabbitmq::start());
+        let consumer = Consumer::start(&rabbitmq, "quotas", "quota.#");
+        let database = postgres.as_ref().map(Postgres::configuration).unwrap_or_default();
+        let both = database.clone() + &rabbitmq.configuration();
+        let mut farm = Plan::default().agents(0).configured(if before { &database } else { "" }).start();
+        farm.project("demo");
+        set_quota(&farm, 1);
+        postgres.iter().filter(|_| before).for_each(|postgres| agrees_in_sql(&farm, postgres));
+        reconfigure(&mut farm, &both);
+        set_quota(&farm, 2);
+        gets(&consumer, 1, "quota.set.demo");
+        reconfigure(&mut farm, &database);
+        set_quota(&farm, 3);
+        postgres.iter().for_each(|postgres| agrees_in_sql(&farm, postgres));
+        reconfigure(&mut farm, &both);
+        gets(&consumer, 2, "quota.set.demo");
+        let newest =
+            farm.cli(&["history", "--type", "quota.set", "--last", "--limit", "1", "-o", "json"]).ok().json();
+        assert!(consumer.seen().iter().any(|message| message.body.contains(&newest["id"].to_string())));
+    }
+}
+
+#[test]
+fn a_broker_with_a_private_ca_is_used_and_one_that_blocks_or_hangs_only_delays_messages() {
+    let (authority, port) = (Authority::create(), Ports::free().grpc);
+    let (postgres, rabbitmq) = (Postgres::start(), Rabbitmq::with_tls(&authority, port));
+    let tls = Vhost { port, ..rabbitmq.clone() }.configuration() + "    tls: true\n";
+    config_check(&tls).exits(2).says(&["unknown ca", "messaging.rabbitmq.ca_file"]);
+    let consumer = Consumer::start(&rabbitmq, "everything", "#");
+    let farm =
+        Plan::default().configured(&(postgres.configuration() + &tls + &authority.configuration())).start();
+    farm.project("demo");
+    consumer_has_everything(&farm, &consumer);
+
+    rabbitmq.alarm(true);
+    launches(&farm, 2);
+    health_says(&farm, "messaging", "blocks publishers").exits(1);
+    rabbitmq.alarm(false);
+    consumer_has_everything(&farm, &consumer);
+    health_says(&farm, "messaging", "connected").ok();
+
+    rabbitmq.freeze();
+    launches(&farm, 2);
+    agrees_in_sql(&farm, &postgres);
+    rabbitmq.thaw();
+    Stage { farm, postgres, rabbitmq, consumer }.agrees();
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{Lease, LocalFarm, Plan, text};
+use stratavore_chaos::ran::{Ran, run};
 use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, Rabbitmq, Seen, SharedRabbitmq, Vhost};
 
 /// After an outage both projections catch up within seconds; test machines stall.
@@ -229,4 +230,34 @@ pub(crate) fn no_log_has_the_password(farm: &LocalFarm) {
         let text = std::fs::read_to_string(log.path()).unwrap_or_default();
         assert!(!text.contains(PASSWORD), "{} shows the password", log.path().display());
     }
+}
+
+/// Waits until `health` says so about a part.
+#[track_caller]
+pub(crate) fn health_says(farm: &LocalFarm, part: &str, words: &str) -> Ran {
+    eventually(&format!("health to say {words:?}"), CAUGHT_UP_WITHIN, || {
+        let ran = farm.cli(&["health", part]);
+        if ran.stdout.contains(words) { Ok(ran) } else { Err(ran) }
+    })
+}
+
+/// `stratavored --config-check` of these sections.
+pub(crate) fn config_check(sections: &str) -> Ran {
+    let farm = LocalFarm::empty();
+    std::fs::write(farm.configuration(), sections).expect("write the configuration");
+    run(farm.command(&farm.binaries().node()).args(["--config-check", "--config"]).arg(farm.configuration()))
+}
+
+/// Starts the only node again with these sections.
+#[track_caller]
+pub(crate) fn reconfigure(farm: &mut LocalFarm, sections: &str) {
+    farm.stop_node_at(0);
+    std::fs::write(farm.configuration(), sections).expect("write the configuration");
+    farm.start_node();
+}
+
+/// One event that a person has caused, known by its number.
+#[track_caller]
+pub(crate) fn set_quota(farm: &LocalFarm, number: u32) {
+    farm.cli(&["quotas", "set", "demo", "max-runners", &number.to_string()]).ok();
 }

@@ -1,6 +1,5 @@
 //! P28 without Postgres: messages come straight from the event log, behind a replicated cursor, with the same promises.
 
-use std::collections::BTreeSet;
 use std::ops::Deref;
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
@@ -97,36 +96,6 @@ fn p28_without_postgres_a_node_may_die_between_any_two_steps() {
 }
 
 #[test]
-fn p28_without_postgres_what_no_queue_takes_waits_in_the_log() {
-    let rabbitmq = SharedRabbitmq::start();
-    let chosen = Consumer::start(&rabbitmq, "chosen", "runner.*.chosen");
-    let mut farm = Plan::default().configured(&rabbitmq.configuration()).start();
-    for project in ["chosen", "other"] {
-        farm.project(project);
-        for _ in 0..3 {
-            let runner = farm.launch(project, &[], &["true"]);
-            farm.await_runner(&stratavore_chaos::farm::text(&runner, "id"), "terminated");
-        }
-    }
-    let wanted = |farm: &LocalFarm| {
-        let of_chosen =
-            |event: &&serde_json::Value| event["project"] == "chosen" && !event["runner"].is_null();
-        farm.events().iter().filter(of_chosen).count()
-    };
-    eventually_true("the chosen project's messages", SOON, || chosen.seen().len() >= wanted(&farm));
-    // The next leader knows them from the cursor, or tries them again.
-    farm.kill_node();
-    farm.start_node();
-    let everything = Consumer::start(&rabbitmq, "everything", "#");
-    eventually("the rest to arrive", 2 * SOON, || {
-        let seen = chosen.seen().into_iter().chain(everything.seen());
-        let ids: BTreeSet<String> = seen.map(|message| message.id).collect();
-        let events = farm.events().len();
-        if ids.len() == events { Ok(()) } else { Err(format!("{} of {events}", ids.len())) }
-    });
-}
-
-#[test]
 fn heartbeats_of_runners_are_published_when_asked_for_and_are_no_events() {
     let rabbitmq = SharedRabbitmq::start();
     let beats = Consumer::start(&rabbitmq, "beats", "runner.heartbeat.*");
@@ -143,4 +112,17 @@ fn heartbeats_of_runners_are_published_when_asked_for_and_are_no_events() {
         assert!(beat.body.contains("\"state\":\"running\""), "{}", beat.body);
     }
     assert!(farm.events().iter().all(|event| event["type"] != "runner.heartbeat"));
+}
+
+#[test]
+fn health_says_when_the_leader_lacks_a_setting_that_another_node_has() {
+    let rabbitmq = SharedRabbitmq::start();
+    // Of two nodes only the first votes, so it stays the leader.
+    let mut farm = Plan::default().agents(0).start();
+    std::fs::write(farm.configuration(), rabbitmq.configuration()).unwrap();
+    let other = farm.add_node();
+    eventually("the difference to be named", SOON, || {
+        let ran = farm.cli_through(other, &["health", "messaging"]);
+        if ran.code == Some(1) && ran.stdout.contains("the leader does not") { Ok(()) } else { Err(ran) }
+    });
 }

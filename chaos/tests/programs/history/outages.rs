@@ -24,6 +24,12 @@ fn everything_is_in_postgres_once_and_at_the_consumer_in_order() {
     {
         assert_eq!(started.attributes[name], value);
     }
+    for name in ["specversion", "id", "source", "type", "subject", "time"] {
+        assert_eq!(
+            started.attributes[&format!("cloudEvents_{name}")],
+            started.attributes[&format!("cloudEvents:{name}")]
+        );
+    }
     assert_eq!(started.attributes["cloudEvents:id"], started.id);
     assert!(started.attributes["cloudEvents:source"].starts_with("/stratavore/"));
 }
@@ -36,9 +42,9 @@ const IN_THE_MIDDLE: &str = "SELECT count(*) FROM pg_stat_activity WHERE applica
 fn p27_a_postgres_killed_in_the_middle_of_a_batch_loses_and_doubles_nothing() {
     let mut stage = Stage::start(Plan::default());
     stage.farm.project("demo");
-    stage.agrees();
     for _ in 0..3 {
-        let mut held = stage.postgres.hold("outbox");
+        stage.agrees();
+        let mut held = stage.postgres.hold("outbox", "ACCESS EXCLUSIVE");
         stage.launches(3);
         eventually_true("a batch to be half written", SOON, || stage.postgres.number(IN_THE_MIDDLE) > 0);
         stage.postgres.kill9();

@@ -67,3 +67,14 @@ fn the_tables_users_know_are_there_and_events_are_append_only() {
     assert!(postgres.number("SELECT count(*) FROM pg_inherits WHERE inhparent = 'events'::regclass") > 0);
     assert_eq!(postgres.sql("SELECT amount FROM resource_quotas WHERE project = 'demo'"), ["100"]);
 }
+
+#[test]
+fn a_long_outbox_is_estimated_and_not_read_to_its_end() {
+    let postgres = Postgres::start();
+    postgres.load(&root().join("migrations/0001_history.sql"));
+    postgres.sql("INSERT INTO outbox SELECT 1, n, 0, '', '', now(), '', '', '' FROM generate_series(1, 120000) n; ANALYZE outbox");
+    let (_, depth) = statements().into_iter().find(|(name, _)| name == "OUTBOX_DEPTH").unwrap();
+    assert!(postgres.sql(&depth)[0].starts_with("120000\t"));
+    let plan = postgres.sql(&format!("EXPLAIN (ANALYZE, COSTS OFF, TIMING OFF) {depth}"));
+    assert!(plan.iter().any(|step| step.contains("on outbox") && step.contains("rows=100000")), "{plan:?}");
+}

@@ -28,6 +28,12 @@ fn pages_are_the_log(farm: &LocalFarm) {
         paged.extend(page);
     }
     assert_eq!(paged, log);
+    let mut page = history(farm, &["--limit", "7", "--last"]);
+    while let Some(first) = page.first() {
+        assert_eq!(paged.split_off(paged.len().saturating_sub(7)), page);
+        page = history(farm, &["--limit", "7", "--before", &text(first, "id")]);
+    }
+    assert!(paged.is_empty(), "{paged:?}");
     let of_type = |wanted: &str| log.iter().filter(|event| text(event, "type").starts_with(wanted)).count();
     assert_eq!(history(farm, &["--type", "runner.*"]).len(), of_type("runner."));
     let some = history(farm, &["--type", "runner.started,quota.set", "--project", "demo", "--since", "1h"]);
@@ -47,6 +53,8 @@ fn without_postgres_the_event_log_answers_and_health_says_so() {
     let parts: Vec<_> = health.iter().map(|part| (text(part, "name"), text(part, "health"))).collect();
     let expected = [("api", "ok"), ("database", "off"), ("messaging", "off")];
     assert_eq!(parts, expected.map(|(name, health)| (name.to_owned(), health.to_owned())));
+    farm.cli(&["test", "database"]).ok().says(&["nothing was tested"]);
+    farm.cli(&["test", "database", "--required"]).exits(1).says(&["database.postgresql.host"]);
     let refused = farm.cli(&["history", "rebuild"]);
     assert!(refused.code != Some(0) && refused.stderr.contains("database.postgresql.host"), "{refused}");
 }

@@ -1,0 +1,72 @@
+//! What can be wrong with the address and the certificate of either server. `section` is its part of the configuration.
+
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+use crate::history::trouble::Trouble;
+
+/// Refuses a URL or a connection string without repeating it: it may hold a password.
+pub(crate) fn check_host(section: &str, host: &str) -> Result<(), Trouble> {
+    let is_socket = host.starts_with('/');
+    let has_port = host.matches(':').count() == 1;
+    if is_socket || !(has_port || host.contains(['@', '/', '=', ' '])) {
+        return Ok(());
+    }
+    Err(Trouble::stalled(
+        format!("{section}.host holds more than a host name or an address"),
+        format!("write the host alone there, and the rest into {section}.port, .user and .password"),
+    ))
+}
+
+/// The certificates of a CA as PEM. Read for each connection, so a new file needs no restart.
+pub(crate) async fn read_ca(section: &str, file: &str) -> Result<String, Trouble> {
+    let unusable = |why: String| {
+        Trouble::new(
+            format!("{section}.ca_file cannot be used: {file}: {why}"),
+            "name a PEM file with the certificate of the CA, which the node's user can read",
+        )
+    };
+    let bytes = tokio::fs::read(file).await.map_err(|error| unusable(error.to_string()))?;
+    let text = String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned();
+    CertificateDer::from_pem_slice(text.as_bytes())
+        .map_err(|_| unusable("it holds no certificate".to_owned()))?;
+    Ok(text)
+}
+
+/// Why the certificate of `server` was refused, if that is the error. Both drivers wrap the error of rustls several times, so
+/// its text is what can be relied on.
+pub(crate) fn bad_certificate(section: &str, server: &str, error: &str) -> Option<Trouble> {
+    let (_, cause) = error.split_once("invalid peer certificate: ")?;
+    let (why, next) = if cause.contains("UnsupportedCertVersion") {
+        (
+            "its certificate is X.509 v1",
+            "give it a v3 certificate: `openssl x509 -req -extfile FILE`, with a subjectAltName in FILE"
+                .to_owned(),
+        )
+    } else if cause.contains("UnknownIssuer") || cause.contains("BadSignature") {
+        (
+            "its certificate is from an unknown CA",
+            format!("set {section}.ca_file to the certificate of that CA"),
+        )
+    } else if cause.contains("CaUsedAsEndEntity") {
+        ("its certificate is that of a CA", "give it one with basicConstraints=CA:FALSE".to_owned())
+    } else {
+        (cause, format!("give it a current certificate whose subjectAltName has the value of {section}.host"))
+    };
+    Some(Trouble::new(format!("no TLS with {server}: {why}"), next))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_string_is_refused_and_not_repeated() {
+        for host in ["db.example", "10.0.0.1", "::1", "[fe80::1]", "/run/postgresql"] {
+            assert_eq!(check_host("s", host), Ok(()));
+        }
+        for host in ["postgres://u:hush@db/x", "u:hush@db:1", "host=db password=hush", "u:hush"] {
+            assert!(!check_host("s", host).unwrap_err().to_string().contains("hush"));
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! P27: where this cluster's history and the one in Postgres part, and how the database becomes this cluster's from there.
+
+use sqlx::PgConnection;
+use stratavore_model::{EventId, Link, RecordedEvent};
+use stratavore_raft::{EventError, Handle};
+
+use crate::history::cursor::{self, CursorRow};
+use crate::history::database::{Database, Fault, Statement, statement};
+use crate::history::reader::unreadable;
+use crate::history::sql;
+use crate::history::store::{self, number};
+
+impl From<EventError> for Fault {
+    fn from(error: EventError) -> Self {
+        unreadable(&error).into()
+    }
+}
+
+/// The event of this id, if the log has it.
+pub(crate) fn event_at(raft: &Handle, id: EventId) -> Result<Option<RecordedEvent>, EventError> {
+    Ok(raft.events_upto(id, 1)?.pop().filter(|event| event.id == id))
+}
+
+/// Whether a row is an event of this history; none where the log does not reach back to it.
+pub(crate) fn is_ours(raft: &Handle, id: EventId, link: Option<Link>) -> Result<Option<bool>, EventError> {
+    Ok(match event_at(raft, id)? {
+        Some(event) => Some(event.link == link),
+        None => (raft.events_cut_upto()? < Some(id)).then_some(false),
+    })
+}
+
+/// The newest row of `events` that is on this history or older than the log, and its link. Equal links mean that everything
+/// before is equal too.
+pub(crate) async fn last_shared(
+    database: &mut Database,
+    raft: &Handle,
+) -> Result<(EventId, Option<Link>), Fault> {
+    let mut upto = end_of(u64::MAX);
+    loop {
+        let from = store::id(raft.newest_event_upto(upto)?.unwrap_or(upto));
+        let rows =
+            database.rows(statement(sql::LINKS_BACKWARDS).bind(from.0).bind(from.1).bind(from.2)).await?;
+        if rows.is_empty() {
+            return Ok((EventId::default(), None));
+        }
+        for row in &rows {
+            let (id, link) = (store::event_id(row)?, store::link(row, 3)?);
+            if id.index == 0 || is_ours(raft, id, link)? != Some(false) {
+                return Ok((id, link));
+            }
+            upto = id.previous();
+        }
+    }
+}
+
+/// Above every event of an incarnation.
+pub(crate) const fn end_of(incarnation: u64) -> EventId {
+    EventId { incarnation, index: u64::MAX, ordinal: u32::MAX }
+}
+
+/// What a takeover changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Fork {
+    /// The last event that both have, and its link.
+    pub(crate) shared: (EventId, Option<Link>),
+    /// The incarnation whose cursor is active.
+    pub(crate) holder: Option<u64>,
+    /// Whether rows have ids that this history needs.
+    pub(crate) displaces: bool,
+    incarnation: u64,
+    /// Earlier incarnations in which this history goes on after the fork.
+    continued: Vec<i64>,
+    /// Earlier incarnations with a cursor, and the last index that this history has of each.
+    left: Vec<(u64, u64)>,
+}
+
+impl Fork {
+    pub(crate) async fn find(
+        database: &mut Database,
+        raft: &Handle,
+        cursors: &[CursorRow],
+    ) -> Result<Self, Fault> {
+        let shared = last_shared(database, raft).await?;
+        let (incarnation, raised_at) = raft.read(|state| {
+            (state.incarnation(), state.cluster().map_or(0, |cluster| cluster.raised_at_index))
+        });
+        let (mut continued, mut left, mut later) = (Vec::new(), Vec::new(), incarnation);
+        while let Some(last) = raft.newest_event_upto(end_of(later.saturating_sub(1)))?
+            && last > shared.0
+            && last.incarnation < later
+        {
+            later = last.incarnation;
+            continued.push(number(later));
+        }
+        for row in cursors.iter().filter(|row| row.incarnation < incarnation) {
+            let index = match raft.newest_event_upto(end_of(row.incarnation))? {
+                Some(last) if last.incarnation == row.incarnation => last.index,
+                Some(_) => 0,
+                // Even later events were cut: the entry that raised the incarnation is the nearest that is known.
+                None => row.abandoned_after.unwrap_or_else(|| raised_at.saturating_sub(1)),
+            };
+            left.push((row.incarnation, index));
+        }
+        let holder = cursor::active(cursors).map(|row| row.incarnation);
+        let fork = Self { shared, holder, displaces: false, incarnation, continued, left };
+        let displaces = !database.rows(fork.contested(sql::ANY_TO_DISPLACE)).await?.is_empty();
+        Ok(Self { displaces, ..fork })
+    }
+
+    fn contested(&self, sql: &'static str) -> Statement {
+        let after = store::id(self.shared.0);
+        statement(sql)
+            .bind(after.0)
+            .bind(after.1)
+            .bind(after.2)
+            .bind(number(self.incarnation))
+            .bind(&self.continued)
+    }
+
+    /// Leaves the other branch; the caller holds the cursor. False: the other has written since, and it must be found again.
+    pub(crate) async fn leave(&self, tx: &mut PgConnection) -> Result<bool, sqlx::Error> {
+        if self.displaces {
+            statement(sql::ALLOW_DISPLACING).execute(&mut *tx).await?;
+            self.contested(sql::DISPLACE_EVENTS).execute(&mut *tx).await?;
+            self.contested(sql::DISPLACE_MESSAGES).execute(&mut *tx).await?;
+        } else if self.contested(sql::ANY_TO_DISPLACE).fetch_optional(&mut *tx).await?.is_some() {
+            return Ok(false);
+        }
+        self.contested(sql::DISPLACE_CURSORS).execute(&mut *tx).await?;
+        for (incarnation, index) in &self.left {
+            statement(sql::ABANDON_CURSOR)
+                .bind(number(*incarnation))
+                .bind(number(*index))
+                .execute(&mut *tx)
+                .await?;
+        }
+        let (incarnation, index, _) = store::id(self.shared.0);
+        for sql in [sql::ABANDON_PROJECTS, sql::ABANDON_QUOTAS, sql::ABANDON_RUNNERS] {
+            statement(sql).bind(incarnation).bind(index).execute(&mut *tx).await?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,61 @@
+//! `history replay`: the messages of past events once more, for one queue that has missed them.
+
+use std::time::Duration;
+
+use stratavore_model::ClusterId;
+
+use crate::history::broker::{self, Broker, Fate};
+use crate::history::lanes::Message;
+use crate::history::query::Found;
+use crate::history::trouble::Trouble;
+use crate::history::{History, envelope};
+
+/// Somebody waits for the answer.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
+
+impl History {
+    /// Sends them one by one, so that a queue which fills up has a beginning without holes. How many were sent.
+    ///
+    /// # Errors
+    /// What is wrong with the settings, the broker or the queue.
+    pub(crate) async fn replay(
+        &self,
+        cluster: ClusterId,
+        queue: &str,
+        events: &[Found],
+    ) -> Result<u32, Trouble> {
+        let settings = &self.settings.rabbitmq;
+        if !settings.is_configured() {
+            return Err(Trouble::new(
+                "events are not published here",
+                "set messaging.rabbitmq.host on every node",
+            ));
+        }
+        let mut broker =
+            Broker::connect(settings, cluster.to_string(), envelope::source(cluster)).await?.only_for(queue);
+        let mut sent = 0;
+        for found in events {
+            let (Some(event), false) = (&found.recorded, found.shown.abandoned) else { continue };
+            broker.publish(Message::of(event));
+            let settled = tokio::time::timeout(CONFIRM_WITHIN, broker.settled()).await;
+            let settled = settled.map_err(|_| broker.hindrance().unwrap_or_else(broker::unconfirming))?;
+            for one in settled.map_err(|error| broker::explain(&error, settings))? {
+                let (what, next) = match one.fate {
+                    Fate::Routed => continue,
+                    Fate::Unrouted => (
+                        format!("there is no queue {queue:?} in vhost {}", settings.vhost),
+                        "declare it first; `rabbitmqctl list_queues` names those that exist".to_owned(),
+                    ),
+                    Fate::Refused => (
+                        format!("queue {queue:?} refuses event {}, most likely because it is full", event.id),
+                        format!("make room, then go on with --after {}", event.id.previous()),
+                    ),
+                };
+                return Err(Trouble::new(what, next));
+            }
+            sent += 1;
+        }
+        broker.close().await;
+        Ok(sent)
+    }
+}

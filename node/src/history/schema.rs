@@ -1,0 +1,164 @@
+//! The tables in Postgres: whether the database can hold them, and their migrations.
+
+use std::time::{Duration, Instant};
+
+use sha2::{Digest, Sha384};
+use sqlx::postgres::PgRow;
+use sqlx::{Executor, PgConnection, Row};
+
+use crate::config::database::Postgresql;
+use crate::history::database::{self, Database, Fault, bounded, statement};
+use crate::history::sql;
+use crate::history::trouble::Trouble;
+
+/// The schema, in order. Append-only: a released file never changes.
+const MIGRATIONS: [(i64, &str, &str); 4] = [
+    (1, "history", include_str!("../../../migrations/0001_history.sql")),
+    (2, "audit", include_str!("../../../migrations/0002_audit.sql")),
+    (3, "indexes", include_str!("../../../migrations/0003_indexes.sql")),
+    (4, "displaced", include_str!("../../../migrations/0004_displaced.sql")),
+];
+
+/// The newest schema version that this program knows.
+pub(crate) const NEWEST: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
+
+/// The first release refuses a newer schema than this, and may lead again until the cluster is finalized.
+pub(crate) const OF_FIRST_RELEASE: i64 = 3;
+
+/// The table of sqlx's migrator, which the first release used. That one needs a session of its own, so no pooler.
+const LEDGER: &str = "CREATE TABLE IF NOT EXISTS _sqlx_migrations (version bigint PRIMARY KEY, \
+    description text NOT NULL, installed_on timestamptz NOT NULL DEFAULT now(), success boolean NOT NULL, \
+    checksum bytea NOT NULL, execution_time bigint NOT NULL)";
+
+/// An index takes as long as its table is large. But while DDL waits for a lock, every reader waits behind it.
+const LIMITS: &str = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '2s'";
+
+/// Between two checks that the server still works on a migration.
+const PROBE_EVERY: Duration = Duration::from_secs(10);
+
+/// So many of them fail in a row before the migration is given up.
+const PROBES_MISSED_MAX: u32 = 3;
+
+/// Whether a table of the history exists.
+pub(crate) async fn has_table(database: &mut Database, name: &str) -> Result<bool, sqlx::Error> {
+    database.row(statement(sql::HAS_TABLE).bind(name)).await?.try_get(0)
+}
+
+/// The schema version; 0 before the first migration.
+///
+/// # Errors
+/// A newer or altered schema, or an encoding that cannot hold every text.
+pub(crate) async fn version(database: &mut Database, settings: &Postgresql) -> Result<i64, Fault> {
+    let encoding: String = database.row(statement(sql::ENCODING)).await?.try_get(0)?;
+    // SQL_ASCII stores bytes as they come.
+    if !matches!(encoding.as_str(), "UTF8" | "SQL_ASCII") {
+        return Err(Trouble::stalled(
+            format!(
+                "database {} has the encoding {encoding}, which cannot hold every text",
+                settings.database
+            ),
+            "use one made with `createdb -E UTF8 -T template0`; pg_dump carries existing tables over",
+        )
+        .into());
+    }
+    if !has_table(database, "_sqlx_migrations").await? {
+        return Ok(0);
+    }
+    applied(&database.rows(statement(sql::MIGRATIONS)).await?)
+}
+
+fn applied(rows: &[PgRow]) -> Result<i64, Fault> {
+    let mut version = 0;
+    for row in rows {
+        version = row.try_get(0)?;
+        let Some((.., text)) = MIGRATIONS.iter().find(|(known, ..)| *known == version) else {
+            return Err(Trouble::stalled(
+                format!("the database has schema version {version}, this program knows up to {NEWEST}"),
+                "run the newer release on every node",
+            )
+            .into());
+        };
+        if row.try_get::<Vec<u8>, _>(1)? != Sha384::digest(text).to_vec() {
+            return Err(Trouble::stalled(
+                format!("migration {version} in the database is not the one of this program"),
+                "use the database that this cluster made, or an empty one",
+            )
+            .into());
+        }
+    }
+    Ok(version)
+}
+
+/// Migrations and each new month need more rights than writing rows does.
+pub(crate) async fn may_change(database: &mut Database, settings: &Postgresql) -> Result<(), Fault> {
+    let rights = database.row(statement(sql::RIGHTS)).await?;
+    if let Some(owner) = rights.try_get::<Option<String>, _>(1)? {
+        let user = &settings.user;
+        return Err(Trouble::stalled(
+            format!("role {owner:?} owns the table events, so user {user:?} cannot add the next month to it"),
+            format!("give the tables, the view and the function to that user: ALTER TABLE events OWNER TO {user:?}, and so on"),
+        ).into());
+    }
+    if rights.try_get(0)? {
+        Ok(())
+    } else {
+        Err(database::no_right(settings, "it cannot make tables").into())
+    }
+}
+
+/// Brings the schema to version `wanted` at least, in one transaction. A current schema is not locked.
+pub(crate) async fn migrate(
+    database: &mut Database,
+    settings: &Postgresql,
+    wanted: i64,
+) -> Result<(), Fault> {
+    if version(database, settings).await? >= wanted {
+        return Ok(());
+    }
+    may_change(database, settings).await?;
+    let mut tx = bounded(database.begin(LIMITS)).await?;
+    let backend = bounded(statement(sql::LOCK_SCHEMA).fetch_one(&mut *tx)).await?.try_get(0)?;
+    tokio::select! {
+        done = apply(&mut tx, wanted) => done?,
+        () = until_gone(settings, backend) => return Err(database::silent(settings).into()),
+    }
+    Ok(bounded(tx.commit()).await?)
+}
+
+async fn apply(tx: &mut PgConnection, wanted: i64) -> Result<(), Fault> {
+    tx.execute(LEDGER).await?;
+    // Another node may have had the lock first.
+    let present = applied(&statement(sql::MIGRATIONS).fetch_all(&mut *tx).await?)?;
+    for (version, name, text) in MIGRATIONS {
+        if version <= present || version > wanted {
+            continue;
+        }
+        tracing::info!(version, "migrating the tables in Postgres");
+        let began = Instant::now();
+        tx.execute(text).await?;
+        let took = i64::try_from(began.elapsed().as_nanos()).unwrap_or(i64::MAX);
+        statement(sql::NOTE_MIGRATION)
+            .bind(version)
+            .bind(name)
+            .bind(Sha384::digest(text).to_vec())
+            .bind(took)
+            .execute(&mut *tx)
+            .await?;
+    }
+    Ok(())
+}
+
+/// No time limit tells a long migration from a dead server, so a second connection asks.
+async fn until_gone(settings: &Postgresql, backend: i32) {
+    let mut missed = 0;
+    while missed < PROBES_MISSED_MAX {
+        tokio::time::sleep(PROBE_EVERY).await;
+        let probe = async {
+            let mut database = Database::connect(settings).await.ok()?;
+            let found = database.row(statement(sql::HOLDS_SCHEMA).bind(backend)).await.ok();
+            database.close().await;
+            found
+        };
+        missed = if probe.await.is_some() { 0 } else { missed + 1 };
+    }
+}

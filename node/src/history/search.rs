@@ -1,0 +1,188 @@
+//! Reads a page of history: from Postgres as far as it has come, and the rest from the event log.
+
+use std::time::{Duration, Instant};
+
+use sqlx::postgres::PgRow;
+use sqlx::{AssertSqlSafe, Row};
+use stratavore_model::{EventId, State};
+use stratavore_proto::v1;
+use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
+
+use crate::convert::id;
+use crate::history::database::{Database, Fault, statement};
+use crate::history::query::{Found, Page, Query, fitting};
+use crate::history::reader::unreadable;
+use crate::history::trouble::Trouble;
+use crate::history::{History, cursor, fork, schema, sql, store, verify};
+
+/// The log is searched so long for one page, well within a caller's timeout. Then the answer says where to go on.
+const SCAN_FOR: Duration = Duration::from_secs(3);
+
+/// Rows read beyond the limit: a gap and displaced events share their id with another row.
+const SPARE_ROWS: usize = 32;
+
+impl History {
+    /// `is_current`: this node has applied everything that was committed when the question came.
+    ///
+    /// # Errors
+    /// What is wrong with the settings, the server or the log.
+    pub(crate) async fn search(
+        &self,
+        raft: &Handle,
+        query: &Query,
+        is_current: bool,
+    ) -> Result<Page, Trouble> {
+        let (mut sources, mut rest) = (Vec::new(), query.clone());
+        if self.is_projected() {
+            let settings = &self.settings.postgresql;
+            let mut database = Database::connect(settings).await?;
+            let read = Box::pin(in_postgres(&mut database, raft, query, is_current)).await;
+            let (pages, shared) = read.map_err(|fault| fault.explain(settings))?;
+            database.close().await;
+            (sources, rest.after) = (pages, query.after.max(shared));
+        }
+        let raft = raft.clone();
+        let scanned = tokio::task::spawn_blocking(move || in_log(&raft, &rest)).await;
+        sources.push(scanned.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?);
+        Ok(query.merge(sources))
+    }
+
+    /// Ids of runners that Postgres knows by this name or prefix; two when it is ambiguous.
+    pub(crate) async fn find_runner(&self, text: &str) -> Result<Vec<String>, Trouble> {
+        if !self.is_projected() {
+            return Ok(Vec::new());
+        }
+        let settings = &self.settings.postgresql;
+        let finding = async {
+            let mut database = Database::connect(settings).await?;
+            let mut ids = Vec::new();
+            for row in database.rows(statement(sql::FIND_RUNNER).bind(store::text(text))).await? {
+                ids.push(row.try_get(0)?);
+                if row.try_get(1)? {
+                    break;
+                }
+            }
+            database.close().await;
+            Ok::<_, Fault>(ids)
+        };
+        finding.await.map_err(|fault| fault.explain(settings))
+    }
+}
+
+/// A page of each table, and the last event of this history that Postgres has.
+async fn in_postgres(
+    database: &mut Database,
+    raft: &Handle,
+    query: &Query,
+    is_current: bool,
+) -> Result<(Vec<Page>, Option<EventId>), Fault> {
+    if !schema::has_table(database, "projection_cursor").await? {
+        return Ok((Vec::new(), None));
+    }
+    let cluster =
+        raft.read(|state| state.cluster().map(|cluster| cluster.id.to_string())).unwrap_or_default();
+    cursor::check_cluster(&store::cursors(database).await?, &cluster)?;
+    let (shared, _) = fork::last_shared(database, raft).await?;
+    let mut page = in_table(database, "events", query).await?;
+    let newest = raft.newest_event()?.unwrap_or_default();
+    let is_ahead = |one: &Found| one.id.incarnation == newest.incarnation && one.id > newest;
+    if is_current {
+        // Such a row is younger than the question, or of another copy of the cluster. The next page must not begin beyond it.
+        page.found.retain(|one| !is_ahead(one));
+        page.stopped =
+            page.stopped.filter(|at| query.backwards || *at <= newest || at.incarnation > newest.incarnation);
+    }
+    // The cursors may be another copy's, so the log decides as far as it reaches.
+    for one in page.found.iter_mut().filter(|one| one.recorded.is_some() && !is_ahead(one)) {
+        if let Some(is_ours) = fork::is_ours(raft, one.id, one.link)? {
+            one.shown.abandoned = !is_ours;
+        }
+    }
+    let mut pages = vec![page];
+    if schema::has_table(database, "displaced_events").await? {
+        let mut page = in_table(database, "displaced_events", query).await?;
+        page.found.iter_mut().for_each(|one| one.shown.abandoned = true);
+        pages.push(page);
+    }
+    Ok((pages, Some(shared)))
+}
+
+async fn in_table(database: &mut Database, table: &str, query: &Query) -> Result<Page, sqlx::Error> {
+    let sql = sql::HISTORY_PAGE.replace("FROM events", &format!("FROM {table}"));
+    let sql = if query.backwards { sql.replace(" ASC", " DESC") } else { sql };
+    let after = query.after.map_or((-1, -1, -1), store::id);
+    let before = query.before.map_or((i64::MAX, 0, 0), store::id);
+    let page = statement(AssertSqlSafe(sql))
+        .bind(after.0)
+        .bind(after.1)
+        .bind(after.2)
+        .bind(before.0)
+        .bind(before.1)
+        // A gap row is shown with the first event of its entry.
+        .bind(if before.2 == 0 { -1 } else { before.2 })
+        .bind(store::text(&query.project))
+        .bind(&query.runner)
+        .bind(store::text(&query.actor))
+        .bind(fitting(&query.types))
+        .bind(query.audited)
+        .bind(&query.verbs)
+        .bind(store::ms(query.since_ms))
+        .bind(store::ms(query.until_ms))
+        .bind((query.limit + SPARE_ROWS) as i64);
+    let found = database.rows(page).await?.iter().map(found).collect::<Result<Vec<_>, _>>()?;
+    let stopped = found.get(query.limit + SPARE_ROWS - 1).map(|last| last.id);
+    Ok(Page { found, stopped })
+}
+
+fn found(row: &PgRow) -> Result<Found, sqlx::Error> {
+    let text = |column: usize| row.try_get::<Option<String>, _>(column).map(Option::unwrap_or_default);
+    let (id, host) = (store::event_id(row)?, text(10)?);
+    let shown = v1::Event {
+        id: Some(id::event_id(id)),
+        time_unix_ms: row.try_get(3)?,
+        r#type: text(4)?,
+        actor: text(5)?,
+        project: text(6)?,
+        runner: text(7)?,
+        epoch: text(8)?.parse().ok().map(id::epoch),
+        host: if host.is_empty() { text(9)? } else { host },
+        reason: text(11)?,
+        abandoned: row.try_get(17)?,
+        runner_name: text(18)?,
+    };
+    let request = [text(12)?, text(13)?, text(14)?];
+    Ok(Found { id, link: store::link(row, 15)?, shown, request, recorded: verify::event_of(row, id)? })
+}
+
+fn in_log(raft: &Handle, query: &Query) -> Result<Page, EventError> {
+    let too_old = |state: &State| {
+        state
+            .segments()
+            .take_while(|segment| segment.newest.0 < query.since_ms)
+            .last()
+            .map(|segment| segment.last)
+    };
+    let after = query.after.max(raft.read(too_old)).unwrap_or_default();
+    let before = query.before.unwrap_or_else(|| fork::end_of(u64::MAX));
+    let (began, mut found) = (Instant::now(), Vec::new());
+    let mut at = if query.backwards { before } else { after };
+    while began.elapsed() < SCAN_FOR {
+        let read = match query.backwards {
+            true => raft.events_upto(at.previous(), EVENTS_READ_MAX),
+            false => raft.events_after(Some(at), EVENTS_READ_MAX),
+        };
+        let mut events = match read {
+            // What is older than what is kept is not there, and the page begins with what is.
+            Err(EventError::Trimmed { .. }) => raft.events_after(None, EVENTS_READ_MAX)?,
+            read => read?,
+        };
+        events.retain(|event| after < event.id && event.id < before);
+        let Some(last) = events.last() else { return Ok(Page { found, stopped: None }) };
+        at = last.id;
+        found.extend(events.into_iter().filter(|event| query.fits(event)).map(Found::from));
+        if found.len() > query.limit {
+            break;
+        }
+    }
+    Ok(Page { found, stopped: Some(at) })
+}
