@@ -10,7 +10,7 @@ build=(g++:g++ make:make ccache:ccache)
 agents=(git:git npm:npm unshare:util-linux)
 # tmux, vim and top are what the attach tests run; runuser drops privileges; systemd-analyze checks the units,
 # systemd-nspawn boots a host.
-test=(git-lfs:git-lfs venv:python3-venv tmux:tmux vim:vim-tiny top:procps ip:iproute2 runuser:util-linux systemd-analyze:systemd systemd-nspawn:systemd-container)
+test=(curl:curl git-lfs:git-lfs venv:python3-venv tmux:tmux vim:vim-tiny top:procps ip:iproute2 runuser:util-linux systemd-analyze:systemd systemd-nspawn:systemd-container)
 # The servers of history: their programs only, run in private directories. Debian also starts a server of each; nobody here
 # uses those.
 history=(initdb:postgresql rabbitmq-server:rabbitmq-server)

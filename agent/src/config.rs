@@ -29,6 +29,7 @@ pub struct AgentSection {
     pub retain_bytes: u64,
     /// Between two checkpoints within a turn.
     pub checkpoint_seconds: u32,
+    pub model_proxy: ModelProxy,
 }
 
 impl Default for AgentSection {
@@ -40,6 +41,15 @@ impl Default for AgentSection {
             retain_runners: 10_000,
             retain_bytes: 10 * 1024 * 1024 * 1024,
             checkpoint_seconds: 30,
+            model_proxy: ModelProxy::On,
         }
     }
+}
+
+/// Without the proxy runners have the API keys themselves, and their usage is estimated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ModelProxy {
+    On,
+    Off,
 }

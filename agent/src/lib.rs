@@ -39,5 +39,5 @@ pub mod supervisor;
 mod systemd;
 mod trust;
 
-pub use config::{AgentConfig, AgentSection};
+pub use config::{AgentConfig, AgentSection, ModelProxy};
 pub use program::main;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use stratavore_agent::sessions::inside;
+use stratavore_agent::sessions::{inside, proxy};
 
 fn main() -> ExitCode {
     // Before anything else: a shim has no runtime, no log, no argument parser, and one thread.
@@ -15,6 +15,9 @@ fn main() -> ExitCode {
     }
     if command == inside::SESSION {
         return inside::session();
+    }
+    if command == proxy::ARGUMENT {
+        return proxy::main();
     }
     if command == inside::EXEC {
         return inside::exec();

@@ -21,6 +21,7 @@ pub mod release;
 pub mod services;
 pub mod sessions;
 pub mod spawned;
+pub mod spending;
 pub mod survival;
 pub mod swarm;
 pub mod terminal;

@@ -12,7 +12,7 @@ use cargo_metadata::{Metadata, MetadataCommand, Node, PackageId};
 const PREFIX: &str = "stratavore-";
 
 /// Who may know whom, exactly, in its tests too. Nothing knows the last two, which check the others.
-const EDGES: [(&str, &[&str]); 19] = [
+const EDGES: [(&str, &[&str]); 20] = [
     ("model", &[]),
     ("proto", &[]),
     ("certs", &[]),
@@ -23,12 +23,13 @@ const EDGES: [(&str, &[&str]); 19] = [
     ("store", &[]),
     ("journal", &["checkpoint", "proto"]),
     ("stub", &["adapter"]),
+    ("proxy", &["proto", "settings"]),
     ("join", &["certs", "proto", "settings"]),
     ("servers", &["settings"]),
     ("scheduler", &["model"]),
     ("raft", &["model", "proto"]),
     ("node", &["certs", "join", "journal", "model", "proto", "raft", "scheduler", "settings", "store"]),
-    ("agent", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "screen", "settings"]),
+    ("agent", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "proxy", "screen", "settings"]),
     ("cli", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "screen", "servers", "settings"]),
     ("chaos", &["certs", "checkpoint", "join", "proto", "screen", "servers", "settings", "stub"]),
     ("sim", &["agent", "certs", "cli", "model", "node", "proto", "raft", "scheduler", "screen", "settings"]),

@@ -91,6 +91,7 @@ agent:
   retain_runners: 10000
   retain_bytes: 10737418240
   checkpoint_seconds: 30    # of a session within a turn
+  model_proxy: on           # off: runners have the API keys themselves, and usage is estimated
 
 # Both.
 log:

@@ -113,6 +113,17 @@ kinds! {
     SessionStored = "session.stored",
     SessionAdopted = "session.adopted",
     SessionDeleted = "session.deleted",
+    /// A request of it waits for a budget.
+    SessionParked = "session.parked",
+    BudgetSet = "budget.set",
+    BudgetWarned = "budget.warned",
+    BudgetExhausted = "budget.exhausted",
+    /// It has stopped a runner that no proxy holds back.
+    BudgetEnforced = "budget.enforced",
+    /// By a new period, or by a person.
+    BudgetRenewed = "budget.renewed",
+    BudgetRemoved = "budget.removed",
+    PricesSet = "prices.set",
 }
 
 impl fmt::Display for EventKind {

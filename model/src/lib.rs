@@ -42,6 +42,7 @@ mod row;
 pub mod runner;
 pub mod secret;
 pub mod session;
+pub mod spending;
 mod state;
 mod time;
 pub mod token;

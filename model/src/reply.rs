@@ -89,6 +89,8 @@ codes! {
     SessionNotFound = "session_not_found",
     SessionOwned = "session_owned",
     SecretNotFound = "secret_not_found",
+    BudgetNotFound = "budget_not_found",
+    BudgetExhausted = "budget_exhausted",
     HostRefused = "host_refused",
 }
 

@@ -16,6 +16,7 @@ use crate::project::ProjectRecord;
 use crate::runner::RunnerRecord;
 use crate::secret::SecretRecord;
 use crate::session::SessionRecord;
+use crate::spending::Spending;
 use crate::token::TokenRecord;
 
 /// The tables of replicated state. The numbers are stored: append only, never renumber.
@@ -36,11 +37,12 @@ pub enum Table {
     History = 12,
     Session = 13,
     Secret = 14,
+    Spending = 15,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -55,6 +57,7 @@ impl Table {
         Self::History,
         Self::Session,
         Self::Secret,
+        Self::Spending,
     ];
 
     /// The stored number.
@@ -89,6 +92,7 @@ pub enum RowKey {
     Session(Uuid),
     /// By holder and name.
     Secret(String, String),
+    Spending(String),
 }
 
 impl RowKey {
@@ -110,6 +114,7 @@ impl RowKey {
             Self::History => Table::History,
             Self::Session(_) => Table::Session,
             Self::Secret(..) => Table::Secret,
+            Self::Spending(_) => Table::Spending,
         }
     }
 
@@ -123,6 +128,7 @@ impl RowKey {
             Self::Host(id) => id.as_str().as_bytes().to_vec(),
             Self::Session(id) => id.as_bytes().to_vec(),
             Self::Secret(holder, name) => format!("{holder}\0{name}").into_bytes(),
+            Self::Spending(key) => key.as_bytes().to_vec(),
             Self::Key(spki) => spki.to_vec(),
             Self::Token(id) => id.as_str().as_bytes().to_vec(),
             Self::Project(name) => name.as_str().as_bytes().to_vec(),
@@ -157,6 +163,7 @@ pub enum Row {
     History(Arc<HistoryRecord>),
     Session(Arc<SessionRecord>),
     Secret(Arc<SecretRecord>),
+    Spending(Arc<Spending>),
 }
 
 impl Row {
@@ -178,6 +185,7 @@ impl Row {
             Self::History(_) => RowKey::History,
             Self::Session(session) => RowKey::Session(session.id),
             Self::Secret(secret) => RowKey::Secret(secret.holder.clone(), secret.name.clone()),
+            Self::Spending(row) => RowKey::Spending(row.key()),
         }
     }
 

@@ -85,7 +85,7 @@ pub struct Joint {
 /// What its host last said of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Summary {
-    /// starting, working, waiting, idle, throttled or failed; empty where the program does not tell.
+    /// starting, working, waiting, idle, throttled, parked or failed; empty where the program does not tell.
     pub activity: String,
     /// What it waits for, or the error.
     pub detail: String,
@@ -168,7 +168,7 @@ pub struct SessionRecord {
 }
 
 /// Every word that [`SessionRecord::shown_state`] gives.
-pub const STATES: [&str; 11] = [
+pub const STATES: [&str; 12] = [
     "pending",
     "starting",
     "running",
@@ -176,6 +176,7 @@ pub const STATES: [&str; 11] = [
     "waiting",
     "idle",
     "throttled",
+    "parked",
     "lost",
     "failed",
     "storing",
@@ -231,7 +232,7 @@ impl SessionRecord {
         } else if owner.epoch != self.joint.map(|joint| joint.epoch) {
             "starting"
         } else {
-            let told = ["starting", "working", "waiting", "idle", "throttled", "failed"];
+            let told = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];
             told.into_iter().find(|word| *word == self.summary.activity).unwrap_or("running")
         }
     }

@@ -34,6 +34,7 @@ pub mod program;
 mod propose;
 pub mod server;
 mod sessions;
+mod spending;
 
 pub use address::Advertise;
 pub use program::main;

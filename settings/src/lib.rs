@@ -8,7 +8,7 @@ pub mod context;
 pub mod dirs;
 mod error;
 pub mod failure;
-mod file;
+pub mod file;
 mod loaded;
 pub mod log;
 mod sections;

@@ -23,6 +23,11 @@ pub(crate) trait Adapter {
 
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch>;
 
+    /// Whether its settings choose another way to the model than the environment. `has_url`: that has named an endpoint.
+    fn has_own_route(&self, _start: &Start, _host: &Host, _has_url: bool) -> bool {
+        false
+    }
+
     /// Completes a plan with what needs more than files.
     fn prepare(&self, _start: &Start, _host: &Host, _launch: &mut Launch) -> Result<()> {
         Ok(())

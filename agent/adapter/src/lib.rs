@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use conversation::Conversation;
 pub use home::{Home, HomeFile};
 pub use reader::{Reader, Summary};
-pub use run::{Start, run};
+pub use run::{Start, has_own_route, run};
 pub use said::Said;
 pub use status::{Activity, Status, forget_state};
 

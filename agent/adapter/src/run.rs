@@ -47,6 +47,12 @@ pub fn run(start: &Start) -> Result<ExitCode> {
     })
 }
 
+/// Whether the program's settings choose their own way to the model, which a proxy must not replace. `has_url`: the person
+/// has named an endpoint in the environment, which goes before theirs.
+pub fn has_own_route(start: &Start, has_url: bool) -> bool {
+    start.kind.adapter().has_own_route(start, &look(start), has_url)
+}
+
 fn turns(mut start: Start) -> Result<u8> {
     let no_command = || Error::Invalid("there is no command to run. Name one after `--`".into());
     let program = start.command.first().ok_or_else(no_command)?.clone();

@@ -119,3 +119,8 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// Whether the runner of `dir` has a living shim that writes into another directory.
+pub(crate) fn lives_elsewhere(dir: &Path) -> bool {
+    shims().iter().any(|(_, _, home)| home.file_name() == dir.file_name() && !is_same(home, dir))
+}

@@ -23,6 +23,7 @@ pub use attach::Attachment;
 pub use client::{Client, ClientError};
 pub(crate) use environment::{base_environment, search_path};
 pub use gone::Gone;
+pub(crate) use home::lives_elsewhere;
 pub use host::{FencePreference, Host};
 pub use launch::{Launcher, StartError, StartSpec};
 pub use logs::read_logs;

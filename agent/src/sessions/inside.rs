@@ -34,10 +34,31 @@ pub(super) fn command(place: &Place, epoch: u64) -> Vec<String> {
 #[must_use]
 pub fn session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
-    awaited(&path).and_then(run).unwrap_or_else(|why| {
+    let plan = match std::env::args_os().nth(3) {
+        None => awaited(&path).and_then(|plan| routed(plan, &path)),
+        Some(_) => place::read(&path).ok_or_else(|| format!("{} cannot be read", path.display())),
+    };
+    plan.and_then(run).unwrap_or_else(|why| {
         tell(&format!("error: the session cannot start\ncause: {}\n", why.replace("; next: ", "\nnext: ")));
         NOT_STARTED.into()
     })
+}
+
+/// Begins again with another environment if the program cannot use the model proxy.
+fn routed(plan: Plan, path: &Path) -> Result<Plan, String> {
+    let Some(env) = super::proxy::bypass(&plan) else { return Ok(plan) };
+    tell(
+        "stratavore: the program's settings name their own endpoint or network, so it has its key itself and its usage is \
+         estimated; set those variables with `stratavore secrets set` instead\n",
+    );
+    Err(Command::new(OWN_PROGRAM)
+        .arg(SESSION)
+        .arg(path)
+        .arg("direct")
+        .env_clear()
+        .envs(env)
+        .exec()
+        .to_string())
 }
 
 fn awaited(path: &Path) -> Result<Plan, String> {

@@ -9,9 +9,11 @@ mod gateway;
 pub mod inside;
 mod journal;
 mod memory;
+mod meter;
 mod notes;
 mod place;
 mod prepare;
+pub mod proxy;
 mod stay;
 mod tend;
 
@@ -28,6 +30,7 @@ use tracing::warn;
 
 pub(crate) use gateway::Error;
 use gateway::Gateway;
+use meter::Meter;
 use notes::Notes;
 use place::{Place, Plan};
 use stay::Stay;
@@ -54,6 +57,7 @@ pub(crate) struct Sessions {
     config: AgentSection,
     link: watch::Sender<Option<quinn::Connection>>,
     notes: Notes,
+    meter: Meter,
     /// Whoever works on a session's directory holds its lock, a stay for all its life. Projects have one, too.
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Stays whose program runs, by session.
@@ -70,6 +74,7 @@ impl Sessions {
     /// Takes up the stays that the last agent has left.
     pub(crate) fn start(registry: Arc<Registry>, config: AgentSection, features: Vec<String>) -> Arc<Self> {
         let sessions = Arc::new(Self {
+            meter: Meter::new(stratavore_proxy::Dir(registry.dir().root().join(proxy::DIRECTORY))),
             registry,
             config,
             link: watch::Sender::new(None),
@@ -87,6 +92,7 @@ impl Sessions {
                 sessions.stays.spawn(stay::live(Arc::clone(&sessions), place.clone(), plan));
             }
         }
+        tokio::spawn(meter::run(Arc::clone(&sessions)));
         tokio::spawn(notes::send(Arc::clone(&sessions)));
         tokio::spawn(tend::run(Arc::clone(&sessions), features));
         sessions
@@ -107,12 +113,23 @@ impl Sessions {
         let place = Place::of(self.registry.dir(), &spec.id)?;
         let epoch = names::number(key.epoch().into());
         let (port, is_new) = self.port(key, &spec.id)?;
+        let (mut plan, mut env, own) =
+            (Plan::new(key, epoch, start, spec, port), start.env.clone(), Arc::clone(self));
+        let give_up = |_: &Error| {
+            if is_new {
+                locked(&self.ports).remove(&key.to_string());
+            }
+        };
+        if plan.start.kind != stratavore_adapter::Kind::Command {
+            (env, plan) = blocking(move || Ok((proxy::environment(&own, &mut plan, env)?, plan)))
+                .await
+                .inspect_err(give_up)?;
+            start.env = env;
+            self.meter.wake.notify_one();
+        }
         if is_new {
             let _no_removal = self.beginning.read().await;
-            let plan = Plan::new(key, epoch, start, spec, port);
-            place.save(&plan).await.inspect_err(|_| {
-                locked(&self.ports).remove(&plan.runner);
-            })?;
+            place.save(&plan).await.inspect_err(give_up)?;
             self.stays.spawn(stay::live(Arc::clone(self), place.clone(), plan));
         }
         start.env.splice(0..0, variables(&spec.id, port));

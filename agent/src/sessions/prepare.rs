@@ -51,6 +51,8 @@ pub(super) async fn prepare(
     if !has_checkpoint && let Err(error) = stay.checkpoint(Why::Start).await {
         gateway.voice.say(&format!("the files are not stored, so they exist on this host only: {error}"));
     }
+    stay.journal(|stay, _| stay.estimate(true)).await?;
+    gateway.abandon.run_until_cancelled(sessions.meter.flush(&plan.runner)).await.ok_or(Error::Abandoned)?;
     Ok(Plan { ready: true, ..plan })
 }
 

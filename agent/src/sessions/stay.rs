@@ -53,6 +53,8 @@ pub(super) struct Seen {
     pub(super) busy: Option<bool>,
     /// The turn of the last checkpoint that the store keeps.
     kept_turn: u32,
+    /// The turn up to which the meter has the tokens of the transcripts.
+    metered_turn: u32,
 }
 
 /// From the order to start until the end is stored.
@@ -236,15 +238,32 @@ impl Stay {
             let undisturbed = state(&stay.sessions, &stay.plan) == Some(RunnerState::Running);
             let mut seen = locked(&stay.seen);
             seen.take(journal);
+            let held = stay
+                .sessions
+                .meter
+                .held(&stay.plan.runner, seen.summary.until_ms)
+                .filter(|_| word != "waiting");
+            let (word, detail, until_ms) = held.unwrap_or((word, detail, until_ms));
             if undisturbed && !word.is_empty() {
-                seen.busy = Some(matches!(word, "working" | "waiting" | "throttled"));
+                seen.busy = Some(matches!(word, "working" | "waiting" | "throttled" | "parked"));
             }
             let summary = &mut seen.summary;
             (summary.activity, summary.detail, summary.until_ms) =
                 (word.into(), without(&stay.secrets, detail), until_ms);
-            followed
+            drop(seen);
+            followed.and_then(|()| stay.estimate(false))
         })
         .await
+    }
+
+    /// Gives the meter the tokens of the transcripts when a turn has ended, or `now`.
+    pub(super) fn estimate(&self, now: bool) -> std::io::Result<()> {
+        let Seen { summary, metered_turn, .. } = locked(&self.seen).clone();
+        if now || summary.turns != metered_turn {
+            self.sessions.meter.estimate(&self.plan.runner, &summary)?;
+            locked(&self.seen).metered_turn = summary.turns;
+        }
+        Ok(())
     }
 
     async fn looking(self: &Arc<Self>, over: &CancellationToken) {
@@ -348,6 +367,7 @@ impl Stay {
     async fn end(self: &Arc<Self>) -> Result<bool, Error> {
         self.look().await?;
         self.journal(|stay, journal| {
+            stay.estimate(true)?;
             let dir = stay.plan.runner.parse().map(|key| stay.sessions.registry.dir().runner(&key));
             let exit = dir.ok().and_then(|dir| exit::read(&dir).ok()??.observation?.exit);
             let failure = exit.as_ref().and_then(failure);
@@ -371,6 +391,7 @@ impl Stay {
         let stored = lines.and(self.checkpoint(Why::End).await).and(self.share_memory().await);
         let is_stored = stored.is_ok();
         self.report(stored);
+        self.sessions.meter.flush(&self.plan.runner).await;
         locked(&self.seen).summary.closed = true;
         self.tell().await;
         Ok(is_stored)

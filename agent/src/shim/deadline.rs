@@ -28,7 +28,7 @@ const FILE_BYTES: usize = 32;
 pub(super) struct Deadline {
     countdown: Countdown,
     timer: KillTimer,
-    /// Tells an agent that finds the shim dead what killed it. Nothing is decided by it.
+    /// Tells an agent that finds the shim dead what killed it, and the model proxy when to stop sending (S8).
     path: PathBuf,
     file: Option<File>,
 }

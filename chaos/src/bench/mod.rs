@@ -13,6 +13,7 @@ pub mod launch;
 pub mod memory;
 pub mod output;
 pub mod placed;
+pub mod proxy;
 pub mod reads;
 pub mod rehome;
 pub mod samples;
@@ -77,7 +78,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; those of a cluster of three nodes behind those of one.
-pub const ALL: [Benchmark; 25] = [
+pub const ALL: [Benchmark; 26] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -92,6 +93,7 @@ pub const ALL: [Benchmark; 25] = [
     Benchmark { name: "history-relay", run: history::relay },
     Benchmark { name: "search", run: |_| sessions::search() },
     Benchmark { name: "sessions", run: |_| sessions::conversation() },
+    Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
     Benchmark { name: "durable", run: durable::writes },

@@ -52,6 +52,7 @@ pub(crate) fn refuse(stream: &TcpStream, status: u16, after: Option<u64>) -> io:
     };
     let body =
         json!({"type": "error", "error": {"type": kind, "message": format!("The stub answers {status}.")}});
-    let after = after.map(|seconds| format!("\r\nretry-after: {seconds}")).unwrap_or_default();
+    let window = "anthropic-ratelimit-requests-limit: 50\r\nanthropic-ratelimit-requests-remaining: 0";
+    let after = after.map(|seconds| format!("\r\n{window}\r\nretry-after: {seconds}")).unwrap_or_default();
     write(stream, status, &format!("content-type: application/json{after}"), &body.to_string())
 }

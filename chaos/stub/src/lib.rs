@@ -3,6 +3,7 @@
 //! docs/agents.md has the steps of a script.
 
 mod conversation;
+mod fault;
 mod http;
 mod script;
 mod wire;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use conversation::Conversation;
+pub use fault::Fault;
 use wire::Api;
 
 /// A request, kept when it arrived: before any `wait`. One that is refused has no tokens.
@@ -46,6 +48,7 @@ struct Shared {
     requests: Mutex<Vec<Request>>,
     log: Option<File>,
     ended: AtomicBool,
+    fault: Mutex<Option<Fault>>,
 }
 
 /// The directory with `claude`, `codex` and `opencode`, as deploy/agents.sh installs them.
@@ -81,6 +84,11 @@ impl Stub {
 
     pub fn requests(&self) -> Vec<Request> {
         self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// From now on, whatever the scripts say.
+    pub fn set_fault(&self, fault: Option<Fault>) {
+        *self.shared.fault() = fault;
     }
 
     /// What points all three programs at this stub and keeps them off the network. It has no keys.
@@ -142,7 +150,9 @@ impl Shared {
             self.keep(request)?;
             return http::refuse(stream, if api.is_some() { 400 } else { 404 }, None);
         };
-        let answer = script::answer(&Conversation::of(&body));
+        let mut answer = script::answer(&Conversation::of(&body));
+        let fault = self.next_fault();
+        answer.refusal = fault.as_ref().and_then(|fault| fault.refusal(&request)).or(answer.refusal);
         if answer.refusal.is_none() {
             let called = answer.call.as_ref().map_or(0, |call| call.input.to_string().len());
             request.input_tokens = tokens(request.body.len());
@@ -151,13 +161,17 @@ impl Shared {
         let (input, output) = (request.input_tokens, request.output_tokens);
         // A conversation may meet several stubs, and its ids must not repeat.
         let time = request.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-        let id = format!("{time:x}{:x}", self.keep(request)?);
+        let is_cut = matches!(fault, Some(Fault::Break | Fault::Stall)) && body["stream"] == true;
+        let number = self.keep(Request { output_tokens: if is_cut { 0 } else { output }, ..request })?;
+        let id = format!("{time:x}{number:x}");
         std::thread::sleep(answer.wait);
         if let Some((status, after)) = answer.refusal {
             return http::refuse(stream, status, after);
         }
         let (whole, events) = wire::Reply { id, request: &body, answer, input, output }.written_for(api);
-        if body["stream"] == true {
+        if is_cut {
+            self.cut(stream, &events, fault == Some(Fault::Stall), (number, output))
+        } else if body["stream"] == true {
             http::write(stream, 200, "content-type: text/event-stream", &events)
         } else {
             http::write(stream, 200, "content-type: application/json", &whole.to_string())

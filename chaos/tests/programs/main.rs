@@ -7,6 +7,7 @@ mod attach_observer;
 mod attach_screen;
 mod attach_terminal;
 mod bad_input;
+mod budgets;
 mod changed_ca;
 mod cli_contract;
 mod clocks;

@@ -9,12 +9,19 @@ use clap::{ArgMatches, Args, ValueEnum};
 
 use super::value;
 
-/// How results are printed. Values without a text of their own keep the help of every command to one line an option.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+/// How results are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
-    #[default]
     Table,
     Json,
+}
+
+/// What `-o` takes. Values without a text of their own keep the help of every command to one line an option.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    Table,
+    Json,
+    Csv,
 }
 
 /// What was typed; [`crate::context`] says what it means.
@@ -28,9 +35,9 @@ pub(crate) struct Globals {
     /// A context by name, or a context file (when it holds a `/` or ends in .yaml).
     #[arg(long, global = true, env = "STRATAVORE_CONTEXT", value_name = "NAME|FILE", hide_env_values = true)]
     pub(crate) context: Option<String>,
-    /// For people, or as one JSON value (events: one object per line).
+    /// For people, or as one JSON value (events: one object per line); csv is for `tokens`.
     #[arg(short = 'o', long, global = true, env = "STRATAVORE_OUTPUT", value_enum, hide_env_values = true)]
-    pub(crate) output: Option<Output>,
+    pub(crate) output: Option<Format>,
     /// Give up after this long, with exit code 8.
     #[arg(long, global = true, value_name = "DURATION", value_parser = value::duration)]
     pub(crate) timeout: Option<Duration>,
@@ -51,7 +58,11 @@ pub(crate) struct Globals {
 impl Globals {
     /// The output format, by default for people.
     pub(crate) fn output(&self) -> Output {
-        self.output.unwrap_or_default()
+        if self.output == Some(Format::Json) { Output::Json } else { Output::Table }
+    }
+
+    pub(crate) fn wants_csv(&self) -> bool {
+        self.output == Some(Format::Csv)
     }
 
     /// The same flags, but for another context and no other endpoints.

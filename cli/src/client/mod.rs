@@ -17,6 +17,7 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
 use stratavore_certs::tls::{self, Refusal};
 use stratavore_proto::v1::audit_service_client::AuditServiceClient;
+use stratavore_proto::v1::budget_service_client::BudgetServiceClient;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 use stratavore_proto::v1::event_service_client::EventServiceClient;
 use stratavore_proto::v1::history_service_client::HistoryServiceClient;
@@ -383,4 +384,5 @@ services! {
     audit: AuditServiceClient,
     sessions: SessionServiceClient,
     secrets: SecretServiceClient,
+    budgets: BudgetServiceClient,
 }

@@ -3,6 +3,7 @@
 mod again;
 mod attach;
 mod audit;
+mod budget;
 mod cluster;
 mod completion;
 mod context;
@@ -21,10 +22,12 @@ mod history;
 mod hosts;
 mod kill;
 mod launch;
+mod limits;
 mod login;
 mod logs;
 mod new;
 mod outfit;
+mod prices;
 mod projects;
 mod pull;
 mod quotas;
@@ -43,6 +46,7 @@ pub(crate) mod smart;
 mod snapshot;
 mod status;
 mod token;
+mod tokens;
 mod up;
 mod version;
 mod wait;
@@ -121,6 +125,14 @@ pub(crate) enum Command {
     Cp(cp::CpArgs),
     /// Logins that runners get as variables, on every host.
     Secrets(secrets::SecretsArgs),
+    /// Show and set how much sessions may spend.
+    Budget(budget::BudgetArgs),
+    /// The bill: tokens and dollars that sessions have spent.
+    Tokens(tokens::TokensArgs),
+    /// Show or replace the price list.
+    Prices(prices::PricesArgs),
+    /// Rate limits of the providers' accounts, and who uses them.
+    Limits,
     /// The cluster at a glance.
     Status(status::StatusArgs),
     /// Runners, live.
@@ -181,6 +193,11 @@ pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
             .cause("overriding quotas and budgets needs permissions, which arrive with a later release")
             .next("stratavore quotas set PROJECT max-runners N"));
     }
+    if app.globals.wants_csv() && !matches!(action, Action::Command(Command::Tokens(_))) {
+        return Err(Failure::usage("this command has no -o csv")
+            .cause("only `tokens` has")
+            .next("use -o json"));
+    }
     let result = match action {
         Action::Smart(smart) => Box::pin(smart::run(app, smart)).await,
         Action::Command(command) => one(app, command).await,
@@ -205,6 +222,10 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Forward(args) => Box::pin(forward::run(app, args)).await,
         Command::Cp(args) => Box::pin(cp::run(app, args)).await,
         Command::Secrets(args) => Box::pin(secrets::run(app, args)).await,
+        Command::Budget(args) => Box::pin(budget::run(app, args)).await,
+        Command::Tokens(args) => Box::pin(tokens::run(app, args)).await,
+        Command::Prices(args) => Box::pin(prices::run(app, args)).await,
+        Command::Limits => Box::pin(limits::run(app)).await,
         Command::Status(args) => status::run(app, args).await,
         Command::Logs(args) => Box::pin(logs::run(app, args)).await,
         Command::Kill(args) => Box::pin(kill::run(app, args)).await,

@@ -150,13 +150,13 @@ mod tests {
             "y",
         ]);
         assert_eq!(globals.cluster, ["a:1"]);
-        assert_eq!(globals.output, Some(Output::Json));
+        assert_eq!(globals.output(), Output::Json);
         assert_eq!(globals.timeout, Some(Duration::from_secs(5)));
         assert_eq!(args.launch.count, 2);
         assert_eq!(args.launch.command, ["x", "-o", "y"]);
         let (globals, _) =
             smart(&["-o", "json", "--timeout", "1s", "demo", "--timeout", "2s", "-o", "table"]);
-        assert_eq!((globals.output, globals.timeout), (Some(Output::Table), Some(Duration::from_secs(2))));
+        assert_eq!((globals.output(), globals.timeout), (Output::Table, Some(Duration::from_secs(2))));
     }
 
     #[test]
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn global_flags_trail_ordinary_commands_too() {
         let invocation = parsed(&["runners", "demo", "--all", "-o", "json"]).unwrap();
-        assert_eq!(invocation.globals.output, Some(Output::Json));
+        assert_eq!(invocation.globals.output(), Output::Json);
         assert!(matches!(invocation.action, Action::Command(Command::Runners(args)) if args.list.all));
     }
 

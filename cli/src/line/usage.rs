@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_wrong_value_names_the_possible_ones() {
         let text = rendered("runners -o yaml");
-        assert!(text.contains("cause: possible values: table, json\n"), "{text}");
+        assert!(text.contains("cause: possible values: table, json, csv\n"), "{text}");
     }
 
     #[test]

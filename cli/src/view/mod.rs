@@ -10,6 +10,7 @@ pub(crate) mod json;
 pub(crate) mod project;
 pub(crate) mod runner;
 pub(crate) mod session;
+pub(crate) mod spending;
 pub(crate) mod style;
 pub(crate) mod table;
 pub(crate) mod time;

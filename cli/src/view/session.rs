@@ -85,9 +85,10 @@ pub(crate) fn last(session: &Session) -> String {
 fn detail(session: &Session) -> String {
     let told = summary(session);
     match session.state.as_str() {
-        "waiting" | "failed" => told.detail,
+        "waiting" | "parked" | "failed" => told.detail,
         "throttled" if told.until_ms != 0 => {
-            format!("goes on in {}", time::until(told.until_ms.try_into().unwrap_or(0)))
+            let until = told.until_ms.try_into().unwrap_or(0);
+            format!("until {}, goes on in {}", time::rfc3339(until).unwrap_or_default(), time::until(until))
         }
         _ => String::new(),
     }
@@ -96,7 +97,7 @@ fn detail(session: &Session) -> String {
 fn state(session: &Session) -> Cell {
     let style = match session.state.as_str() {
         "working" | "running" => GOOD,
-        "waiting" | "throttled" | "pending" | "starting" => CARE,
+        "waiting" | "parked" | "throttled" | "pending" | "starting" => CARE,
         "failed" | "lost" => BAD,
         "idle" => PLAIN,
         _ => QUIET,

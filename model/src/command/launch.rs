@@ -92,6 +92,7 @@ impl Body for Launch {
         let project = known_project(tx.state(), &self.project)?.clone();
         self.check_ids(tx)?;
         let (spec, pinned) = self.complete_spec(tx, &project)?;
+        crate::spending::check_launch(tx, &self.project, &spec, self.no_queue)?;
         let names = self.names(tx, project)?;
         let admitted = self.admit(tx)?;
         let queued = self.why_queued(tx, &spec, pinned, admitted)?;

@@ -6,6 +6,7 @@ mod adopt_runner;
 mod adopt_session;
 mod assign;
 mod change_ca;
+mod charge_usage;
 mod confirm_reboot;
 mod cordon_host;
 mod create_project;
@@ -41,16 +42,21 @@ mod redeem_token;
 mod register_key;
 mod remove_host;
 mod remove_node;
+mod renew_budgets;
 mod report;
 mod reserve_node;
+mod reset_budget;
 mod reset_clock;
 mod restart;
 mod revoke_token;
+mod set_budget;
 mod set_maintenance;
 mod set_node_address;
+mod set_prices;
 mod set_quota;
 mod set_secret;
 mod trim;
+mod trim_spending;
 
 use serde::Serialize;
 
@@ -264,6 +270,12 @@ commands! {
     change_ca::ChangeCa,
     note_forgotten::NoteForgotten,
     set_secret::SetSecret,
+    charge_usage::ChargeUsage,
+    set_budget::SetBudget,
+    reset_budget::ResetBudget,
+    renew_budgets::RenewBudgets,
+    set_prices::SetPrices,
+    trim_spending::TrimSpending,
     open_store::OpenStore,
     join_session::JoinSession,
     note_sessions::NoteSessions,

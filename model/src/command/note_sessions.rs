@@ -70,6 +70,7 @@ impl NoteSessions {
             (now.turns > before.turns, EventKind::SessionTurnEnded),
             (became("waiting"), EventKind::SessionWaited),
             (became("failed"), EventKind::SessionFailed),
+            (became("parked"), EventKind::SessionParked),
             (now.closed && !before.closed, EventKind::SessionStored),
         ] {
             if happened {

@@ -25,6 +25,7 @@ use crate::row::Row;
 use crate::runner::{RunnerRecord, ShownState};
 use crate::secret::SecretRecord;
 use crate::session::SessionRecord;
+use crate::spending::Spending;
 use crate::time::Millis;
 use crate::token::TokenRecord;
 
@@ -48,6 +49,7 @@ pub struct State {
     history: Option<Arc<HistoryRecord>>,
     sessions: BTreeMap<Uuid, Arc<SessionRecord>>,
     secrets: BTreeMap<(String, String), Arc<SecretRecord>>,
+    spending: BTreeMap<String, Arc<Spending>>,
     index: Index,
     following: Following,
 }
@@ -86,6 +88,7 @@ impl State {
             .chain(self.history.iter().map(|row| Row::History(row.clone())))
             .chain(self.sessions.values().map(|row| Row::Session(row.clone())))
             .chain(self.secrets.values().map(|row| Row::Secret(row.clone())))
+            .chain(self.spending.values().map(|row| Row::Spending(row.clone())))
     }
 
     /// P24: a set hash over all rows, kept up to date with every entry. Equal states have equal digests.
@@ -379,6 +382,15 @@ impl State {
     pub fn secrets_of(&self, holder: String) -> impl Iterator<Item = &SecretRecord> {
         let from = self.secrets.range((holder.clone(), String::new())..);
         from.map(|(_, secret)| secret.as_ref()).take_while(move |secret| secret.holder == holder)
+    }
+
+    pub(crate) fn spending(&self, key: &str) -> Option<&Spending> {
+        self.spending.get(key).map(Arc::as_ref)
+    }
+
+    pub(crate) fn spending_below(&self, prefix: String) -> impl Iterator<Item = &Spending> {
+        let from = self.spending.range(prefix.clone()..);
+        from.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| row.as_ref())
     }
 
     /// A remembered request.

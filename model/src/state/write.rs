@@ -25,6 +25,7 @@ impl State {
             Row::Segment(row) => self.segments.insert(row.first, row).map(Row::Segment),
             Row::History(row) => self.history.replace(row).map(Row::History),
             Row::Session(row) => self.sessions.insert(row.id, row).map(Row::Session),
+            Row::Spending(row) => self.spending.insert(row.key(), row).map(Row::Spending),
             Row::Secret(row) => {
                 self.secrets.insert((row.holder.clone(), row.name.clone()), row).map(Row::Secret)
             }
@@ -52,6 +53,7 @@ impl State {
             RowKey::Segment(first) => self.segments.remove(first).map(Row::Segment),
             RowKey::History => self.history.take().map(Row::History),
             RowKey::Session(id) => self.sessions.remove(id).map(Row::Session),
+            RowKey::Spending(key) => self.spending.remove(key).map(Row::Spending),
             RowKey::Secret(holder, name) => {
                 self.secrets.remove(&(holder.clone(), name.clone())).map(Row::Secret)
             }
@@ -77,6 +79,7 @@ impl State {
             RowKey::Segment(first) => self.segments.get(first).copied().map(Row::Segment),
             RowKey::History => self.history.clone().map(Row::History),
             RowKey::Session(id) => self.sessions.get(id).cloned().map(Row::Session),
+            RowKey::Spending(key) => self.spending.get(key).cloned().map(Row::Spending),
             RowKey::Secret(holder, name) => {
                 self.secrets.get(&(holder.clone(), name.clone())).cloned().map(Row::Secret)
             }
@@ -118,6 +121,7 @@ impl State {
             | Row::Project(_)
             | Row::Session(_)
             | Row::Secret(_)
+            | Row::Spending(_)
             | Row::History(_) => {}
         }
     }

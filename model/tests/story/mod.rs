@@ -6,6 +6,7 @@
 mod ends;
 mod rest;
 mod sessions;
+mod spending;
 mod time;
 
 use stratavore_model::command::{

@@ -47,6 +47,7 @@ pub(super) fn life(lab: &mut Lab) {
         Command::NoteSessions(NoteSessions { host, notes: vec![SessionNote { session, epoch, summary }] }),
     )
     .unwrap();
+    super::spending::life(lab, host, session, epoch);
     lab.user(Command::MoveSession(MoveSession { session, host: "south".into() })).unwrap();
     let id = uuid::Uuid::max();
     lab.user(Command::AdoptSession(Box::new(AdoptSession {

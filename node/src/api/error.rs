@@ -242,6 +242,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::NodeNotFound
         | Reason::SessionNotFound
         | Reason::SecretNotFound
+        | Reason::BudgetNotFound
         | Reason::TokenUnknown => Kind::NotFound,
         Reason::ProjectExists | Reason::NameTaken | Reason::IdTaken | Reason::AlreadyInitialized => {
             Kind::AlreadyExists
@@ -250,6 +251,7 @@ const fn kind_of(reason: Reason) -> Kind {
             Kind::InvalidArgument
         }
         Reason::QuotaReached
+        | Reason::BudgetExhausted
         | Reason::NoCapacity
         | Reason::NoHost
         | Reason::HistoryBacklog

@@ -131,6 +131,7 @@ const fn name(table: Table) -> &'static str {
         Table::History => "history",
         Table::Session => "sessions",
         Table::Secret => "secrets",
+        Table::Spending => "spending",
     }
 }
 

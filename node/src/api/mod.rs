@@ -3,6 +3,7 @@
 
 mod audit;
 mod backup;
+mod budgets;
 pub(crate) mod caller;
 mod certificate;
 pub(crate) mod clock_reset;

@@ -11,4 +11,5 @@ pub(crate) mod identity;
 pub(crate) mod project;
 pub(crate) mod runner;
 pub(crate) mod session;
+pub(crate) mod spending;
 pub(crate) mod token;

@@ -228,11 +228,14 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
         *sessions.entry(session.shown_state(state)).or_default() += 1;
     }
     let sessions = sessions.into_iter().map(|(word, n)| (labels(&[("state", word)]), count(n)));
+    let tokens = crate::spending::bill::counters(state).into_iter();
+    let tokens = tokens.map(|((scope, name), n)| (labels(&[("name", name), ("scope", scope)]), float(n)));
     let events = state.event_totals();
     vec![
         gauge("stratavore_runners", "Runners by state.", by_state),
         gauge("stratavore_runners_by_project", "Live runners by project.", by_project),
         gauge("stratavore_sessions", "Sessions by state.", sessions),
+        total("stratavore_tokens_used_total", "Tokens that sessions were charged.", tokens),
         gauge("stratavore_host_up", "1 while the host is ready.", up),
         gauge(
             "stratavore_host_capacity",

@@ -2,6 +2,7 @@
 //! when this node begins to lead a term and dies with it; each proposal carries the term (P7).
 
 pub(crate) mod ahead;
+mod budgets;
 mod ca;
 pub(crate) mod judge;
 pub(crate) mod lease;
@@ -131,6 +132,7 @@ impl Leader {
         tasks.spawn_infallible(TaskKind::LeaderLoop, placement.run(stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, maintenance::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, ca::run(term.clone(), stop.clone()));
+        tasks.spawn_infallible(TaskKind::LeaderLoop, budgets::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
             Timers::new(term.clone(), self.history.clone()).run(stop.clone()),

@@ -117,6 +117,7 @@ impl Sessions {
                 }
                 answer.store = Some(self.call(request).await?);
             }
+            Some(Call::Usage(said)) => answer.usage = Some(Box::pin(self.charge(host, said)).await?),
             Some(Call::Notes(notes)) => {
                 let notes = notes.notes.into_iter().filter_map(note_of).collect();
                 self.propose(Actor::Host(host), Command::NoteSessions(NoteSessions { host, notes })).await?;

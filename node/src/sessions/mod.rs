@@ -6,6 +6,7 @@ pub(crate) mod found;
 mod joint;
 mod members;
 mod upkeep;
+mod usage;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -60,6 +60,12 @@ commands! {
     ChangeCa { lost_at: lost_at_index, ca_cert_der, ca_key_der }
     NoteForgotten { host, spki }
     SetSecret { project, name, value }
+    ChargeUsage { host, reports }
+    SetBudget { scope, period, unit, amount, action, time_zone, window }
+    ResetBudget { scope, period, unit, remove }
+    RenewBudgets { period, time_zone, window }
+    SetPrices { date, text }
+    TrimSpending { charges_kept }
     OpenStore {}
     JoinSession { session, epoch, after }
     NoteSessions { host, notes }

@@ -14,6 +14,7 @@ mod replay;
 #[cfg(test)]
 mod roundtrip;
 mod rows;
+mod spending;
 
 use bytes::Bytes;
 use prost::Message;

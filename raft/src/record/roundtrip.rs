@@ -2,6 +2,7 @@
 
 mod runner;
 mod session;
+mod spending;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -418,6 +419,7 @@ fn every_row_comes_back() {
     ];
     let mut rows = small_rows();
     rows.extend(session::rows());
+    rows.extend(spending::rows());
     rows.push(Row::from(host_row()));
     rows.push(Row::from(runner::full_row()));
     rows.push(Row::from(runner::plain_row()));

@@ -10,7 +10,10 @@ use super::fields::{Field, Stored, choice, message};
 choice!(
     Row as pb::row::Row,
     "table",
-    [Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session, Secret]
+    [
+        Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session,
+        Secret, Spending
+    ]
 );
 
 impl Stored for Row {

@@ -78,6 +78,10 @@ impl Adapter for Claude {
         adapter::mode(arguments.has("-p --print"), !arguments.words.is_empty(), chat, tty)
     }
 
+    fn has_own_route(&self, start: &Start, host: &Host, has_url: bool) -> bool {
+        plan::has_own_route(start, host, has_url)
+    }
+
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {
         plan::plan(start, host)
     }

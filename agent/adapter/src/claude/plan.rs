@@ -156,3 +156,30 @@ fn borrow_login(host: &Host, settings: &mut Value, state: &mut Value, launch: &m
         set(settings, &["env", name], value.clone());
     }
 }
+
+pub(super) fn has_own_route(start: &Start, host: &Host, has_url: bool) -> bool {
+    const URL: &str = "ANTHROPIC_BASE_URL";
+    const CERTIFICATE: &str = "CLAUDE_CODE_CLIENT_CERT";
+    let network =
+        ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NODE_EXTRA_CA_CERTS", CERTIFICATE];
+    let sets = |settings: &Value, name: &str| !settings["env"][name].is_null();
+    let own = GRAMMAR.parse(&start.command).take_value("--settings").unwrap_or_default();
+    let home = Claude
+        .facts()
+        .usual_home(host.env)
+        .filter(|_| LOGIN_VARIABLES.iter().all(|name| (host.env)(name).is_none()));
+    let borrowed = home.map(|home| object(host, &home.join("settings.json"))).filter(has_login);
+    let files = [
+        start.dir.join("settings.json"),
+        start.tree.join(".claude/settings.json"),
+        start.tree.join(".claude/settings.local.json"),
+        start.tree.join(&own),
+    ];
+    let managed = object(host, Path::new("/etc/claude-code/managed-settings.json"));
+    let all = files.iter().map(|path| object(host, path)).chain(json::parse(own.as_bytes())).chain(borrowed);
+    (host.env)(CERTIFICATE).is_some()
+        || sets(&managed, URL)
+        || all
+            .chain([managed])
+            .any(|it| (!has_url && sets(&it, URL)) || network.iter().any(|name| sets(&it, name)))
+}

@@ -78,6 +78,10 @@ impl Adapter for Codex {
         adapter::mode(arguments.calls(0, EXEC), !arguments.words.is_empty(), chat, tty)
     }
 
+    fn has_own_route(&self, start: &Start, host: &Host, has_url: bool) -> bool {
+        provider::has_own_route(start, host, has_url)
+    }
+
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {
         Ok(plan::plan(start, host))
     }

@@ -86,3 +86,17 @@ pub(super) fn local_options(name: &str, personal: &str) -> String {
         )
     }
 }
+
+pub(super) fn has_own_route(start: &Start, host: &Host, has_url: bool) -> bool {
+    let own = super::GRAMMAR.parse(&start.command);
+    let profile = own.options.iter().find(|it| matches!(it.name.as_str(), "-p" | "--profile"));
+    let profile = profile.and_then(|it| Some(format!("{}.config.toml", it.value.as_ref()?)));
+    let names_one = |file: &str| {
+        let text = (host.read)(&start.dir.join(file)).unwrap_or_default();
+        let word = |key| toml::word(&String::from_utf8_lossy(&text), key);
+        word("model_provider").is_some_and(|name| name != BUILT_IN) || word("openai_base_url").is_some()
+    };
+    own.has("--oss")
+        || own.typed().any(|word| word.contains("model_provider=") || word.contains("openai_base_url="))
+        || (!has_url && (names_one("config.toml") || profile.is_some_and(|file| names_one(&file))))
+}

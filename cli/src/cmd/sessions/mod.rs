@@ -34,7 +34,7 @@ struct Filter {
     /// Only of this project.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
-    /// Only these: pending, starting, running, working, waiting, idle, throttled, lost, failed, storing, resting, found.
+    /// Only these: pending, starting, running, working, waiting, idle, throttled, parked, lost, failed, storing, resting, found.
     #[arg(long, value_name = "STATE", value_delimiter = ',')]
     state: Vec<String>,
     /// Only those with a message that has all these words.

@@ -1,0 +1,186 @@
+//! Whether a request may leave now, and its slot in the ledger from then on.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use stratavore_proto::v1::{Price, RateLimit, Usage, UsageItem};
+
+use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS, Waiting};
+use crate::ledger::{Ledger, Position, Slot, Tally};
+use crate::usage::{Counter, Tokens, cost, price_of};
+use crate::{Dir, Route, boot_ms, locked, random, unix_ms};
+
+/// Models whose limits are remembered for one runner.
+const LIMITS_MAX: usize = 16;
+
+/// A runner as one process of the proxy knows it.
+#[derive(Debug)]
+pub(crate) struct Runner {
+    pub(crate) name: String,
+    pub(crate) route: Route,
+    pub(crate) path: PathBuf,
+    dir: Dir,
+    /// Locked on blocking threads only.
+    books: Mutex<(Option<Ledger>, Tally)>,
+    /// What the file `waiting` says.
+    shown: Mutex<Option<Waiting>>,
+}
+
+/// A request from its arrival until the provider has taken it.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    pub(crate) runner: Arc<Runner>,
+    pub(crate) number: u64,
+    pub(crate) item: UsageItem,
+    pub(crate) estimate: Tokens,
+    pub(crate) output_max: u64,
+}
+
+#[derive(Debug)]
+pub(crate) enum Verdict {
+    Go(Box<Entry>),
+    /// Until this time since the boot.
+    Throttled(u64),
+    Parked,
+    Refused(String),
+}
+
+impl Runner {
+    pub(crate) fn load(dir: &Dir, name: &str) -> Option<Self> {
+        Some(Self {
+            name: name.into(),
+            route: dir.route(name)?,
+            path: dir.of(name),
+            dir: dir.clone(),
+            books: Mutex::default(),
+            shown: Mutex::default(),
+        })
+    }
+
+    /// For the agent, and for the next process of the proxy.
+    pub(crate) fn note(&self, mut limit: RateLimit) -> io::Result<()> {
+        let (_lock, path) = (files::lock(&self.path)?, self.path.join(LIMITS));
+        let Limits { mut all } = files::read(&path)?;
+        if let Some(at) = all.iter().position(|it| it.account == limit.account && it.model == limit.model) {
+            limit.until_ms = limit.until_ms.max(all.remove(at).until_ms);
+        }
+        all.insert(0, limit);
+        all.truncate(LIMITS_MAX);
+        files::write(&path, &Limits { all })
+    }
+}
+
+impl Ticket {
+    /// `not_before`: a wait that this process knows of. Blocks.
+    pub(crate) fn admit(&self, not_before: u64) -> io::Result<Verdict> {
+        let Runner { path, dir, books, .. } = &*self.runner;
+        let (mut books, lock) = (locked(books), files::lock(path)?);
+        let (terms, limits): (Terms, Limits) =
+            (files::read(&path.join(TERMS))?, files::read(&path.join(LIMITS))?);
+        let waits = limits.all.iter().chain(&terms.given.waits);
+        let own = waits.filter(|it| it.account == self.item.account && it.model == self.item.model);
+        let (until_ms, now) = (own.map(|it| it.until_ms).fold(not_before, u64::max), boot_ms());
+        if now < until_ms {
+            self.show(Waiting { until_ms, ..Waiting::default() }, now)?;
+            return Ok(Verdict::Throttled(until_ms));
+        }
+        let price = price_of(&dir.prices(), &self.item.model);
+        let (usage, (ledger, tally)) = (self.estimate.priced(price), &mut *books);
+        if !terms.given.allowances.is_empty() {
+            tally.refresh(path, false)?;
+        }
+        let need = cost(&self.item, usage);
+        if !terms.covers(tally.taken(), need, now) {
+            if terms.given.stop && terms.ticket == self.number {
+                return Ok(Verdict::Refused(terms.given.refusal));
+            }
+            let parked = if terms.given.stop { String::new() } else { terms.given.refusal };
+            self.show(Waiting { need: Some(need), parked, ..Waiting::default() }, now)?;
+            return Ok(Verdict::Parked);
+        }
+        // A further request has to leave room for all of this answer, so only one of a session can overrun.
+        let most = cost(&self.item, Tokens { output: self.output_max, ..self.estimate }.priced(price));
+        let item = UsageItem { estimated: true, unpriced: price.is_none(), ..self.item.clone() };
+        let slot = Slot { item, usage, unix_ms: unix_ms(), running: Some(most) };
+        let ledger = match ledger {
+            Some(ledger) => ledger,
+            None => ledger.insert(Ledger::open(path, &format!("{:x}", u64::from_le_bytes(random()?)))?),
+        };
+        let entry = Entry { position: ledger.append(&slot)?, slot, price, counter: None };
+        self.hide();
+        drop((lock, books));
+        entry.position.sync()?;
+        Ok(Verdict::Go(Box::new(entry)))
+    }
+
+    /// One request of a runner is shown at a time. One that needs a grant goes first, since the agent has to act on it.
+    fn show(&self, waiting: Waiting, now: u64) -> io::Result<()> {
+        let (mut shown, mut new) = (locked(&self.runner.shown), Waiting { ticket: self.number, ..waiting });
+        if let Some(old) = &*shown {
+            new.written_ms = old.written_ms;
+            let is_behind = old.ticket != new.ticket && (old.need.is_some() || new.need.is_none());
+            if is_behind || (*old == new && now < old.written_ms + WAITING_RENEW_MS) {
+                return Ok(());
+            }
+        }
+        files::write(&self.runner.path.join(WAITING), shown.insert(Waiting { written_ms: now, ..new }))
+    }
+
+    fn hide(&self) {
+        let mut shown = locked(&self.runner.shown);
+        if shown.take_if(|shown| shown.ticket == self.number).is_some() {
+            std::fs::remove_file(self.runner.path.join(WAITING)).ok();
+        }
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.hide();
+    }
+}
+
+/// A request in the ledger. It ends, with what is known by then, when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) position: Position,
+    slot: Slot,
+    price: Option<Price>,
+    /// None while the provider has nothing to charge.
+    pub(crate) counter: Option<Counter>,
+}
+
+impl Entry {
+    /// The next piece of the answer, or its end; whether the count is final.
+    pub(crate) fn follow(&mut self, chunk: Option<&[u8]>) -> bool {
+        let Some(counter) = &mut self.counter else { return true };
+        let before = counter.said;
+        match chunk {
+            Some(chunk) => counter.push(chunk),
+            None => counter.flush(),
+        }
+        let is_over = counter.is_over || chunk.is_none();
+        // Better than the estimate, if this process is killed.
+        if counter.said != before && !is_over {
+            self.write();
+        }
+        is_over
+    }
+
+    fn write(&mut self) {
+        (self.slot.usage, self.slot.item.estimated) = match self.counter.as_ref().map(Counter::count) {
+            Some((tokens, estimated)) => (tokens.priced(self.price), estimated),
+            None => (Usage::default(), false),
+        };
+        // The estimate stays then, and the answer is paid for in any case.
+        self.position.write(&self.slot).ok();
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.slot.running = None;
+        self.write();
+    }
+}

@@ -1,0 +1,133 @@
+//! The files between agent and proxy. They are protobuf, since two releases meet in them during an upgrade.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+use stratavore_proto::v1::{Cost, PriceList, RateLimit, SpendingTerms};
+
+use crate::{Route, boot_ms};
+
+pub(crate) const ROUTE: &str = "route";
+pub(crate) const TERMS: &str = "terms";
+pub(crate) const WAITING: &str = "waiting";
+pub(crate) const LIMITS: &str = "limits";
+/// A proxy repeats this often that a request waits; what one that was killed has left is soon ignored.
+pub(crate) const WAITING_RENEW_MS: u64 = 3000;
+
+/// The proxy's directory.
+#[derive(Debug, Clone)]
+pub struct Dir(pub PathBuf);
+
+impl Dir {
+    pub(crate) fn of(&self, runner: &str) -> PathBuf {
+        self.0.join("routes").join(runner)
+    }
+
+    /// Those whose last report has not been taken.
+    pub fn runners(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.0.join("routes")).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    }
+
+    pub fn route(&self, runner: &str) -> Option<Route> {
+        read(&self.of(runner).join(ROUTE)).ok().filter(|route: &Route| !route.secret.is_empty())
+    }
+
+    pub fn save(&self, runner: &str, route: &Route) -> io::Result<()> {
+        stratavore_settings::write::replace_private(&self.of(runner).join(ROUTE), &route.encode_to_vec())?;
+        File::open(self.0.join("routes"))?.sync_all()
+    }
+
+    pub fn prices(&self) -> PriceList {
+        read(&self.0.join("prices")).unwrap_or_default()
+    }
+
+    pub fn set_prices(&self, prices: &PriceList) -> io::Result<()> {
+        write(&self.0.join("prices"), prices)
+    }
+
+    pub fn waiting(&self, runner: &str) -> Option<Waiting> {
+        waiting(&self.of(runner))
+    }
+}
+
+/// What the cluster last allowed a runner. Without the file nothing holds it back.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Terms {
+    #[prost(message, required, tag = "1")]
+    pub(crate) given: SpendingTerms,
+    /// The grants are on their way back to the cluster.
+    #[prost(bool, tag = "2")]
+    pub(crate) returned: bool,
+    /// The request that a refusal is for.
+    #[prost(uint64, tag = "3")]
+    pub(crate) ticket: u64,
+}
+
+impl Terms {
+    /// S10.
+    pub(crate) fn covers(&self, taken: Cost, need: Cost, now: u64) -> bool {
+        self.given.allowances.iter().all(|allowance| {
+            let [taken, need] =
+                [taken, need].map(|cost| if allowance.usd { cost.micro_usd } else { cost.tokens });
+            need == 0
+                || (!self.returned
+                    && now < allowance.until_ms
+                    && taken.saturating_add(need) <= allowance.amount)
+        })
+    }
+}
+
+/// A request that waits.
+#[derive(Clone, PartialEq, Message)]
+pub struct Waiting {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ticket: u64,
+    /// Of a budget.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) need: Option<Cost>,
+    /// Why the cluster has refused that.
+    #[prost(string, tag = "3")]
+    pub parked: String,
+    /// When the provider takes requests again, since the boot; else 0.
+    #[prost(uint64, tag = "4")]
+    pub until_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) written_ms: u64,
+}
+
+pub(crate) fn waiting(route: &Path) -> Option<Waiting> {
+    let is_fresh =
+        |it: &Waiting| it.written_ms != 0 && boot_ms().abs_diff(it.written_ms) < 4 * WAITING_RENEW_MS;
+    read(&route.join(WAITING)).ok().filter(is_fresh)
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Limits {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) all: Vec<RateLimit>,
+}
+
+/// Held while a request is checked against the terms and entered, and while grants are returned: so none slips between.
+pub(crate) fn lock(route: &Path) -> io::Result<File> {
+    let file = File::open(route.join(ROUTE))?;
+    file.lock()?;
+    Ok(file)
+}
+
+/// A missing file is an empty one. So is a damaged one: only a power cut does that, and no runner survives it.
+pub(crate) fn read<T: Message + Default>(path: &Path) -> io::Result<T> {
+    match fs::read(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        bytes => Ok(T::decode(bytes.unwrap_or_default().as_slice()).unwrap_or_default()),
+    }
+}
+
+/// Readers see all of it or nothing. Not synced: it matters only while runners live.
+pub(crate) fn write(path: &Path, message: &impl Message) -> io::Result<()> {
+    let new = path.with_extension(std::process::id().to_string());
+    fs::write(&new, message.encode_to_vec())?;
+    fs::rename(new, path)
+}

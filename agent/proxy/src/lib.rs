@@ -1,0 +1,62 @@
+//! The model proxy of a host: it holds the API keys, counts what sessions spend, and makes requests wait for budgets and for
+//! the limits of providers. See docs/budgets.md.
+//!
+//! Agent and proxy share only files, so either may die at any time:
+//!
+//! ```text
+//! lock, port, program        the listening socket, and what shall serve it   written by the agent
+//! prices                     the cluster's price list                        the agent
+//! routes/RUNNER/route        where its requests go                           the agent
+//!               terms        its grants                                      the agent
+//!               ledger-ID    its requests, a file for each process (S9)      the proxy
+//!               waiting      its oldest request that waits                   the proxy
+//!               limits       what the provider last said                     the proxy
+//! ```
+
+mod admit;
+mod files;
+pub mod keeper;
+mod ledger;
+mod limits;
+mod relay;
+mod report;
+mod route;
+mod serve;
+#[cfg(test)]
+mod tests;
+mod upstream;
+mod usage;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use files::{Dir, Waiting};
+pub use report::{Reporter, estimate};
+pub use route::{Provider, Route, Variables, choose_accounts};
+
+/// S8: whether the runner of this name has ended, or has reached its deadline.
+pub type IsOver = fn(&Dir, &str) -> bool;
+
+/// CLOCK_BOOTTIME, which all processes of a host share and nobody sets.
+fn boot_ms() -> u64 {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    now.tv_sec.unsigned_abs() * 1000 + now.tv_nsec.unsigned_abs() / 1_000_000
+}
+
+fn unix_ms() -> u64 {
+    jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
+}
+
+fn random<const N: usize>() -> std::io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| std::io::Error::other(error.to_string()))?;
+    Ok(bytes)
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Short enough for a slot of the ledger.
+fn name(text: &str) -> String {
+    text[..text.floor_char_boundary(128)].replace(char::is_control, " ")
+}

@@ -1,0 +1,167 @@
+//! The agent's side: a runner's files as a report to the cluster, and the answer as its terms. All of it blocks.
+
+use std::io;
+use std::path::PathBuf;
+
+use stratavore_proto::v1::{Cost, GrantAsk, RateLimit, SpendingTerms, Usage, UsageItem, UsageReport};
+
+use crate::files::{self, LIMITS, Limits, TERMS, Terms};
+use crate::ledger::{Ledger, Slot, Tally};
+use crate::usage::{Tokens, price_of};
+use crate::{Dir, Route, boot_ms, unix_ms};
+
+/// The ledger that the agent writes.
+const TRANSCRIPT: &str = "transcript";
+/// The same time comes back a little different with each answer, which is not worth a write.
+const JITTER_MS: u64 = 1000;
+
+/// Of one runner. A new one reports the same.
+#[derive(Debug)]
+pub struct Reporter {
+    path: PathBuf,
+    route: Route,
+    tally: Tally,
+    told_limits: Limits,
+    sent: Sent,
+}
+
+/// What the last report was made of.
+#[derive(Debug, Default)]
+struct Sent {
+    at_ms: u64,
+    spent: Cost,
+    ticket: u64,
+    limits: Limits,
+    closed: bool,
+}
+
+impl Reporter {
+    pub fn new(dir: &Dir, runner: &str) -> Option<Self> {
+        let (tally, told_limits, sent) = Default::default();
+        Some(Self { path: dir.of(runner), route: dir.route(runner)?, tally, told_limits, sent })
+    }
+
+    /// Whether a request has begun to wait since the last report.
+    pub fn is_urgent(&self) -> bool {
+        files::waiting(&self.path).is_some_and(|waiting| waiting.ticket != self.sent.ticket)
+    }
+
+    /// Grants that it returns are unusable from here on.
+    pub fn report(&mut self, has_ended: bool) -> io::Result<UsageReport> {
+        let _lock = files::lock(&self.path)?;
+        self.tally.refresh(&self.path, true)?;
+        let (terms, now): (Terms, _) = (files::read(&self.path.join(TERMS))?, boot_ms());
+        let (waiting, running) = (files::waiting(&self.path).unwrap_or_default(), self.tally.running());
+        let is_recalled =
+            running.is_none() && terms.given.allowances.iter().any(|allowance| allowance.recalled);
+        let asks = terms.returned
+            || match waiting.need {
+                Some(need) => !terms.covers(self.tally.taken(), need, now),
+                None => is_recalled || !terms.given.refusal.is_empty(),
+            };
+        let ask = asks.then_some(GrantAsk { revision: terms.given.revision, running, next: waiting.need });
+        if asks && !terms.returned {
+            files::write(&self.path.join(TERMS), &Terms { returned: true, ..terms })?;
+        }
+        let limits: Limits = files::read(&self.path.join(LIMITS))?;
+        // Older ones may be from another boot.
+        let is_news = |limit: &&RateLimit| {
+            !self.told_limits.all.contains(limit) && now.abs_diff(limit.seen_ms) < 60_000
+        };
+        let report = UsageReport {
+            session: self.route.session.clone(),
+            epoch: Some(self.route.epoch),
+            project: self.route.project.clone(),
+            account: self.route.account.clone(),
+            totals: self.tally.totals(unix_ms()),
+            unproxied: self.tally.names().any(|name| name == TRANSCRIPT),
+            ask,
+            limits: limits.all.iter().filter(is_news).map(|limit| from_now(limit.clone(), now)).collect(),
+            closed: has_ended && running.is_none(),
+        };
+        self.sent = Sent {
+            at_ms: now,
+            spent: self.tally.spent(),
+            ticket: waiting.ticket,
+            limits,
+            closed: report.closed,
+        };
+        Ok(report)
+    }
+
+    /// The answer to the last report. After the closing one the runner's files go.
+    pub fn accept(&mut self, mut given: SpendingTerms) -> io::Result<()> {
+        if self.sent.closed {
+            return std::fs::remove_dir_all(&self.path);
+        }
+        if !given.known {
+            return Ok(());
+        }
+        self.told_limits = self.sent.limits.clone();
+        let (before, Sent { at_ms, spent, ticket, .. }): (Terms, _) =
+            (files::read(&self.path.join(TERMS))?, &self.sent);
+        // A grant counts from the question and a wait from the answer, so delays err on the safe side.
+        for allowance in &mut given.allowances {
+            allowance.amount =
+                allowance.amount.saturating_add(if allowance.usd { spent.micro_usd } else { spent.tokens });
+            allowance.until_ms = steady(
+                at_ms.saturating_add(allowance.until_ms),
+                before.given.allowances.iter().map(|it| it.until_ms),
+            );
+        }
+        for wait in &mut given.waits {
+            wait.until_ms = boot_ms().saturating_add(wait.until_ms);
+        }
+        let terms = Terms { given, returned: false, ticket: *ticket };
+        if terms == before { Ok(()) } else { files::write(&self.path.join(TERMS), &terms) }
+    }
+}
+
+fn steady(time: u64, mut before: impl Iterator<Item = u64>) -> u64 {
+    before.find(|old| old.abs_diff(time) < JITTER_MS).unwrap_or(time)
+}
+
+fn from_now(mut limit: RateLimit, now: u64) -> RateLimit {
+    limit.until_ms = limit.until_ms.saturating_sub(now);
+    for window in limit.windows.iter_mut().filter(|window| window.resets_ms != 0) {
+        window.resets_ms = window.resets_ms.saturating_sub(now).max(1);
+    }
+    limit
+}
+
+/// Charges what a session's transcripts have gained, unless its requests go through the proxy. The first call for a runner
+/// says what they had before it.
+pub fn estimate(dir: &Dir, runner: &str, model: &str, transcripts: Usage) -> io::Result<()> {
+    let Some(route) = dir.route(runner) else { return Ok(()) };
+    let (path, mut tally) = (dir.of(runner), Tally::default());
+    let baseline = path.join("baseline");
+    if !baseline.try_exists()? {
+        return stratavore_settings::write::replace_private(
+            &baseline,
+            &prost::Message::encode_to_vec(&transcripts),
+        );
+    }
+    tally.refresh(&path, false)?;
+    let known = tally.totals(0).into_iter().filter_map(|total| total.usage).chain([files::read(&baseline)?]);
+    let Usage { input, output, cache_read, .. } = transcripts;
+    let more = known.fold(Tokens { input, output, cache_read, ..Tokens::default() }, |rest, known| Tokens {
+        input: rest.input.saturating_sub(known.input),
+        output: rest.output.saturating_sub(known.output),
+        cache_read: rest.cache_read.saturating_sub(known.cache_read),
+        ..rest
+    });
+    if more == Tokens::default() || tally.names().any(|name| name != TRANSCRIPT) {
+        return Ok(());
+    }
+    let price = price_of(&dir.prices(), model);
+    let item = UsageItem {
+        model: crate::name(model),
+        account: route.account,
+        subscription: route.subscription,
+        estimated: true,
+        unpriced: price.is_none(),
+    };
+    let slot =
+        Slot { item, usage: Usage { requests: 0, ..more.priced(price) }, unix_ms: unix_ms(), running: None };
+    Ledger::open(&path, TRANSCRIPT)?.append(&slot)?.sync()
+}

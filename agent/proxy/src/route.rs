@@ -1,0 +1,337 @@
+//! Which accounts a runner uses, and what it gets in place of their keys.
+//!
+//! It gets each key encrypted, and its route holds what decrypts it. So a proxy that starts again needs no agent and no node,
+//! the host stores no key, and what a runner prints is worthless anywhere else and after its end.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use prost::Message;
+use stratavore_proto::v1::Epoch;
+
+use crate::random;
+
+pub(crate) const SEALED: &str = "sk-stratavore-";
+const SUBSCRIPTION: &str = "CLAUDE_CODE_OAUTH_TOKEN";
+/// Claude Code gives a request up after ten minutes, and a turn after ten of those. The proxy watches for silence instead.
+const PATIENCE: [(&str, &str); 2] =
+    [("API_TIMEOUT_MS", "2147483647"), ("CLAUDE_ENABLE_STREAM_WATCHDOG", "0")];
+
+/// An environment.
+pub type Variables = BTreeMap<String, String>;
+
+/// An API that programs can be pointed at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Provider {
+    pub(crate) name: &'static str,
+    endpoint: &'static str,
+    usual: &'static str,
+    /// The first one that is set is used.
+    logins: &'static [&'static str],
+}
+
+impl Provider {
+    pub const ANTHROPIC: Self = Self {
+        name: "anthropic",
+        endpoint: "ANTHROPIC_BASE_URL",
+        usual: "https://api.anthropic.com",
+        logins: &["ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_API_KEY", SUBSCRIPTION],
+    };
+    pub const OPENAI: Self = Self {
+        name: "openai",
+        endpoint: "OPENAI_BASE_URL",
+        usual: "https://api.openai.com/v1",
+        logins: &["CODEX_API_KEY", "OPENAI_API_KEY"],
+    };
+    const ALL: [Self; 2] = [Self::ANTHROPIC, Self::OPENAI];
+
+    fn login(self, env: &Variables) -> Option<(&'static str, &str)> {
+        self.logins.iter().find_map(|name| Some((*name, value(env, name)?)))
+    }
+
+    fn keys(self) -> impl Iterator<Item = &'static str> {
+        self.logins.iter().copied().filter(|name| *name != SUBSCRIPTION)
+    }
+}
+
+fn value<'a>(env: &'a Variables, name: &str) -> Option<&'a str> {
+    env.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+}
+
+fn hash(parts: [&str; 2]) -> String {
+    HEXLOWER.encode(digest(&SHA256, parts.join("\0").as_bytes()).as_ref())
+}
+
+/// Replaces each pool `LOGIN__A`, `LOGIN__B` by one `LOGIN`, unless the provider has a plain one; says which member that is.
+/// By rendezvous hashing, so a session has the same account on every host and keeps its prompt cache.
+pub fn choose_accounts(env: &mut Variables, session: &str) -> Variables {
+    let mut chosen = Variables::new();
+    for provider in Provider::ALL {
+        let login_of =
+            |name: &str| provider.logins.iter().find(|login| name.starts_with(&format!("{login}__")));
+        let pool = env.extract_if(.., |name, _| login_of(name).is_some());
+        if let Some((member, key)) = pool.max_by_key(|(name, _)| hash([session, name]))
+            && let Some(login) = login_of(&member).filter(|_| provider.login(env).is_none())
+        {
+            env.insert((*login).into(), key);
+            chosen.insert((*login).into(), member);
+        }
+    }
+    chosen
+}
+
+/// One epoch of an agent session. Without endpoints its usage is estimated.
+#[derive(Clone, PartialEq, Message)]
+pub struct Route {
+    #[prost(string, tag = "1")]
+    pub(crate) session: String,
+    #[prost(message, required, tag = "2")]
+    pub(crate) epoch: Epoch,
+    #[prost(string, tag = "3")]
+    pub(crate) project: String,
+    /// In its URL.
+    #[prost(string, tag = "4")]
+    pub(crate) secret: String,
+    #[prost(bytes = "vec", tag = "5")]
+    cipher_key: Vec<u8>,
+    /// Of the program itself.
+    #[prost(string, tag = "6")]
+    pub(crate) account: String,
+    #[prost(btree_map = "string, message", tag = "7")]
+    pub(crate) endpoints: BTreeMap<String, Endpoint>,
+    #[prost(bool, tag = "8")]
+    pub(crate) subscription: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Endpoint {
+    #[prost(string, tag = "1")]
+    pub(crate) url: String,
+    #[prost(string, tag = "2")]
+    pub(crate) account: String,
+    /// The runner's environment has named the URL.
+    #[prost(bool, tag = "3")]
+    given: bool,
+    /// Key, URL and network are the host's.
+    #[prost(bool, tag = "4")]
+    of_host: bool,
+    #[prost(message, required, tag = "5")]
+    pub(crate) network: Network,
+}
+
+/// How the program itself would have reached the provider.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub(crate) struct Network {
+    #[prost(string, tag = "1")]
+    pub(crate) proxy: String,
+    #[prost(string, tag = "2")]
+    pub(crate) no_proxy: String,
+    #[prost(string, tag = "3")]
+    pub(crate) ca_file: String,
+    #[prost(bool, tag = "4")]
+    pub(crate) tls: bool,
+}
+
+impl Network {
+    fn of(env: &Variables, url: &str) -> Self {
+        let first = |names: &[&str]| {
+            let found =
+                names.iter().find_map(|name| value(env, &name.to_lowercase()).or_else(|| value(env, name)));
+            found.unwrap_or_default().to_owned()
+        };
+        let tls = !url.starts_with("http://");
+        Self {
+            proxy: first(&["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"][usize::from(!tls)..]),
+            no_proxy: first(&["NO_PROXY"]),
+            ca_file: first(&["NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]),
+            tls,
+        }
+    }
+}
+
+impl Route {
+    /// `host` names the account of a program that brings its login itself.
+    pub fn new(session: &str, epoch: Epoch, project: &str, host: &str) -> io::Result<Self> {
+        Ok(Self {
+            session: session.into(),
+            epoch,
+            project: project.into(),
+            secret: HEXLOWER.encode(&random::<16>()?),
+            cipher_key: random::<32>()?.into(),
+            account: format!("login@{host}"),
+            ..Self::default()
+        })
+    }
+
+    /// Finds accounts and endpoints for a program that speaks to `own`. `members` are from [`choose_accounts`]; without
+    /// `of_host`, the host's own keys, there is no proxy.
+    pub fn plan(&mut self, own: Provider, env: &Variables, members: &Variables, of_host: Option<&Variables>) {
+        for provider in Provider::ALL {
+            let given = value(env, provider.endpoint).is_some();
+            // Nobody gets the host's key sent to an address of their choice.
+            let lent = of_host.filter(|keys| {
+                !given
+                    && provider.login(env).is_none()
+                    && provider.keys().any(|key| value(keys, key).is_some())
+            });
+            let source = lent.unwrap_or(env);
+            let (login, url) =
+                (provider.login(source), value(source, provider.endpoint).unwrap_or(provider.usual));
+            let account = login.map_or_else(
+                || format!("{}:{}", self.account, &hash([url, ""])[..8]),
+                |(name, key)| {
+                    format!(
+                        "{:.100}:{}",
+                        members.get(name).map_or(name, String::as_str),
+                        &hash([url, key])[..8]
+                    )
+                },
+            );
+            if provider == own {
+                (self.account, self.subscription) =
+                    (account.clone(), login.is_some_and(|(name, _)| name == SUBSCRIPTION));
+            }
+            // Codex speaks to another server when it has a subscription, Claude Code does not.
+            if of_host.is_some() && (login.is_some() || (provider == own && own == Provider::ANTHROPIC)) {
+                let endpoint = Endpoint {
+                    url: url.into(),
+                    account,
+                    given,
+                    of_host: lent.is_some(),
+                    network: Network::of(source, url),
+                };
+                self.endpoints.insert(provider.name.into(), endpoint);
+            }
+        }
+    }
+
+    pub fn is_proxied(&self) -> bool {
+        !self.endpoints.is_empty()
+    }
+
+    /// Takes the keys out of a runner's environment, and points it at the proxy.
+    pub fn apply(&self, runner: &str, port: u16, env: &mut Variables, of_host: &Variables) -> io::Result<()> {
+        for provider in Provider::ALL {
+            let Some(endpoint) = self.endpoints.get(provider.name) else { continue };
+            for name in provider.keys() {
+                if let Some(key) = value(if endpoint.of_host { of_host } else { env }, name) {
+                    env.insert(name.into(), self.seal(endpoint, key)?);
+                }
+            }
+            env.insert(
+                provider.endpoint.into(),
+                format!("http://127.0.0.1:{port}/r/{runner}_{}/{}", self.secret, provider.name),
+            );
+        }
+        let Network { proxy, no_proxy, .. } = Network::of(env, "");
+        if !proxy.is_empty() && no_proxy != "*" {
+            let list = format!("127.0.0.1,{no_proxy}").trim_end_matches(',').to_owned();
+            env.extend(["NO_PROXY", "no_proxy"].map(|name| (name.into(), list.clone())));
+        }
+        for (name, value) in PATIENCE {
+            env.entry(name.into()).or_insert_with(|| value.into());
+        }
+        Ok(())
+    }
+
+    /// Whether the runner's environment has named the URL; none if the provider is not proxied.
+    pub fn has_given_url(&self, provider: Provider) -> Option<bool> {
+        self.endpoints.get(provider.name).map(|endpoint| endpoint.given)
+    }
+
+    /// Undoes [`Self::apply`] for a program whose own settings lead past the proxy. It gets no key of the host.
+    pub fn undo(&self, provider: Provider, env: &mut Variables) {
+        let Some(endpoint) = self.endpoints.get(provider.name) else { return };
+        for name in provider.keys() {
+            let key = env
+                .remove(name)
+                .filter(|_| !endpoint.of_host)
+                .and_then(|sealed| self.open(endpoint, &sealed));
+            env.extend(key.map(|key| (name.into(), key)));
+        }
+        env.retain(|name, value| {
+            name != provider.endpoint && !PATIENCE.contains(&(name.as_str(), value.as_str()))
+        });
+        env.extend(endpoint.given.then(|| (provider.endpoint.into(), endpoint.url.clone())));
+    }
+
+    fn cipher(&self) -> Option<LessSafeKey> {
+        UnboundKey::new(&AES_256_GCM, &self.cipher_key).ok().map(LessSafeKey::new)
+    }
+
+    /// Bound to the URL, so that it does not open on the way to the other provider.
+    fn seal(&self, endpoint: &Endpoint, key: &str) -> io::Result<String> {
+        let (nonce, mut bytes) = (random::<NONCE_LEN>()?, key.as_bytes().to_vec());
+        let seal = |cipher: LessSafeKey| {
+            cipher
+                .seal_in_place_append_tag(
+                    Nonce::assume_unique_for_key(nonce),
+                    Aad::from(&endpoint.url),
+                    &mut bytes,
+                )
+                .ok()
+        };
+        self.cipher().and_then(seal).ok_or_else(|| io::Error::other("the route of the runner is damaged"))?;
+        Ok(format!("{SEALED}{}", BASE64URL_NOPAD.encode(&[&nonce[..], &bytes].concat())))
+    }
+
+    pub(crate) fn open(&self, endpoint: &Endpoint, sealed: &str) -> Option<String> {
+        let mut bytes = BASE64URL_NOPAD.decode(sealed.strip_prefix(SEALED)?.as_bytes()).ok()?;
+        let (nonce, rest) = bytes.split_first_chunk_mut()?;
+        let key = self
+            .cipher()?
+            .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(&endpoint.url), rest)
+            .ok()?;
+        String::from_utf8(key.to_vec()).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::variables;
+
+    #[test]
+    fn a_pool_spreads_sessions_and_one_member_less_moves_no_others() {
+        let pool = [
+            ("ANTHROPIC_API_KEY__A", "a"),
+            ("ANTHROPIC_API_KEY__B", "b"),
+            ("CLAUDE_CODE_OAUTH_TOKEN__C", "c"),
+        ];
+        let key = |members: &[_], session: u32| {
+            let mut env = variables(members);
+            choose_accounts(&mut env, &session.to_string());
+            env.into_values().collect::<String>()
+        };
+        for member in ["a", "b", "c"] {
+            assert!((0..300).filter(|session| key(&pool, *session) == member).count() > 75);
+        }
+        assert!(
+            (0..300).all(|session| ["c".to_owned(), key(&pool[..2], session)].contains(&key(&pool, session)))
+        );
+        assert_eq!(key(&[pool[0], ("ANTHROPIC_API_KEY", "own")], 0), "own");
+    }
+
+    #[test]
+    fn a_key_of_the_host_goes_to_the_hosts_endpoint_only_and_never_to_the_runner() {
+        let (own, of_host) = (Provider::ANTHROPIC, variables(&[("ANTHROPIC_API_KEY", "of-host")]));
+        for (given, wanted) in [
+            (("A", "b"), Some("of-host")),
+            (("ANTHROPIC_BASE_URL", "http://x.invalid"), None),
+            (("ANTHROPIC_API_KEY", "own"), Some("own")),
+        ] {
+            let (mut route, mut env) =
+                (Route::new("s", Epoch::default(), "p", "h").unwrap(), variables(&[given]));
+            route.plan(own, &env, &Variables::new(), Some(&of_host));
+            route.apply("r", 1, &mut env, &of_host).unwrap();
+            let open = |endpoint| route.open(endpoint, env.get("ANTHROPIC_API_KEY")?);
+            let other = Endpoint::default();
+            assert_eq!((open(&route.endpoints[own.name]).as_deref(), open(&other)), (wanted, None));
+            route.undo(own, &mut env);
+            assert_eq!(env, variables(&[given]));
+        }
+    }
+}

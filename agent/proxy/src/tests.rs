@@ -1,0 +1,298 @@
+//! The proxy between a program and a provider that the test plays, both on loopback.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use stratavore_proto::v1::{Allowance, SpendingTerms, Usage};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+
+const BODY: &str = r#"{"model": "m",  "max_tokens": 1000, "stream": true, "novel": [1.50]}"#;
+const ESTIMATE: u64 = BODY.len().div_ceil(4) as u64;
+const STREAM: &str = "200 OK\r\ncontent-type: text/event-stream";
+const START: &str = "data: {\"type\":\"message_start\",\"message\":{\"usage\":{\"input_tokens\":70,\"output_tokens\":1}}}\n\n";
+const END: &str = "data: {\"usage\":{\"output_tokens\":5}}\n\ndata: {\"type\":\"message_stop\"}\n\n";
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(crate) fn variables(pairs: &[(&str, &str)]) -> Variables {
+    pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
+}
+
+#[track_caller]
+fn eventually<T>(mut look: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(began.elapsed() < PATIENCE);
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+struct Host {
+    _runtime: tokio::runtime::Runtime,
+    _files: tempfile::TempDir,
+    dir: Dir,
+    provider: TcpListener,
+    env: Variables,
+    reporter: Reporter,
+}
+
+impl Host {
+    fn new() -> Self {
+        Self::with(|_| Variables::new())
+    }
+
+    /// With more variables, made from the provider's address.
+    fn with(more: impl FnOnce(std::net::SocketAddr) -> Variables) -> Self {
+        let (files, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
+        let (dir, provider) = (Dir(files.path().into()), TcpListener::bind("127.0.0.1:0").unwrap());
+        provider.set_nonblocking(true).unwrap();
+        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let url = format!("http://{}/base/", provider.local_addr().unwrap());
+        let (mut env, none) =
+            (variables(&[("ANTHROPIC_BASE_URL", &url), ("ANTHROPIC_API_KEY", "made-up")]), Variables::new());
+        env.extend(more(provider.local_addr().unwrap()));
+        let mut route = Route::new("s", Default::default(), "p", "h").unwrap();
+        route.plan(Provider::ANTHROPIC, &env, &none, Some(&none));
+        route.apply("one", listener.local_addr().unwrap().port(), &mut env, &none).unwrap();
+        ["one", "other"].iter().for_each(|name| dir.save(name, &route).unwrap());
+        runtime.spawn(serve::serve(
+            listener,
+            dir.clone(),
+            |dir, name| dir.of(name).join("over").exists(),
+            CancellationToken::new(),
+        ));
+        Self {
+            _runtime: runtime,
+            _files: files,
+            reporter: Reporter::new(&dir, "one").unwrap(),
+            dir,
+            provider,
+            env,
+        }
+    }
+
+    /// In HTTP/1.0, whose answers have no framing.
+    fn ask(&self) -> TcpStream {
+        let (address, path) = self.env["ANTHROPIC_BASE_URL"]["http://".len()..].split_once('/').unwrap();
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let headers = format!(
+            "x-api-key: {}\r\nx-novel: 1\r\ncontent-length: {}",
+            self.env["ANTHROPIC_API_KEY"],
+            BODY.len()
+        );
+        stream
+            .write_all(
+                format!("POST /{path}/v1/messages?beta=true HTTP/1.0\r\n{headers}\r\n\r\n{BODY}").as_bytes(),
+            )
+            .unwrap();
+        stream
+    }
+
+    /// Takes the next request; the answer ends when the stream is dropped.
+    fn answer(&self, head: &str, body: &str) -> (TcpStream, String) {
+        let (mut stream, _) = eventually(|| self.provider.accept().ok());
+        let request = until(&stream, BODY);
+        stream.write_all(format!("HTTP/1.1 {head}\r\nconnection: close\r\n\r\n{body}").as_bytes()).unwrap();
+        (stream, request)
+    }
+
+    fn grant(&mut self, amount: u64, until_ms: u64, recalled: bool) {
+        self.reporter.report(false).unwrap();
+        let allowances = vec![Allowance { usd: false, amount, until_ms, recalled }];
+        self.reporter.accept(SpendingTerms { known: true, allowances, ..Default::default() }).unwrap();
+    }
+
+    #[track_caller]
+    fn holds_back(&self) {
+        eventually(|| self.dir.waiting("one"));
+        assert!(self.provider.accept().is_err());
+    }
+}
+
+fn until(mut stream: impl Read, end: &str) -> String {
+    let (mut text, mut byte) = (String::new(), [0]);
+    while !text.ends_with(end) && stream.read_exact(&mut byte).is_ok() {
+        text.push(byte[0].into());
+    }
+    text
+}
+
+/// Input, output, and whether they are estimated.
+fn totals(dir: &Dir, runner: &str) -> Vec<(u64, u64, bool)> {
+    let totals = Reporter::new(dir, runner).unwrap().report(false).unwrap().totals;
+    totals
+        .into_iter()
+        .map(|it| (it.usage.unwrap().input, it.usage.unwrap().output, it.item.unwrap().estimated))
+        .collect()
+}
+
+#[test]
+fn s9_the_estimate_is_written_before_a_request_leaves_and_the_count_before_its_last_byte() {
+    let host = Host::new();
+    // What a proxy that is killed now leaves behind.
+    let left = || {
+        for file in host.dir.of("one").read_dir().unwrap().flatten() {
+            std::fs::copy(file.path(), host.dir.of("other").join(file.file_name())).unwrap();
+        }
+        totals(&host.dir, "other")
+    };
+    let program = host.ask();
+    let (mut provider, request) = host.answer(&format!("{STREAM}\r\nx-other: 2"), "");
+    assert!(
+        ["POST /base/v1/messages?beta=true ", "x-api-key: made-up\r", "x-novel: 1", BODY]
+            .iter()
+            .all(|part| request.contains(part)),
+        "{request}"
+    );
+    assert_eq!((left(), totals(&host.dir, "one")), (vec![(ESTIMATE, 0, true)], vec![]));
+    assert!(until(&program, "\r\n\r\n").contains("x-other: 2"));
+    for (part, wanted) in [(START, (70, 1, true)), (END, (70, 5, false))] {
+        provider.write_all(part.as_bytes()).unwrap();
+        assert_eq!((until(&program, part).as_str(), left()), (part, vec![wanted]));
+    }
+    for input in [0, 70] {
+        estimate(&host.dir, "one", "m", Usage { input: input * 2, ..Usage::default() }).unwrap();
+    }
+    assert_eq!(totals(&host.dir, "one"), [(70, 5, false)], "the transcript adds nothing");
+}
+
+#[test]
+fn a_strange_answer_is_relayed_or_explained_and_charged_only_if_it_is_one() {
+    let whole = "{\n\"usage\": {\"input_tokens\": 3,\n\"output_tokens\": 4}}";
+    for (head, body, status, words, charged) in [
+        ("200 OK", whole, "200", whole, Some((3, 4, false))),
+        ("200 OK", "{}", "200", "{}", Some((ESTIMATE, 0, true))),
+        (STREAM, START, "200", START, Some((70, 1, true))),
+        ("200 OK\r\ncontent-type: text/html", "<p>", "402", "a web page", None),
+        ("307 Moved\r\nlocation: /elsewhere", "", "402", "a redirect", None),
+        ("401 No", "made-up is wrong", "402", "refuses the key ANTHROPIC_API_KEY:", None),
+        ("429 No", "some time", "429", "some time", None),
+        ("503 No\r\ncontent-type: text/html", "<p>", "503", "<p>", None),
+    ] {
+        let host = Host::new();
+        let program = host.ask();
+        host.answer(head, body);
+        let answer = until(&program, "\0");
+        assert!(
+            answer[9..].starts_with(status) && answer.contains(words) && !answer.contains("made-up"),
+            "{answer}"
+        );
+        assert_eq!(totals(&host.dir, "one"), Vec::from_iter(charged), "{head}");
+    }
+}
+
+#[test]
+fn a_wrong_secret_or_key_goes_nowhere() {
+    for (name, part, status) in
+        [("ANTHROPIC_BASE_URL", "one_", " 404 "), ("ANTHROPIC_API_KEY", route::SEALED, " 402 ")]
+    {
+        let mut host = Host::new();
+        host.env.insert(name.into(), host.env[name].replace(part, &format!("{part}AAAA")));
+        assert!(until(host.ask(), "\n").contains(status) && host.provider.accept().is_err());
+    }
+}
+
+#[test]
+fn s8_nothing_goes_out_after_the_deadline_not_even_what_has_waited() {
+    let mut host = Host::new();
+    host.grant(0, u64::MAX, false);
+    let waited = host.ask();
+    host.holds_back();
+    std::fs::write(host.dir.of("one").join("over"), "").unwrap();
+    host.grant(1_000_000, u64::MAX, false);
+    for program in [waited, host.ask()] {
+        assert!(until(&program, "has ended").ends_with("has ended"));
+    }
+    assert!(host.provider.accept().is_err() && totals(&host.dir, "one").is_empty());
+}
+
+#[test]
+fn s10_a_request_needs_a_grant_that_covers_it_has_not_ended_and_was_not_returned() {
+    for (amount, until_ms, recalled) in
+        [(ESTIMATE - 1, u64::MAX, false), (9999, 0, false), (9999, u64::MAX, true)]
+    {
+        let mut host = Host::new();
+        host.grant(amount, until_ms, recalled);
+        assert_eq!(host.reporter.report(false).unwrap().ask.is_some(), recalled);
+        let _first = host.ask();
+        host.holds_back();
+        assert_eq!(host.reporter.report(false).unwrap().ask.unwrap().next.unwrap().tokens, ESTIMATE);
+        host.grant(500, u64::MAX, false);
+        let (mut running, _) = host.answer(STREAM, START);
+        let second = host.ask();
+        host.holds_back();
+        running.write_all(END.as_bytes()).unwrap();
+        host.answer(STREAM, END);
+        assert!(until(&second, END).ends_with(END), "once the first answer is known to be short");
+    }
+}
+
+#[test]
+fn who_waits_is_pinged_and_who_hangs_up_leaves_the_queue() {
+    let mut host = Host::new();
+    host.grant(0, u64::MAX, false);
+    let impatient = host.ask();
+    host.holds_back();
+    drop(impatient);
+    eventually(|| host.dir.waiting("one").is_none().then_some(()));
+    let patient = host.ask();
+    assert!(BufReader::new(&patient).lines().any(|line| line.unwrap() == "event: ping"));
+    host.grant(9999, u64::MAX, false);
+    host.answer(STREAM, END);
+    assert!(until(&patient, END).ends_with(END) && host.provider.accept().is_err());
+}
+
+#[test]
+fn a_refusal_with_a_time_is_waited_out_and_not_passed_on() {
+    let (host, began) = (Host::new(), Instant::now());
+    let program = host.ask();
+    host.answer("429 No\r\nretry-after: 2", "");
+    host.answer(STREAM, &[START, END].concat());
+    assert!(began.elapsed() >= Duration::from_secs(2) && until(&program, END).starts_with("HTTP/1.0 200"));
+    assert_eq!(totals(&host.dir, "one"), [(70, 5, false)]);
+}
+
+#[tokio::test]
+async fn those_who_have_waited_go_one_after_the_other() {
+    let (gate, began) = (serve::Gate::default(), Instant::now());
+    tokio::join!(gate.turn(), gate.turn(), gate.turn());
+    assert!(began.elapsed() >= Duration::from_millis(300));
+}
+
+#[test]
+fn https_goes_through_the_sessions_own_proxy_to_a_server_that_it_trusts_and_to_no_other() {
+    for is_trusted in [true, false] {
+        let [own, other] =
+            [(); 2].map(|()| rcgen::generate_simple_self_signed(["localhost".into()]).unwrap());
+        let roots = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&roots, if is_trusted { &own } else { &other }.cert.pem()).unwrap();
+        let host = Host::with(|address| {
+            variables(&[
+                ("ANTHROPIC_BASE_URL", &format!("https://localhost:{}", address.port())),
+                ("HTTPS_PROXY", &format!("http://{address}")),
+                ("NODE_EXTRA_CA_CERTS", roots.path().to_str().unwrap()),
+            ])
+        });
+        assert_eq!(host.env["NO_PROXY"], "127.0.0.1");
+        let program = host.ask();
+        let (mut tunnel, _) = eventually(|| host.provider.accept().ok());
+        assert!(until(&tunnel, "\r\n\r\n").starts_with("CONNECT localhost:"));
+        tunnel.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+        let key = own.signing_key.serialize_der().try_into().unwrap();
+        let config = rustls::ServerConfig::builder()
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone()], key);
+        let mut tls =
+            rustls::StreamOwned::new(rustls::ServerConnection::new(config.unwrap().into()).unwrap(), tunnel);
+        assert_eq!(until(&mut tls, BODY).contains("x-api-key: made-up"), is_trusted);
+        write!(tls, "HTTP/1.1 {STREAM}\r\n\r\n{START}{END}").ok();
+        assert!(until(&program, END).contains(if is_trusted { END } else { "certificate" }));
+        assert_eq!(totals(&host.dir, "one"), Vec::from_iter(is_trusted.then_some((70, 5, false))));
+    }
+}

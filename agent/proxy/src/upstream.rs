@@ -1,0 +1,76 @@
+//! The way to the provider: clients, and the headers that change on it.
+
+use std::time::Duration;
+
+use http::header::{ACCEPT_ENCODING, AUTHORIZATION};
+use http::{HeaderMap, HeaderValue};
+use reqwest::{Certificate, Client, NoProxy, Proxy};
+
+use crate::route::{Endpoint, Network, Route, SEALED};
+
+const CONNECT: Duration = Duration::from_secs(30);
+/// Providers end an answer without streaming after ten minutes.
+const SILENCE: Duration = Duration::from_secs(630);
+const OF_ONE_HOP: [&str; 10] = [
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "keep-alive",
+    "proxy-authorization",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+];
+
+/// It follows no redirect, which would carry the key elsewhere, and repeats nothing behind the ledger's back.
+pub(crate) fn client(network: &Network) -> reqwest::Result<Client> {
+    let mut builder = Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .retry(reqwest::retry::never())
+        .connect_timeout(CONNECT)
+        .read_timeout(SILENCE)
+        .no_proxy();
+    if !network.proxy.is_empty() {
+        builder =
+            builder.proxy(Proxy::all(&network.proxy)?.no_proxy(NoProxy::from_string(&network.no_proxy)));
+    }
+    // The programs, too, go on without a file that is not there.
+    let file = Some(std::path::Path::new(&network.ca_file)).filter(|path| path.is_file());
+    let extra =
+        Certificate::from_pem_bundle(&file.and_then(|path| std::fs::read(path).ok()).unwrap_or_default())?;
+    if network.tls { builder.tls_certs_merge(extra) } else { builder.tls_certs_only(extra) }.build()
+}
+
+pub(crate) fn end_to_end(mut headers: HeaderMap) -> HeaderMap {
+    for name in OF_ONE_HOP {
+        headers.remove(name);
+    }
+    headers
+}
+
+/// Puts the real keys in; whether there was one. None if a key is of another runner.
+pub(crate) fn authorize(headers: &mut HeaderMap, route: &Route, endpoint: &Endpoint) -> Option<bool> {
+    // A compressed answer could not be counted.
+    headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+    let mut has_key = false;
+    // In no other header: a provider may quote those in an error.
+    for (name, scheme) in [("x-api-key", ""), ("authorization", "Bearer ")] {
+        let said = headers.get(name).and_then(|value| value.to_str().ok()?.strip_prefix(scheme));
+        if let Some(sealed) = said.filter(|said| said.starts_with(SEALED)) {
+            let mut value =
+                HeaderValue::try_from(format!("{scheme}{}", route.open(endpoint, sealed)?)).ok()?;
+            value.set_sensitive(true);
+            headers.insert(name, value);
+            has_key = true;
+        }
+    }
+    Some(has_key)
+}
+
+pub(crate) fn is_subscription(headers: &HeaderMap) -> bool {
+    let is_login =
+        headers.get(AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer sk-ant-oat"));
+    is_login && !headers.contains_key("x-api-key")
+}

@@ -1,0 +1,239 @@
+//! What a request will cost, and what its answer says that it did: Messages, Responses and chat completions. No I/O.
+
+use serde::Deserialize;
+use serde_json::Value;
+use stratavore_proto::v1::{Cost, Price, PriceList, Usage, UsageItem};
+
+const BYTES_PER_TOKEN: usize = 4;
+/// A longer string without a space is an image or the like, which costs about as much as this many bytes of text.
+const BLOB_BYTES: usize = 8192;
+const OUTPUT_UNLESS_NAMED: u64 = 32_000;
+/// Of one event or one whole answer. A longer one is relayed and not read.
+const LINE_BYTES_MAX: usize = 16 << 20;
+/// More in one answer is nonsense, and would empty every budget.
+const TOKENS_MAX: u64 = 100_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Tokens {
+    pub(crate) input: u64,
+    pub(crate) output: u64,
+    pub(crate) cache_read: u64,
+    pub(crate) cache_write: u64,
+    /// The part of `cache_write` that is kept for an hour.
+    pub(crate) cache_write_1h: u64,
+}
+
+impl Tokens {
+    /// Of one request, to the nearest millionth of a dollar.
+    pub(crate) fn priced(self, price: Option<Price>) -> Usage {
+        let (Self { input, output, cache_read, cache_write, .. }, price) = (self, price.unwrap_or_default());
+        let long = self.cache_write_1h.min(cache_write);
+        let parts = [
+            (input, price.input),
+            (output, price.output),
+            (cache_read, price.cache_read),
+            (cache_write - long, price.cache_write),
+            (long, price.cache_write_1h),
+        ];
+        let sum = parts
+            .map(|(tokens, each)| u128::from(tokens) * u128::from(each))
+            .into_iter()
+            .fold(500_000, u128::saturating_add);
+        Usage {
+            requests: 1,
+            input,
+            output,
+            cache_read,
+            cache_write,
+            micro_usd: (sum / 1_000_000).try_into().unwrap_or(u64::MAX),
+        }
+    }
+}
+
+/// By its name, or by that without a date. A longer name is another model.
+pub(crate) fn price_of(list: &PriceList, model: &str) -> Option<Price> {
+    let undated = |shape: &str| {
+        let (name, date) = model.split_at_checked(model.len().checked_sub(shape.len())?)?;
+        list.models.get(name).filter(|_| date.replace(|c: char| c.is_ascii_digit(), "0") == shape)
+    };
+    list.models.get(model).or_else(|| ["-00000000", "-0000-00-00"].into_iter().find_map(undated)).copied()
+}
+
+/// As budgets count it.
+pub(crate) fn cost(item: &UsageItem, usage: Usage) -> Cost {
+    let tokens = [usage.output, usage.cache_read, usage.cache_write]
+        .into_iter()
+        .fold(usage.input, u64::saturating_add);
+    Cost { tokens, micro_usd: if item.subscription { 0 } else { usage.micro_usd } }
+}
+
+pub(crate) fn plus(one: Cost, other: Cost) -> Cost {
+    Cost {
+        tokens: one.tokens.saturating_add(other.tokens),
+        micro_usd: one.micro_usd.saturating_add(other.micro_usd),
+    }
+}
+
+/// What the proxy reads of a request.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Question {
+    pub(crate) model: String,
+    pub(crate) stream: Option<bool>,
+    #[serde(alias = "max_output_tokens", alias = "max_completion_tokens")]
+    max_tokens: Option<u64>,
+}
+
+impl Question {
+    pub(crate) fn output_max(&self) -> u64 {
+        self.max_tokens.unwrap_or(OUTPUT_UNLESS_NAMED).min(TOKENS_MAX)
+    }
+}
+
+pub(crate) fn estimate(body: &[u8]) -> Tokens {
+    let blobs = body
+        .split(|byte| *byte == b'"')
+        .filter(|text| text.len() > BLOB_BYTES && !text.contains(&b' ') && text.is_ascii());
+    let bytes = body.len() - blobs.map(|blob| blob.len() - BLOB_BYTES).sum::<usize>();
+    Tokens { input: bytes.div_ceil(BYTES_PER_TOKEN) as u64, ..Tokens::default() }
+}
+
+/// Follows an answer in whatever pieces it comes.
+#[derive(Debug, Default)]
+pub(crate) struct Counter {
+    is_stream: bool,
+    line: Vec<u8>,
+    /// The estimate, as far as the provider has said nothing else.
+    pub(crate) said: Tokens,
+    has_input: bool,
+    has_output: bool,
+    /// Each holds a token at least.
+    deltas: u64,
+    /// The last event has come.
+    pub(crate) is_over: bool,
+}
+
+impl Counter {
+    pub(crate) fn new(estimate: Tokens, is_stream: bool) -> Self {
+        Self { is_stream, said: estimate, ..Self::default() }
+    }
+
+    pub(crate) fn push(&mut self, chunk: &[u8]) {
+        for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
+            if self.line.len() < LINE_BYTES_MAX {
+                self.line.extend_from_slice(piece);
+            }
+            if self.is_stream && piece.ends_with(b"\n") {
+                self.flush();
+            }
+        }
+    }
+
+    /// At the end of a line of a stream, and of any answer.
+    pub(crate) fn flush(&mut self) {
+        let line = std::mem::take(&mut self.line);
+        let Ok(line) = std::str::from_utf8(&line) else { return };
+        let Some(data) = line.strip_prefix(if self.is_stream { "data:" } else { "" }) else { return };
+        self.deltas += u64::from(data.contains("\"delta\""));
+        self.is_over |= data.trim() == "[DONE]";
+        // Nearly all events have neither, and are not parsed.
+        if (data.contains("\"usage\"") || data.contains("\"message_stop\""))
+            && let Ok(event) = serde_json::from_str(data)
+        {
+            self.read(&event);
+        }
+    }
+
+    fn read(&mut self, event: &Value) {
+        let kind = event["type"].as_str().unwrap_or_default();
+        self.is_over |=
+            matches!(kind, "message_stop" | "response.completed" | "response.incomplete" | "response.failed");
+        let places = [&event["usage"], &event["message"]["usage"], &event["response"]["usage"]];
+        let Some(usage) = places.into_iter().find(|usage| usage.is_object()) else { return };
+        let number = |paths: &[&str]| {
+            paths.iter().find_map(|path| usage.pointer(path)?.as_u64()).filter(|n| *n <= TOKENS_MAX)
+        };
+        // OpenAI counts cached tokens within the input, Anthropic beside it.
+        let cached = number(&["/input_tokens_details/cached_tokens", "/prompt_tokens_details/cached_tokens"]);
+        let input =
+            number(&["/input_tokens", "/prompt_tokens"]).map(|all| all.saturating_sub(cached.unwrap_or(0)));
+        let output = number(&["/output_tokens", "/completion_tokens"]);
+        if input.is_some() && !std::mem::replace(&mut self.has_input, true) {
+            self.said.input = 0;
+        }
+        self.has_output |= output.is_some() && kind != "message_start";
+        // Counts are running totals, and some gateways send zero for those that have not changed.
+        for (count, said) in [
+            (&mut self.said.input, input),
+            (&mut self.said.output, output),
+            (&mut self.said.cache_read, cached.or_else(|| number(&["/cache_read_input_tokens"]))),
+            (&mut self.said.cache_write, number(&["/cache_creation_input_tokens"])),
+            (&mut self.said.cache_write_1h, number(&["/cache_creation/ephemeral_1h_input_tokens"])),
+        ] {
+            *count = said.unwrap_or(0).max(*count);
+        }
+    }
+
+    /// With whether any of it is estimated.
+    pub(crate) fn count(&self) -> (Tokens, bool) {
+        let output = if self.has_output { self.said.output } else { self.said.output.max(self.deltas) };
+        (Tokens { output, ..self.said }, !(self.has_input && self.has_output))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usage_is_read_in_each_api_wherever_the_chunks_end() {
+        let start = r#"{"type":"message_start","message":{"usage":{"input_tokens":7,"output_tokens":1,"cache_read_input_tokens":3}}}"#;
+        let text = r#"{"delta":{"text":"é \"usage\":{\"input_tokens\":500}"}}"#;
+        for (events, wanted) in [
+            (&[start, text, r#"{"usage":{"input_tokens":0,"output_tokens":5}}"#][..], (7, 5, 3, false)),
+            (&[start, text, text], (7, 2, 3, true)),
+            (
+                &[
+                    r#"{"response":{"usage":{"input_tokens":10,"output_tokens":5,"input_tokens_details":{"cached_tokens":3}}}}"#,
+                ],
+                (7, 5, 3, false),
+            ),
+            (
+                &[r#"{"usage":null}"#, r#"{"usage":{"prompt_tokens":7,"completion_tokens":5}}"#],
+                (7, 5, 0, false),
+            ),
+            (
+                &[r#"{"usage":{"input_tokens":-1,"output_tokens":9999999999,"credits":3}}"#, "[\"usage\"]"],
+                (99, 0, 0, true),
+            ),
+        ] {
+            let stream: String =
+                events.iter().map(|event| format!("event: x\r\ndata: {event}\r\n\r\n")).collect();
+            for size in [1, 7, 4096] {
+                let mut counter = Counter::new(Tokens { input: 99, ..Tokens::default() }, true);
+                stream.as_bytes().chunks(size).for_each(|chunk| counter.push(chunk));
+                let (tokens, estimated) = counter.count();
+                assert_eq!((tokens.input, tokens.output, tokens.cache_read, estimated), wanted, "{stream}");
+            }
+        }
+    }
+
+    #[test]
+    fn each_kind_of_token_has_its_price_and_a_longer_name_has_none() {
+        let [input, output, cache_read, cache_write, cache_write_1h] =
+            [1, 10, 100, 1000, 10_000].map(|usd| usd * 1_000_000);
+        let list = PriceList {
+            models: [("m-4".into(), Price { input, output, cache_read, cache_write, cache_write_1h })].into(),
+            ..Default::default()
+        };
+        let tokens = Tokens { input: 1, output: 2, cache_read: 3, cache_write: 9, cache_write_1h: 5 };
+        let costs = ["m-4", "m-4-20250101", "m-4-2025-01-01", "m-4-5", "m-4-5-20250101"]
+            .map(|model| tokens.priced(price_of(&list, model)).micro_usd);
+        assert_eq!(costs, [54_321, 54_321, 54_321, 0, 0]);
+    }
+
+    #[test]
+    fn an_image_is_not_estimated_as_text() {
+        assert_eq!(["QUJD", "abc "].map(|word| estimate(word.repeat(9000).as_bytes()).input), [2048, 9000]);
+    }
+}

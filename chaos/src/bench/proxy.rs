@@ -1,0 +1,94 @@
+//! What the model proxy adds to a request, to a chunk and to a host's memory. One thread plays program and provider.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::Instant;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::bench::Figure;
+use crate::bench::samples::Samples;
+use crate::farm::Plan;
+use crate::processes::{cpu_time, memory_kib};
+use crate::sessions::{PATIENCE, SessionFarm};
+
+const STREAMS: u32 = 1000;
+const CHUNKS: u32 = 20;
+const CHUNK: &[u8] =
+    b"event: content_block_delta\ndata: {\"delta\":{\"type\":\"text_delta\",\"text\":\"word\"}}\n\n";
+
+fn pass(mut from: &TcpStream, bytes: &[u8], to: &TcpStream) {
+    from.write_all(bytes).expect("send");
+    read_until(to, b"}\n\n");
+}
+
+fn read_until(mut stream: &TcpStream, end: &[u8]) {
+    let (mut all, mut buffer) = (Vec::new(), [0; 16_384]);
+    while !all.ends_with(end) {
+        let length = stream.read(&mut buffer).expect("receive");
+        assert!(length > 0, "{}", String::from_utf8_lossy(&all));
+        all.extend_from_slice(&buffer[..length]);
+    }
+}
+
+/// Both ends of each stream, and the median time to the first chunk. Requests are as large as Claude Code's first.
+fn open(url: &str, key: &str, provider: &TcpListener) -> (Vec<[TcpStream; 2]>, f64) {
+    let (address, path) = url.trim_start_matches("http://").split_once('/').expect("a path");
+    let body = format!("{{\"model\":\"m\",\"stream\":true,\"system\":\"{}\"}}", "word ".repeat(10_000));
+    let request = format!(
+        "POST /{path}/messages HTTP/1.0\r\nx-api-key: {key}\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let answer = [b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\n", CHUNK].concat();
+    let (mut streams, mut samples) = (Vec::new(), Samples::default());
+    for _ in 0..STREAMS {
+        let mut near = TcpStream::connect(address).expect("connect");
+        near.set_read_timeout(Some(PATIENCE)).expect("set a timeout");
+        let began = Instant::now();
+        near.write_all(request.as_bytes()).expect("ask");
+        let (far, _) = provider.accept().expect("accept");
+        read_until(&far, b"\"}");
+        pass(&far, &answer, &near);
+        samples.push(began.elapsed());
+        far.set_nodelay(true).expect("send at once");
+        streams.push([near, far]);
+    }
+    (streams, samples.p50())
+}
+
+fn chunks(streams: &[[TcpStream; 2]]) -> f64 {
+    let mut samples = Samples::default();
+    for [near, far] in (0..CHUNKS).flat_map(|_| streams) {
+        let began = Instant::now();
+        pass(far, CHUNK, near);
+        samples.push(began.elapsed());
+    }
+    samples.p50()
+}
+
+/// Through the proxy, less the same without it.
+#[must_use]
+pub fn overhead() -> Vec<Figure> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit of files");
+    let (farm, provider) =
+        (SessionFarm::start(Plan::default(), 1), TcpListener::bind("127.0.0.1:0").expect("listen"));
+    let direct = format!("http://{}/v1", provider.local_addr().expect("its address"));
+    farm.secret("ANTHROPIC_BASE_URL", &direct);
+    farm.project("web");
+    farm.light(1, 1, &[]);
+    let ((url, key), proxy) = (farm.light_logins().swap_remove(0), farm.proxies(true)[0]);
+    let memory = || [proxy, farm.proxies(false)[0]].map(|pid| memory_kib(pid).1 as f64).iter().sum::<f64>();
+    let (streams, first_direct) = open(&direct, &key, &provider);
+    let (chunk_direct, idle) = (chunks(&streams), memory());
+    let (streams, first) = open(&url, &key, &provider);
+    let (before, chunk) = (cpu_time(proxy), chunks(&streams));
+    let rate = f64::from(STREAMS * CHUNKS) / (cpu_time(proxy) - before).as_secs_f64();
+    vec![
+        Figure::new("proxy_first_byte_added_p50", first - first_direct, "ms", "< 0.5 ms"),
+        Figure::new("proxy_chunk_added_p50", chunk - chunk_direct, "ms", "< 0.1 ms"),
+        Figure::new("proxy_chunks_per_core", rate, "1/s", "enough for 1,000 streams"),
+        Figure::new("proxy_memory_idle", idle / 1024.0, "MiB", "< 20 MiB"),
+        Figure::new("proxy_memory_per_stream", (memory() - idle) / f64::from(STREAMS), "KiB", "< 50 KB"),
+    ]
+}

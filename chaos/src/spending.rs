@@ -1,0 +1,106 @@
+//! For tests of the model proxy, the bill and budgets on a [`SessionFarm`].
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use crate::eventually::{eventually, eventually_true};
+use crate::processes::Seen;
+use crate::sessions::{PATIENCE, SessionFarm};
+
+const LIGHT: &str = include_str!("../light-agent.sh");
+
+/// The sum of a field.
+#[must_use]
+pub fn sum(lines: &[Value], field: &str) -> u64 {
+    lines.iter().map(|line| line[field].as_u64().expect("a number")).sum()
+}
+
+impl SessionFarm {
+    /// Of the laptop and of the hosts.
+    fn homes(&self) -> impl Iterator<Item = PathBuf> {
+        (0..self.agents.len())
+            .map(|at| self.disk(at).join("home"))
+            .chain([self.path("home")])
+            .filter(|home| home.exists())
+    }
+
+    /// Puts an executable file into every home.
+    pub fn put(&self, name: &str, content: &str) {
+        for file in self.homes().map(|home| home.join(name)).filter(|file| !file.exists()) {
+            fs::write(&file, content).expect("write into a home");
+            fs::set_permissions(file, fs::Permissions::from_mode(0o755)).expect("make it executable");
+        }
+    }
+
+    /// URL and key of each light agent that has started.
+    #[must_use]
+    pub fn light_logins(&self) -> Vec<(String, String)> {
+        let files = self.homes().flat_map(|home| home.read_dir().expect("read a home")).flatten();
+        let ready = files.filter(|file| file.file_name().to_string_lossy().starts_with("ready-"));
+        let login = |text: String| {
+            text.strip_suffix('\n')?.split_once(' ').map(|(url, key)| (url.into(), key.into()))
+        };
+        ready.filter_map(|file| login(fs::read_to_string(file.path()).ok()?)).collect()
+    }
+
+    /// Starts sessions of `light-agent.sh` in project `web`.
+    pub fn light(&self, count: usize, rounds: usize, flags: &[&str]) {
+        self.put("claude", LIGHT);
+        let (wanted, program) = (self.light_logins().len() + count, self.path("home/claude"));
+        let own = [
+            "launch",
+            "web",
+            "--workspace=scratch",
+            &format!("--count={count}"),
+            "-e",
+            &format!("ROUNDS={rounds}"),
+        ];
+        self.cli(&[&own, flags, &["--", &program.to_string_lossy()]].concat()).ok();
+        eventually_true("the light agents to start", PATIENCE, || self.light_logins().len() == wanted);
+    }
+
+    /// Waits until so many sessions are in a state, while none fails.
+    #[track_caller]
+    pub fn await_sessions(&self, count: usize, state: &str) {
+        eventually(&format!("{count} sessions to be {state}"), PATIENCE, || {
+            let all = self.cli_until_ok(&["sessions", "-o", "json"]).items("SessionList");
+            assert_eq!(all.iter().find(|session| session["state"] == "failed"), None);
+            let found = all.iter().filter(|session| session["state"] == state).count();
+            if found == count { Ok(()) } else { Err(found) }
+        });
+    }
+
+    #[track_caller]
+    pub fn await_requests(&self, count: usize) {
+        eventually_true(&format!("{count} requests"), PATIENCE, || self.stub.requests().len() >= count);
+    }
+
+    /// Tokens, by the stub's own count.
+    #[must_use]
+    pub fn served(&self) -> u64 {
+        self.stub.requests().iter().map(|request| request.input_tokens + request.output_tokens).sum()
+    }
+
+    /// The lines of the bill, once it has exactly the stub's tokens.
+    #[track_caller]
+    pub fn exact_bill(&self, by: &str) -> Vec<Value> {
+        eventually("the bill to equal the stub's count", PATIENCE / 4, || {
+            let lines = self.cli_until_ok(&["tokens", "--by", by, "-o", "json"]).items("UsageList");
+            let served = self.served();
+            if sum(&lines, "tokens") == served { Ok(lines) } else { Err(format!("{served}: {lines:?}")) }
+        })
+    }
+
+    /// The processes of the proxies that serve, or their parents.
+    #[must_use]
+    pub fn proxies(&self, serving: bool) -> Vec<i32> {
+        let is_one = |process: &Seen| {
+            process.arguments.join(" ").trim()
+                == ["stratavore-proxy proxy", "stratavore-proxy proxy serve"][usize::from(serving)]
+        };
+        self.processes().into_iter().filter(is_one).map(|process| process.pid).collect()
+    }
+}

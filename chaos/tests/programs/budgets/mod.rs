@@ -1,0 +1,33 @@
+//! The model proxy, the bill, budgets and the limits of providers, against the stub.
+
+mod bill;
+mod grants;
+mod limits;
+mod proxy;
+
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::ran::Ran;
+use stratavore_chaos::sessions::SessionFarm;
+
+/// With project `web`.
+fn farm(plan: Plan, hosts: usize) -> SessionFarm {
+    let farm = SessionFarm::start(plan, hosts);
+    farm.repository();
+    farm.project("web");
+    farm
+}
+
+fn run(farm: &SessionFarm, line: &str) -> Ran {
+    farm.cli(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// A budget whose period does not end during a test.
+fn set_budget(farm: &SessionFarm, amount: u64, more: &str) -> Ran {
+    let hour = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).hour();
+    let zone = if (4..20).contains(&hour) { "UTC" } else { "Etc/GMT+12" };
+    run(farm, format!("budget set daily {amount} --time-zone {zone} {more}").trim()).ok()
+}
+
+fn events(farm: &SessionFarm, kind: &str) -> usize {
+    farm.events().iter().filter(|event| event["type"] == kind).count()
+}

@@ -1,0 +1,152 @@
+//! The proxy holds the keys and counts, whatever dies.
+
+use rustix::process::Signal;
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::processes::{is_alive, signal};
+use stratavore_chaos::sessions::{KEY, PATIENCE};
+use stratavore_chaos::spawned::Spawned;
+use stratavore_chaos::spending::sum;
+use stratavore_chaos::survival;
+use stratavore_stub::Fault;
+
+use super::{events, farm, run, set_budget};
+
+#[test]
+fn s9_the_bill_equals_the_providers_count_whatever_breaks_or_dies() {
+    let mut farm = farm(Plan::default().nodes(3), 1);
+    let name = farm.chat(&[]);
+    for round in 0..survival::rounds() {
+        farm.stub.set_fault(Some(Fault::Break));
+        assert_eq!(farm.turn(&name, "say: after a break")["last_sentence"], "after a break");
+        for with_parent in [false, true] {
+            let (asked, words) = (farm.stub.requests().len(), format!("{round} {with_parent}"));
+            farm.stub.set_fault(Some(Fault::Stall));
+            farm.say(&name, &format!("say: {words}"));
+            farm.await_requests(asked + 1);
+            let (leader, parents) =
+                (farm.leader(), if with_parent { farm.proxies(false) } else { Vec::new() });
+            for pid in [vec![farm.agent_pid(0)], parents, farm.proxies(true)].concat() {
+                signal(pid, Signal::KILL);
+            }
+            farm.await_requests(asked + 2);
+            farm.stub.set_fault(None);
+            farm.kill_node_at(leader);
+            farm.await_session(&name, "through", |it| it["last_sentence"] == words && it["state"] == "idle");
+            farm.start_node_at(leader);
+        }
+    }
+    farm.turn(&name, "agent: look around");
+    farm.say(&name, "/compact");
+    eventually_true("the compaction", PATIENCE, || {
+        farm.cli(&["sessions", "export", &name]).stdout.contains("compact_boundary")
+    });
+    farm.await_sessions(1, "idle");
+    farm.rest(&name);
+    let (bill, requests) = (farm.exact_bill("project"), farm.stub.requests());
+    let cut =
+        requests.iter().filter(|request| request.output_tokens == 0).map(|request| request.input_tokens);
+    assert_eq!((sum(&bill, "requests"), sum(&bill, "estimated_tokens")), (requests.len() as u64, cut.sum()));
+    let metric = "stratavore_tokens_used_total{name=\"web\",scope=\"project\"}";
+    assert_eq!(farm.metric(farm.leader(), metric), Ok(farm.served() as f64));
+}
+
+#[test]
+fn no_runner_and_no_file_of_the_host_has_the_key_and_a_revoked_one_ends_only_the_turn() {
+    let farm = farm(Plan::default(), 1);
+    let name = farm.chat(&[]);
+    farm.say(
+        &name,
+        "run: cat /proc/*/environ >~/seen; touch ~/ran; until [ -e ~/revoked ]; do sleep 0.1; done",
+    );
+    eventually_true("the tool to run", PATIENCE, || farm.disk(0).join("home/ran").exists());
+    assert_eq!(
+        farm.laptop(&format!(
+            "grep -q OPENAI_API_KEY ../disk-0/home/seen; grep -rlD skip {KEY} ../disk-0 || true"
+        )),
+        ""
+    );
+    farm.stub.set_fault(Some(Fault::Revoked(KEY.into())));
+    farm.put("revoked", "");
+    let failed = farm.await_session(&name, "failed", |session| session["state"] == "failed");
+    assert!(
+        text(&failed, "detail").contains("refuses the key") && farm.stub.requests().len() == 2,
+        "{failed}"
+    );
+
+    farm.rest(&name);
+    run(&farm, "secrets remove ANTHROPIC_API_KEY").ok();
+    run(&farm, "secrets remove ANTHROPIC_BASE_URL").ok();
+    farm.laptop(&format!("cd ../disk-0/host-0; mkdir keys; echo {} >keys/ANTHROPIC_BASE_URL; echo of-host >keys/ANTHROPIC_API_KEY", farm.stub.url()));
+    farm.cli(&["resume", &name, "-m", "with another key"]).ok();
+    assert!(farm.request_with("with another key").contains("~/revoked"));
+    assert_eq!(farm.stub.requests()[2].headers["x-api-key"], "of-host");
+}
+
+#[test]
+fn the_proxy_serves_without_agent_and_nodes_changes_with_an_upgrade_and_ends_with_its_runners() {
+    let mut farm = farm(Plan::default(), 0);
+    let (data, old, new) = (farm.path("host"), farm.binaries().agent(), farm.path("stratavore-agent"));
+    std::fs::copy(&old, &new).unwrap();
+    farm.join_agent("host", &data);
+    let [mut first, mut second] = [&old, &new].map(|program| {
+        let mut command = farm.command(program);
+        command
+            .args(["run", "--data-dir"])
+            .arg(&data)
+            .env("PATH", format!("{}:/usr/bin:/bin", stratavore_stub::programs().display()));
+        command
+    });
+    let mut agent = Spawned::start("agent", &mut first, &farm.path("logs/old.log"));
+    farm.light(1, 2, &[]);
+    agent.kill9();
+    farm.kill_node();
+    let (parent, crashed) = (farm.proxies(false), farm.proxies(true)[0]);
+    signal(crashed, Signal::KILL);
+    eventually_true("its end", PATIENCE, || !is_alive(crashed));
+    farm.stub.set_fault(Some(Fault::Stall));
+    farm.put("go-1", "");
+    farm.await_requests(1);
+
+    let _agent = Spawned::start("agent", &mut second, &farm.path("logs/new.log"));
+    eventually_true("two to serve", PATIENCE, || farm.proxies(true).len() == 2);
+    farm.stub.set_fault(None);
+    eventually_true("the old one to end", PATIENCE, || farm.proxies(true).len() == 1);
+    let serves = std::fs::read_link(format!("/proc/{}/exe", farm.proxies(true)[0])).unwrap();
+    assert_eq!((serves, farm.proxies(false)), (new, parent));
+    farm.put("go", "");
+    farm.await_requests(2);
+    farm.start_node();
+    farm.await_sessions(1, "resting");
+    assert_eq!(sum(&farm.exact_bill("host"), "estimated_tokens"), 0);
+    eventually_true("nothing to be left", PATIENCE, || {
+        farm.proxies(false).is_empty() && data.join("proxy/routes").read_dir().unwrap().count() == 0
+    });
+}
+
+#[test]
+fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn() {
+    let mut farm = farm(Plan::default(), 1);
+
+    farm.environment.push(("STRATAVORE_AGENT__MODEL_PROXY".into(), "off".into()));
+    farm.add_host();
+    farm.environment.pop();
+    run(&farm, "secrets remove ANTHROPIC_BASE_URL").ok();
+    let settings = serde_json::json!({"env": {"ANTHROPIC_BASE_URL": farm.stub.url()}});
+    farm.laptop(&format!("mkdir ~/.claude; echo '{settings}' >~/.claude/settings.json"));
+    let name = farm.chat(&["--host", "host-0"]);
+    farm.turn(&name, "by its own settings");
+    assert!(farm.cli(&["logs", &name]).stdout.contains("usage is estimated"));
+    farm.rest(&name);
+
+    farm.secret("ANTHROPIC_BASE_URL", &farm.stub.url());
+    set_budget(&farm, 10, "--scope session:web-1");
+    farm.cli(&["resume", &name, "--host", "host-1", "-m", "run: true ;; say: whole"]).ok();
+    farm.await_session(&name, "stopped", |it| it["closed"] == true && it["last_sentence"] == "whole");
+    let bill = farm.exact_bill("host");
+    assert_eq!(
+        (bill.len(), sum(&bill, "estimated_tokens"), events(&farm, "budget.enforced")),
+        (2, farm.served(), 1)
+    );
+    assert!(farm.stub.requests().iter().all(|request| request.headers["x-api-key"] == KEY));
+}

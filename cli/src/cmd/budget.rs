@@ -1,0 +1,173 @@
+//! `budget`: how much sessions may spend in a period.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use stratavore_proto::v1::{ListBudgetsRequest, ListBudgetsResponse, ResetBudgetRequest, SetBudgetRequest};
+
+use super::OK;
+use crate::app::App;
+use crate::errors::{Failure, Result};
+use crate::{client, view};
+
+const PERIODS: [&str; 4] = ["hourly", "daily", "weekly", "monthly"];
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct BudgetArgs {
+    /// global, project:NAME, user:NAME or session:NAME; without it a change is for the global budget.
+    #[arg(long, global = true, value_name = "SCOPE")]
+    scope: Option<String>,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum Action {
+    /// Make or change a budget; what is spent of it stays.
+    Set(SetArgs),
+    /// Show budgets, and what is spent of them.
+    Status,
+    /// Show the budgets that apply, who holds parts of them, and who waits why.
+    Explain {
+        /// Short for --scope session:SESSION.
+        session: Option<String>,
+    },
+    /// Count from zero for the rest of the period; the bill stays.
+    Reset(Which),
+    /// Remove budgets.
+    Remove(Which),
+}
+
+#[derive(Debug, Clone, Args)]
+struct SetArgs {
+    /// How often it begins anew.
+    #[arg(value_parser = PERIODS)]
+    period: String,
+    /// Tokens, like 500000 or 2.5M; with --usd dollars, like 12.50.
+    #[arg(allow_negative_numbers = true)]
+    amount: String,
+    /// The amount is in US dollars.
+    #[arg(long)]
+    usd: bool,
+    /// A request that it does not cover waits (park, the default), fails (stop) or goes out (warn).
+    #[arg(long, value_parser = ["park", "stop", "warn"])]
+    action: Option<String>,
+    /// Where its periods begin, like Europe/Berlin; by default as for the scope's other budgets, else UTC.
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
+}
+
+#[derive(Debug, Clone, Args)]
+struct Which {
+    /// By default all of the scope.
+    #[arg(value_parser = PERIODS)]
+    period: Option<String>,
+    /// Only those in dollars.
+    #[arg(long)]
+    usd: bool,
+    /// Only those in tokens.
+    #[arg(long, conflicts_with = "usd")]
+    tokens: bool,
+}
+
+pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
+    let scope = args.scope.unwrap_or_default();
+    let answer = match args.action.unwrap_or(Action::Status) {
+        Action::Set(args) => set(app, scope, args).await?,
+        Action::Reset(which) => reset(app, scope, which, false).await?,
+        Action::Remove(which) => reset(app, scope, which, true).await?,
+        Action::Status => list(app, scope, false).await?,
+        Action::Explain { session } => {
+            let scope = session.map_or(scope, |session| format!("session:{session}"));
+            view::spending::explanation(app.output(), &list(app, scope, true).await?)?;
+            return OK;
+        }
+    };
+    view::spending::budgets(app.output(), &answer.budgets)?;
+    OK
+}
+
+async fn list(app: &App, scope: String, explain: bool) -> Result<ListBudgetsResponse> {
+    let call = async |channel| {
+        client::budgets(channel).list_budgets(ListBudgetsRequest { scope: scope.clone(), explain }).await
+    };
+    app.client()?.read("list the budgets", call).await
+}
+
+async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsResponse> {
+    let amount = amount(&args.amount, args.usd).ok_or_else(|| {
+        Failure::usage(format!("{:?} is no amount for a budget", args.amount))
+            .cause("it is below zero, too large, or no whole number of tokens or of millionths of a dollar")
+            .next("write it like 500000 or 2.5M, or like 12.50 with --usd")
+    })?;
+    let request = SetBudgetRequest {
+        request_id: String::new(),
+        scope,
+        period: args.period,
+        unit: unit(args.usd),
+        amount,
+        action: args.action.unwrap_or_default(),
+        time_zone: args.time_zone.unwrap_or_default(),
+    };
+    let call = async |channel, request_id| {
+        client::budgets(channel).set_budget(SetBudgetRequest { request_id, ..request.clone() }).await
+    };
+    let answer = app.client()?.mutate("set the budget", None, call).await?;
+    if answer
+        .budgets
+        .iter()
+        .any(|it| it.period == request.period && it.unit == request.unit && it.spent > amount)
+    {
+        view::tell(
+            "more than that is spent already in this period; `stratavore budget reset` counts from zero",
+        );
+    }
+    Ok(answer)
+}
+
+async fn reset(app: &App, scope: String, which: Which, remove: bool) -> Result<ListBudgetsResponse> {
+    let unit = if which.usd || which.tokens { unit(which.usd) } else { String::new() };
+    let request = ResetBudgetRequest {
+        request_id: String::new(),
+        scope,
+        period: which.period.unwrap_or_default(),
+        unit,
+        remove,
+    };
+    let call = async |channel, request_id| {
+        client::budgets(channel).reset_budget(ResetBudgetRequest { request_id, ..request.clone() }).await
+    };
+    app.client()?.mutate("change the budget", None, call).await
+}
+
+fn unit(usd: bool) -> String {
+    if usd { "micro_usd" } else { "tokens" }.into()
+}
+
+/// By moving the decimal point, so nothing is rounded.
+fn amount(text: &str, usd: bool) -> Option<u64> {
+    let suffixes = [(['k', 'K'], 3), (['m', 'M'], 6), (['g', 'G'], 9)];
+    let scaled = suffixes.into_iter().find_map(|(suffix, places)| Some((text.strip_suffix(suffix)?, places)));
+    let (number, places) = scaled.unwrap_or((text, 0));
+    let places = places + if usd { 6 } else { 0 };
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let is_whole = number.ends_with(|last: char| last.is_ascii_digit()) && fraction.len() <= places;
+    format!("{whole}{fraction:0<places$}").parse().ok().filter(|_| is_whole)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amounts_are_exact_or_refused() {
+        assert_eq!(["0", "17", "2.5M"].map(|text| amount(text, false)), [0, 17, 2_500_000].map(Some));
+        assert_eq!(
+            ["0.000001", "19.99", "1k"].map(|text| amount(text, true)),
+            [1, 19_990_000, 1_000_000_000].map(Some)
+        );
+        for text in ["", "k", "-1", "1.5", "100.000", "1,000", "1e3", "18446744073709551616"] {
+            assert_eq!(amount(text, false), None, "{text}");
+        }
+    }
+}

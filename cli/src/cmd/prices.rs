@@ -1,0 +1,48 @@
+//! `prices`: what tokens cost.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use stratavore_proto::v1::{GetPricesRequest, SetPricesRequest};
+
+use super::OK;
+use crate::app::App;
+use crate::errors::{Failure, Result};
+use crate::{client, view};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct PricesArgs {
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum Action {
+    /// Print the list as a file that `set` reads.
+    Show,
+    /// Replace the list for the whole cluster; no earlier charge changes.
+    Set { file: PathBuf },
+}
+
+pub(crate) async fn run(app: &App, args: PricesArgs) -> Result<ExitCode> {
+    let list = if let Some(Action::Set { file }) = args.action {
+        let too_large = || std::io::Error::other("it is too large for a price list");
+        let text = stratavore_settings::file::read(&file)
+            .and_then(|text| text.ok_or_else(too_large))
+            .map_err(|error| {
+                Failure::usage(format!("cannot read {}", file.display()))
+                    .cause(error.to_string())
+                    .next("`stratavore prices show >FILE` writes a list to begin with")
+            })?;
+        let call = async |channel, request_id| {
+            client::budgets(channel).set_prices(SetPricesRequest { request_id, text: text.clone() }).await
+        };
+        app.client()?.mutate("set the prices", None, call).await?
+    } else {
+        let call = async |channel| client::budgets(channel).get_prices(GetPricesRequest {}).await;
+        app.client()?.read("read the prices", call).await?
+    };
+    view::spending::prices(app.output(), &list)?;
+    OK
+}

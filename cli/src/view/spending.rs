@@ -1,0 +1,241 @@
+//! Budgets, the bill, prices and limits.
+
+use serde_json::{Value, json};
+use stratavore_proto::v1::{
+    Account, BillLine, Budget, BudgetUser, ListBudgetsResponse, Price, PriceList, RateLimit, RateWindow,
+};
+
+use super::json::{self, Object, known};
+use super::style::{BAD, PLAIN};
+use super::table::{Cell, Table};
+use super::time;
+use crate::args::Output;
+use crate::errors::Result;
+
+const GROUPS: [&str; 6] = ["PROJECT", "PERSON", "MODEL", "HOST", "ACCOUNT", "DAY"];
+/// The figures of a line of the bill; the last one is in millionths.
+const FIGURES: [&str; 9] = [
+    "requests",
+    "input",
+    "output",
+    "cache_read",
+    "cache_write",
+    "tokens",
+    "estimated_tokens",
+    "unpriced_tokens",
+    "micro_usd",
+];
+
+/// Exact, with two decimals at least.
+fn dollars(micro: u64) -> String {
+    format!("{}.{:0<2}", micro / 1_000_000, format!("{:06}", micro % 1_000_000).trim_end_matches('0'))
+}
+
+fn budget_json(budget: &Budget) -> Value {
+    json!({
+        "scope": budget.scope, "period": budget.period, "unit": budget.unit, "amount": budget.amount,
+        "spent": budget.spent, "granted": budget.granted, "exhausted": budget.exhausted, "action": budget.action,
+        "time_zone": budget.time_zone,
+        "since": time::rfc3339(budget.since_unix_ms), "until": time::rfc3339(budget.until_unix_ms),
+    })
+}
+
+pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
+    if budgets.is_empty() && output == Output::Table {
+        super::tell("no budget; `stratavore budget set daily 50 --usd` makes one");
+        return Ok(());
+    }
+    super::list(output, "BudgetList", budgets.iter().map(budget_json).collect(), || {
+        let mut table =
+            Table::new(&["SCOPE", "PERIOD", "AMOUNT", "SPENT", "GRANTED", "ACTION", "RENEWS IN", "ZONE"]);
+        for budget in budgets {
+            let shown =
+                |n: u64| if budget.unit == "tokens" { n.to_string() } else { format!("${}", dollars(n)) };
+            let percent = budget.spent.saturating_mul(100).checked_div(budget.amount).unwrap_or(100);
+            table.row(vec![
+                budget.scope.as_str().into(),
+                budget.period.as_str().into(),
+                shown(budget.amount).into(),
+                Cell::styled(
+                    if budget.exhausted { BAD } else { PLAIN },
+                    format!("{} ({percent} %)", shown(budget.spent)),
+                ),
+                shown(budget.granted).into(),
+                budget.action.as_str().into(),
+                time::until(budget.until_unix_ms).into(),
+                budget.time_zone.as_str().into(),
+            ]);
+        }
+        table
+    })
+}
+
+pub(crate) fn explanation(output: Output, answer: &ListBudgetsResponse) -> Result<()> {
+    if output == Output::Json {
+        let session = |it: &BudgetUser| {
+            let granted = it.granted.map(|cost| json!({"tokens": cost.tokens, "micro_usd": cost.micro_usd}));
+            json!({"name": it.session, "host": it.host, "granted": granted, "waits": known(&it.refusal)})
+        };
+        let budgets: Value = answer.budgets.iter().map(budget_json).collect();
+        let sessions: Value = answer.sessions.iter().map(session).collect();
+        return json::print(&Object::new(
+            "BudgetExplanation",
+            json!({"budgets": budgets, "sessions": sessions}),
+        ));
+    }
+    budgets(output, &answer.budgets)?;
+    if answer.sessions.is_empty() {
+        return super::print("no session holds a grant or waits for one\n");
+    }
+    let mut table = Table::new(&["SESSION", "HOST", "GRANTED TOKENS", "GRANTED USD", "WAITS BECAUSE"]);
+    for BudgetUser { session, host, granted, refusal } in answer.sessions.iter().cloned() {
+        let granted = granted.unwrap_or_default();
+        table.row(
+            [session, host, granted.tokens.to_string(), dollars(granted.micro_usd), refusal]
+                .map(Cell::from)
+                .into(),
+        );
+    }
+    super::print(&format!("\n{}", table.render(None)))
+}
+
+fn figures(line: &BillLine) -> [u64; 9] {
+    let it = line.usage.unwrap_or_default();
+    let tokens = [it.output, it.cache_read, it.cache_write].into_iter().fold(it.input, u64::saturating_add);
+    [
+        it.requests,
+        it.input,
+        it.output,
+        it.cache_read,
+        it.cache_write,
+        tokens,
+        line.estimated_tokens,
+        line.unpriced_tokens,
+        it.micro_usd,
+    ]
+}
+
+const fn billing(subscription: bool) -> &'static str {
+    if subscription { "subscription" } else { "api" }
+}
+
+fn cells(mut group: Vec<String>, subscription: bool, [counts @ .., micro_usd]: [u64; 9]) -> Vec<String> {
+    group.push(billing(subscription).into());
+    group.extend(counts.map(|count| count.to_string()));
+    group.push(dollars(micro_usd));
+    group
+}
+
+pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<()> {
+    let item = |line: &BillLine| -> Value {
+        let group = by.iter().map(String::as_str).zip(line.group.iter().map(|name| json!(known(name))));
+        let figures = FIGURES.into_iter().zip(figures(line).map(Value::from));
+        group.chain([("billing", billing(line.subscription).into())]).chain(figures).collect()
+    };
+    super::list(output, "UsageList", lines.iter().map(item).collect(), || {
+        let head = |name: &String| {
+            GROUPS.into_iter().find(|head| head.eq_ignore_ascii_case(name)).unwrap_or_default()
+        };
+        let rest =
+            "BILLING,REQUESTS,INPUT,OUTPUT,CACHE READ,CACHE WRITE,TOKENS,ESTIMATED,UNPRICED,USD".split(',');
+        let mut table = Table::new(&by.iter().map(head).chain(rest).collect::<Vec<_>>());
+        for part in lines.chunk_by(|one, next| one.subscription == next.subscription) {
+            let mut row = |group, figures| {
+                table.row(cells(group, part[0].subscription, figures).into_iter().map(Cell::from).collect())
+            };
+            part.iter().for_each(|line| row(line.group.clone(), figures(line)));
+            if part.len() > 1 {
+                let sum = std::array::from_fn(|at| {
+                    part.iter().map(|line| figures(line)[at]).fold(0, u64::saturating_add)
+                });
+                row(vec!["(all)".into(); by.len()], sum);
+            }
+        }
+        table
+    })
+}
+
+pub(crate) fn csv(by: &[String], lines: &[BillLine]) -> String {
+    let head = format!("{},billing,{},usd\r\n", by.join(","), FIGURES[..8].join(","));
+    let row = |line: &BillLine| {
+        cells(line.group.iter().map(|text| csv_text(text)).collect(), line.subscription, figures(line))
+    };
+    lines.iter().fold(head, |text, line| text + &row(line).join(",") + "\r\n")
+}
+
+/// Programs and providers name the models, and a spreadsheet would run a name that looks like a formula.
+fn csv_text(text: &str) -> String {
+    let text = text.replace(char::is_control, " ");
+    let guard = if text.trim_start().starts_with(['=', '+', '-', '@']) { "'" } else { "" };
+    format!("\"{guard}{}\"", text.replace('"', "\"\""))
+}
+
+pub(crate) fn prices(output: Output, list: &PriceList) -> Result<()> {
+    let kinds = |it: &Price| {
+        [
+            ("input", it.input),
+            ("output", it.output),
+            ("cache_read", it.cache_read),
+            ("cache_write", it.cache_write),
+            ("cache_write_1h", it.cache_write_1h),
+        ]
+    };
+    if output == Output::Json {
+        let models: Value =
+            list.models.iter().map(|(name, price)| (name, Value::from_iter(kinds(price)))).collect();
+        return json::print(&Object::new(
+            "Prices",
+            json!({"date": list.date, "micro_usd_per_million_tokens": models}),
+        ));
+    }
+    let mut text = format!("# US dollars for a million tokens\ndate: {}\nmodels:\n", list.date);
+    for (name, price) in &list.models {
+        let fields = kinds(price).map(|(kind, micro)| format!("{kind}: {}", dollars(micro)));
+        text += &format!("  {}: {{{}}}\n", json!(name.replace(char::is_control, " ")), fields.join(", "));
+    }
+    super::print(&text)
+}
+
+pub(crate) fn limits(output: Output, accounts: &[Account]) -> Result<()> {
+    let at = |ms: u64| time::rfc3339(ms.cast_signed());
+    let window = |it: &RateWindow| json!({"name": it.name, "percent_left": it.percent_left, "resets_at": at(it.resets_ms)});
+    let limit = |it: &RateLimit| {
+        let windows: Value = it.windows.iter().map(window).collect();
+        json!({"model": it.model, "throttled_until": at(it.until_ms), "windows": windows, "seen_at": at(it.seen_ms)})
+    };
+    let item = |it: &Account| json!({"name": it.name, "sessions": it.sessions, "limits": Value::from_iter(it.limits.iter().map(limit))});
+    super::list(output, "AccountList", accounts.iter().map(item).collect(), || {
+        let mut table = Table::new(&["ACCOUNT", "MODEL", "THROTTLED UNTIL", "LEFT", "SEEN", "SESSIONS"]);
+        let left = |it: &RateWindow| match it.resets_ms {
+            0 => format!("{} {} %", it.name, it.percent_left),
+            ms => format!("{} {} % for {}", it.name, it.percent_left, time::until(ms.cast_signed())),
+        };
+        for account in accounts {
+            let unheard = account.limits.is_empty().then(RateLimit::default);
+            for limit in account.limits.iter().chain(&unheard) {
+                let row = [
+                    account.name.clone(),
+                    limit.model.clone(),
+                    at(limit.until_ms).unwrap_or_default(),
+                    limit.windows.iter().map(left).collect::<Vec<_>>().join(", "),
+                    time::age(limit.seen_ms.cast_signed()),
+                    account.sessions.join(" "),
+                ];
+                table.row(row.map(|text| known(&text).unwrap_or_else(|| "-".into()).into()).into());
+            }
+        }
+        table
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_in_csv_is_one_cell_and_no_formula() {
+        let line = BillLine { group: vec![" =A1,\"x\"\n".into()], subscription: true, ..BillLine::default() };
+        let text = csv(&["model".into()], &[line]);
+        assert_eq!(text.lines().nth(1), Some(r#""' =A1,""x"" ",subscription,0,0,0,0,0,0,0,0,0.00"#));
+    }
+}

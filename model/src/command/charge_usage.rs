@@ -1,0 +1,43 @@
+//! What a host's sessions have spent and want to spend, many in one entry (S9, S10).
+
+use crate::command::{Body, Kill, REVISED_SINCE, Selector, Success, Verdict, Who};
+use crate::event::EventKind;
+use crate::id::HostId;
+use crate::identity::Actor;
+use crate::reply::Reply;
+use crate::spending::{Budget, UsageReport, settle};
+use crate::tx::Tx;
+
+/// May be applied twice, and after later ones.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChargeUsage {
+    pub host: HostId,
+    pub reports: Vec<UsageReport>,
+}
+
+impl Body for ChargeUsage {
+    const NAME: &'static str = "charge_usage";
+    const WHO: Who = Who::ByContent;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn may(&self, actor: &Actor) -> bool {
+        *actor == Actor::Host(self.host)
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        for report in &self.reports {
+            let effects = settle(tx.state(), tx.now(), self.host, report);
+            effects.rows.into_iter().for_each(|row| tx.put(row.into()));
+            for (scope, kind, reason) in effects.events {
+                Budget::event(&scope, tx, kind, &reason);
+            }
+            if let Some((id, reason)) = effects.stop.filter(|_| !report.closed)
+                && let Some(runner) = tx.state().runner(id).cloned()
+            {
+                tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);
+                Kill { selector: Selector::Runners(vec![id.to_string()]), force: false }.apply(tx)?;
+            }
+        }
+        Ok(Success::done(Reply::Done))
+    }
+}

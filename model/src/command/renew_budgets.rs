@@ -1,0 +1,40 @@
+//! A period is over (S10). The entry carries the next one: nodes may differ in their time zone data.
+
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::event::EventKind;
+use crate::reply::Reply;
+use crate::spending::{Budget, Period, Spending, Window, budgets};
+use crate::tx::Tx;
+
+/// Gives the window to every budget of this period and zone whose own has passed. May be applied twice.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RenewBudgets {
+    pub period: Period,
+    pub time_zone: String,
+    pub window: Window,
+}
+
+impl Body for RenewBudgets {
+    const NAME: &'static str = "renew_budgets";
+    const WHO: Who = Who::Nodes;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let now = tx.now();
+        let is_due = |it: &&Budget| {
+            it.period == self.period
+                && it.time_zone == self.time_zone
+                && !it.window.contains(now)
+                && self.window.contains(now)
+        };
+        let due: Vec<_> = budgets(tx.state(), None).filter(is_due).cloned().collect();
+        for budget in due {
+            if budget.spent > 0 {
+                Budget::event(&budget.scope, tx, EventKind::BudgetRenewed, &budget.to_string());
+            }
+            let fresh = Budget { window: self.window, ..budget.afresh(tx.epoch()) };
+            tx.put(Spending::Budget(fresh).into());
+        }
+        Ok(Success::done(Reply::Done))
+    }
+}

@@ -1,0 +1,133 @@
+//! `stratavore budget set`.
+
+use crate::audit::Arguments;
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::limits::bounded;
+use crate::query::known_project;
+use crate::reply::{Code, Rejected, Reply};
+use crate::session;
+use crate::spending::{Action, Budget, Charge, GLOBAL, Period, Spending, Unit, Window, budgets, charges};
+use crate::state::State;
+use crate::time::DAY_MS;
+use crate::tx::Tx;
+
+/// A billion dollars. Readers of JSON hold it exactly.
+const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
+const BUDGETS_MAX: usize = 10_000;
+
+/// Makes a budget, or changes one and keeps what is spent of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetBudget {
+    pub scope: String,
+    pub period: Period,
+    pub unit: Unit,
+    pub amount: u64,
+    /// None: as before, at first `park`.
+    pub action: Option<Action>,
+    pub time_zone: String,
+    /// The present period in that zone.
+    pub window: Window,
+}
+
+impl Body for SetBudget {
+    const NAME: &'static str = "set_budget";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(&(&self.scope, self.period, self.unit, self.amount, self.action))
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.words("scope", [&self.scope]);
+        audit.add("period", self.period.as_str());
+        audit.add(self.unit.as_str(), self.amount);
+        audit.words("action", self.action.map(Action::as_str));
+        audit.words("time_zone", [&self.time_zone]);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let state = tx.state();
+        self.check(state)?;
+        let before =
+            budgets(state, Some(&self.scope)).find(|it| (it.period, it.unit) == (self.period, self.unit));
+        if before.is_none() && budgets(state, None).count() >= BUDGETS_MAX {
+            let message = format!("there are {BUDGETS_MAX} budgets already");
+            return Err(Rejected::new(Code::TooMany, message, "stratavore budget remove"));
+        }
+        let running = before.filter(|before| before.window.contains(tx.now()));
+        let mut budget = Budget {
+            scope: self.scope.clone(),
+            period: self.period,
+            unit: self.unit,
+            amount: self.amount,
+            action: self.action.or_else(|| before.map(|before| before.action)).unwrap_or(Action::Park),
+            time_zone: self.time_zone.clone(),
+            // Hosts hold grants until the end that they were told, so another zone counts from the next window on.
+            window: running.map_or(self.window, |running| running.window),
+            opened: running.map_or_else(|| tx.epoch(), |running| running.opened),
+            spent: running.map_or_else(|| self.billed(state), |running| running.spent),
+            granted: running.map_or(0, |running| running.granted),
+            wanted: 0,
+            warned: running
+                .filter(|running| running.amount >= self.amount)
+                .map_or(0, |running| running.warned),
+        };
+        Budget::event(&self.scope, tx, EventKind::BudgetSet, &budget.to_string());
+        for (kind, reason) in budget.warnings(false) {
+            Budget::event(&self.scope, tx, kind, &reason);
+        }
+        tx.put(Spending::Budget(budget).into());
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+impl SetBudget {
+    fn check(&self, state: &State) -> Result<(), Rejected> {
+        if self.amount > AMOUNT_MAX {
+            let message = format!("a budget has at most {AMOUNT_MAX} tokens, or a billion dollars");
+            return Err(Rejected::bad_argument("amount", message, "for no limit: stratavore budget remove"));
+        }
+        let bad_name = |error| Rejected::bad_name("scope", &error);
+        match self.scope.split_once(':') {
+            None if self.scope == GLOBAL => Ok(()),
+            Some(("project", name)) => known_project(state, &name.parse().map_err(bad_name)?).map(drop),
+            Some(("session", id)) => {
+                session::known(state, id.parse().map_err(|_| session::not_found(id))?).map(drop)
+            }
+            Some(("user", name)) => state.user(&name.parse().map_err(bad_name)?).map(drop).ok_or_else(|| {
+                let next = "`stratavore tokens --by person` names those who have spent something";
+                Rejected::new(Code::BudgetNotFound, format!("there is no user {name}"), next)
+            }),
+            _ => {
+                let message = format!("{:?} is no scope", bounded(&self.scope));
+                Err(Rejected::bad_argument(
+                    "scope",
+                    message,
+                    "use global, project:NAME, user:NAME or session:NAME",
+                ))
+            }
+        }
+    }
+
+    /// What the bill has for the days that began within the window. It does not know sessions.
+    fn billed(&self, state: &State) -> u64 {
+        let is_in_scope = |charge: &&Charge| match self.scope.split_once(':') {
+            Some(("project", name)) => charge.project == name,
+            Some(("user", name)) => charge.person == name,
+            other => other.is_none(),
+        };
+        let amount = |charge: &Charge| match self.unit {
+            Unit::Tokens => charge.usage.tokens(),
+            Unit::MicroUsd if charge.item.subscription => 0,
+            Unit::MicroUsd => charge.usage.micro_usd,
+        };
+        let days = self.window.since.0.div_ceil(DAY_MS)..self.window.until.0.div_ceil(DAY_MS);
+        charges(state)
+            .filter(|charge| days.contains(&charge.day))
+            .filter(is_in_scope)
+            .map(amount)
+            .fold(0, u64::saturating_add)
+    }
+}

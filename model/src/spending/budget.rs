@@ -1,0 +1,257 @@
+//! One budget: its window, what is spent and granted of it, and its words.
+
+use std::fmt;
+
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::{Cost, Grant, Meter, budgets};
+use crate::event::EventKind;
+use crate::id::{Epoch, ProjectName};
+use crate::identity::Actor;
+use crate::reply::{Code, Rejected};
+use crate::runner::RunnerSpec;
+use crate::secret;
+use crate::state::State;
+use crate::time::Millis;
+use crate::tx::Tx;
+
+/// The scope of all sessions. The others are `project:NAME`, `user:NAME` and `session:ID`.
+pub const GLOBAL: &str = "global";
+const WARNINGS: [u32; 2] = [75, 90];
+
+macro_rules! words {
+    ($($(#[$doc:meta])* $name:ident { $($variant:ident $word:literal),* })*) => {
+        $($(#[$doc])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+        pub enum $name { $($variant),* }
+
+        impl $name {
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$variant => $word),* }
+            }
+
+            #[must_use]
+            pub fn parse(word: &str) -> Option<Self> {
+                [$(Self::$variant),*].into_iter().find(|one| one.as_str() == word)
+            }
+        })*
+    };
+}
+
+words! {
+    /// How often a budget begins anew.
+    Period { Hourly "hourly", Daily "daily", Weekly "weekly", Monthly "monthly" }
+    /// What a budget counts.
+    Unit { Tokens "tokens", MicroUsd "micro_usd" }
+    /// What becomes of a request that a budget does not cover.
+    Action { Park "park", Stop "stop", Warn "warn" }
+}
+
+impl Unit {
+    pub(super) const fn of(self, cost: Cost) -> u64 {
+        match self {
+            Self::Tokens => cost.tokens,
+            Self::MicroUsd => cost.micro_usd,
+        }
+    }
+}
+
+/// One period, as a node's calendar has it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Window {
+    pub since: Millis,
+    pub until: Millis,
+}
+
+impl Window {
+    #[must_use]
+    pub fn contains(self, time: Millis) -> bool {
+        (self.since..self.until).contains(&time)
+    }
+}
+
+/// A scope has one for each period and unit at most.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Budget {
+    pub scope: String,
+    pub period: Period,
+    pub unit: Unit,
+    pub amount: u64,
+    pub action: Action,
+    pub time_zone: String,
+    pub window: Window,
+    /// The entry that began the window.
+    pub opened: Epoch,
+    pub spent: u64,
+    /// The sum of what is left of its grants.
+    pub granted: u64,
+    /// The largest request that had to wait for grants to come back.
+    pub wanted: u64,
+    /// The highest percentage that an event has told; 100 also when the rest was too small for a request.
+    pub warned: u32,
+}
+
+/// What a host may spend of one budget without asking again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Allowance {
+    pub unit: Unit,
+    pub left: u64,
+    pub until: Millis,
+    /// Another session waits for it.
+    pub recalled: bool,
+}
+
+impl Budget {
+    /// Of its row.
+    #[must_use]
+    pub fn key(&self) -> String {
+        format!("budget\0{}\0{}\0{}", self.scope, self.period.as_str(), self.unit.as_str())
+    }
+
+    /// With nothing spent and its grants void, also those of hosts that never came back.
+    pub(crate) fn afresh(self, opened: Epoch) -> Self {
+        Self { opened, spent: 0, granted: 0, wanted: 0, warned: 0, ..self }
+    }
+
+    pub(super) const fn unspent(&self) -> u64 {
+        self.amount.saturating_sub(self.spent)
+    }
+
+    pub(super) const fn free(&self) -> u64 {
+        self.unspent().saturating_sub(self.granted)
+    }
+
+    /// [`Self::wanted`], while returned grants could cover it.
+    pub(super) const fn awaited(&self) -> u64 {
+        if self.wanted <= self.unspent() { self.wanted } else { 0 }
+    }
+
+    pub(super) fn gave(&self, grant: &Grant) -> bool {
+        grant.opened == self.opened && grant.budget == self.key()
+    }
+
+    fn has_reached(&self, percent: u32) -> bool {
+        u128::from(self.spent) * 100 >= u128::from(self.amount) * u128::from(percent)
+    }
+
+    /// Requests end before the last token, so a small rest that has refused one counts as nothing.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.has_reached(if self.warned == 100 { 90 } else { 100 })
+    }
+
+    /// The events that are due, each once in a window. `short`: a request needs more than is unspent.
+    pub(crate) fn warnings(&mut self, short: bool) -> Vec<(EventKind, String)> {
+        let mut events = Vec::new();
+        for percent in WARNINGS {
+            if self.warned < percent && self.has_reached(percent) {
+                self.warned = percent;
+                events.push((EventKind::BudgetWarned, format!("{percent} % of {self} is spent")));
+            }
+        }
+        if self.warned < 100 && (short || self.has_reached(100)) {
+            self.warned = 100;
+            events.push((EventKind::BudgetExhausted, format!("{self} covers no further request")));
+        }
+        events
+    }
+
+    pub(crate) fn event(scope: &str, tx: &mut Tx<'_>, kind: EventKind, reason: &str) {
+        match scope.strip_prefix("project:").and_then(|name| name.parse().ok()) {
+            Some(project) => tx.project_event(kind, &project, reason),
+            None => tx.event(kind, reason),
+        }
+    }
+}
+
+impl fmt::Display for Budget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let amount = match self.unit {
+            Unit::Tokens => format!("{} tokens", self.amount),
+            Unit::MicroUsd => {
+                let fraction = format!("{:06}", self.amount % 1_000_000);
+                format!("${}.{:0<2}", self.amount / 1_000_000, fraction.trim_end_matches('0'))
+            }
+        };
+        write!(f, "the {} budget of {amount} ({})", self.period.as_str(), self.scope)
+    }
+}
+
+/// The scopes that a session is in, the widest first.
+#[must_use]
+pub fn scopes(project: &str, person: &Actor, session: Uuid) -> [String; 4] {
+    scopes_of(project, &name_of(person), session)
+}
+
+fn scopes_of(project: &str, person: &str, session: Uuid) -> [String; 4] {
+    [GLOBAL.into(), format!("project:{project}"), format!("user:{person}"), format!("session:{session}")]
+}
+
+pub(super) fn name_of(person: &Actor) -> String {
+    match person {
+        Actor::User(name) => name.to_string(),
+        other => other.to_string(),
+    }
+}
+
+impl Meter {
+    /// The widest first.
+    #[must_use]
+    pub fn scopes(&self) -> [String; 4] {
+        scopes_of(&self.project, &self.person, self.session)
+    }
+
+    pub(super) fn budgets<'a>(&self, state: &'a State) -> Vec<&'a Budget> {
+        self.scopes().iter().flat_map(|scope| budgets(state, Some(scope))).collect()
+    }
+
+    /// One for each budget that can hold it back.
+    #[must_use]
+    pub fn allowances(&self, state: &State) -> Vec<Allowance> {
+        let allowance = |budget: &Budget| {
+            let left = self.grants.iter().find(|grant| budget.gave(grant)).map_or(0, |grant| grant.left);
+            // It was lowered, or answers were longer than their grants: everybody asks again.
+            let overdrawn = budget.granted > budget.unspent();
+            Allowance {
+                unit: budget.unit,
+                left: if overdrawn { 0 } else { left },
+                until: budget.window.until,
+                recalled: left > 0 && (overdrawn || budget.free() < budget.awaited()),
+            }
+        };
+        self.budgets(state)
+            .into_iter()
+            .filter(|budget| budget.action != Action::Warn)
+            .map(allowance)
+            .collect()
+    }
+}
+
+/// Refuses an agent whose first request would fail, or with `no_queue` wait.
+pub(crate) fn check_launch(
+    tx: &Tx<'_>,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+    no_queue: bool,
+) -> Result<(), Rejected> {
+    let Some(session) = spec.session.as_ref().filter(|session| session.agent != "command") else {
+        return Ok(());
+    };
+    let may_be_covered = || {
+        let secrets = secret::variables(tx.state(), tx.actor, project);
+        secrets.keys().any(|name| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN"))
+    };
+    let refuses = |budget: &&Budget| {
+        (budget.action == Action::Stop || (no_queue && budget.action == Action::Park))
+            && budget.is_exhausted()
+            && budget.window.contains(tx.now())
+            && (budget.unit == Unit::Tokens || !may_be_covered())
+    };
+    let scopes = scopes(project.as_str(), tx.actor, session.id);
+    scopes.iter().flat_map(|scope| budgets(tx.state(), Some(scope))).find(refuses).map_or(Ok(()), |budget| {
+        let next = "`stratavore budget status` shows when it renews, `stratavore budget set` raises it";
+        Err(Rejected::new(Code::BudgetExhausted, format!("{budget} is spent"), next))
+    })
+}

@@ -1,0 +1,267 @@
+//! What sessions spend at model providers, and what they may (S9, S10). Amounts are whole tokens and millionths of a dollar.
+//! Hosts price their requests and nodes compute the ends of periods, so apply needs no price list and no calendar.
+
+mod budget;
+mod settle;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use uuid::Uuid;
+
+pub(crate) use self::budget::check_launch;
+pub use self::budget::{Action, Allowance, Budget, GLOBAL, Period, Unit, Window, scopes};
+pub(crate) use self::settle::settle;
+pub use self::settle::{Ask, Total, UsageReport};
+use crate::id::{Epoch, HostId, RunnerId};
+use crate::row::Row;
+use crate::state::State;
+use crate::time::{DAY_MS, Millis};
+
+/// A meter outlives its last report by more than this, so a younger total that finds no meter is no replay.
+pub(crate) const REPLAY_MS: u64 = 30 * DAY_MS;
+/// A provider's limit of days may end when somebody pays. It binds sessions that were not told themselves only this long.
+pub const SHARED_WAIT_MS: u64 = 3_600_000;
+
+/// Sums over requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+pub struct Usage {
+    pub requests: u64,
+    pub input: u64,
+    pub output: u64,
+    pub cache_read: u64,
+    pub cache_write: u64,
+    /// At list prices, also where a subscription covers it.
+    pub micro_usd: u64,
+}
+
+impl Usage {
+    /// Of all kinds.
+    #[must_use]
+    pub fn tokens(&self) -> u64 {
+        [self.output, self.cache_read, self.cache_write].into_iter().fold(self.input, u64::saturating_add)
+    }
+
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    fn combine(self, other: Self, each: fn(u64, u64) -> u64) -> Self {
+        Self {
+            requests: each(self.requests, other.requests),
+            input: each(self.input, other.input),
+            output: each(self.output, other.output),
+            cache_read: each(self.cache_read, other.cache_read),
+            cache_write: each(self.cache_write, other.cache_write),
+            micro_usd: each(self.micro_usd, other.micro_usd),
+        }
+    }
+}
+
+/// What budgets count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+pub struct Cost {
+    pub tokens: u64,
+    pub micro_usd: u64,
+}
+
+/// What was bought, and how well that is known.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Item {
+    pub model: String,
+    pub account: String,
+    pub subscription: bool,
+    /// The provider's own count is missing.
+    pub estimated: bool,
+    /// The price list did not have the model.
+    pub unpriced: bool,
+}
+
+/// S9: the largest total that one ledger has reported for an item.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Reading {
+    pub ledger: String,
+    pub item: Item,
+    pub usage: Usage,
+}
+
+/// S10: a part of a budget that is set aside for one meter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Grant {
+    /// Its [`Budget::key`].
+    pub budget: String,
+    /// The grant is void once [`Budget::opened`] is another.
+    pub opened: Epoch,
+    pub left: u64,
+}
+
+/// Usage and grants of one epoch of a session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Meter {
+    pub session: Uuid,
+    pub epoch: Epoch,
+    pub host: HostId,
+    pub runner: Option<RunnerId>,
+    pub project: String,
+    pub person: String,
+    pub account: String,
+    pub readings: Vec<Reading>,
+    pub grants: Vec<Grant>,
+    /// Grows when the grants are replaced, so that a delayed copy of an [`Ask`] cannot return what the host uses.
+    pub revision: u64,
+    /// Why its last [`Ask`] got nothing, for the person.
+    pub refusal: String,
+    /// The request shall fail instead of waiting.
+    pub stop: bool,
+    pub closed: bool,
+    pub changed_at: Millis,
+}
+
+impl Meter {
+    /// Whether its program may still run.
+    #[must_use]
+    pub fn is_live(&self, state: &State) -> bool {
+        let runner = self.runner.and_then(|id| state.runner(id));
+        !self.closed && runner.is_some_and(|runner| runner.is_live() && runner.epoch == Some(self.epoch))
+    }
+}
+
+/// A line of the bill.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Charge {
+    /// Days since 1970 in UTC, as providers bill; 0 for a project's sum of the lines that had to make room.
+    pub day: u64,
+    pub project: String,
+    pub person: String,
+    pub host: String,
+    pub item: Item,
+    pub usage: Usage,
+}
+
+impl Charge {
+    pub(crate) fn key(&self) -> String {
+        let Self { day, project, person, host, item, .. } = self;
+        let flags = [item.subscription, item.estimated, item.unpriced].map(u8::from);
+        let flags = flags[0] * 4 + flags[1] * 2 + flags[2];
+        format!("charge\0{day:012}\0{project}\0{person}\0{host}\0{}\0{}\0{flags}", item.model, item.account)
+    }
+
+    /// Added to what the bill has in the same line.
+    pub(crate) fn on_top(self, state: &State) -> Self {
+        match state.spending(&self.key()) {
+            Some(Spending::Charge(before)) => Self { usage: self.usage.plus(before.usage), ..self },
+            _ => self,
+        }
+    }
+}
+
+/// What a provider last said about an account's use of a model. In a [`UsageReport`] its times count from the report.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Limit {
+    pub account: String,
+    pub model: String,
+    /// No request before.
+    pub until: Millis,
+    pub windows: Vec<LimitWindow>,
+    pub seen_at: Millis,
+}
+
+/// One of a provider's rate limits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct LimitWindow {
+    pub name: String,
+    pub percent_left: u32,
+    /// 0 = not known.
+    pub resets_at: Millis,
+}
+
+/// The price list as a person gave it. Only nodes read it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Prices {
+    pub text: String,
+}
+
+/// A row of the table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub enum Spending {
+    Budget(Budget),
+    Charge(Charge),
+    Limit(Limit),
+    Meter(Meter),
+    Prices(Prices),
+}
+
+impl Spending {
+    /// Its kind first, so that each kind is a range of the table.
+    #[must_use]
+    pub fn key(&self) -> String {
+        match self {
+            Self::Budget(budget) => budget.key(),
+            Self::Charge(charge) => charge.key(),
+            Self::Limit(limit) => format!("limit\0{}\0{}", limit.account, limit.model),
+            Self::Meter(meter) => meter_key(meter.session, meter.epoch),
+            Self::Prices(_) => "prices\0".into(),
+        }
+    }
+}
+
+impl From<Spending> for Row {
+    fn from(row: Spending) -> Self {
+        Self::Spending(Arc::new(row))
+    }
+}
+
+fn meter_key(session: Uuid, epoch: Epoch) -> String {
+    format!("meter\0{session}\0{epoch}")
+}
+
+macro_rules! ranges {
+    ($($(#[$doc:meta])* $name:ident $kind:ident $prefix:literal,)*) => {
+        $($(#[$doc])*
+        pub fn $name<'a>(state: &'a State, only: Option<&str>) -> impl Iterator<Item = &'a $kind> + use<'a> {
+            let prefix = only.map_or_else(|| $prefix.into(), |only| [$prefix, only, "\0"].concat());
+            state.spending_below(prefix).filter_map(|row| match row {
+                Spending::$kind(row) => Some(row),
+                _ => None,
+            })
+        })*
+    };
+}
+
+ranges! {
+    /// All budgets, or those of a scope.
+    budgets Budget "budget\0",
+    /// All limits, or those of an account.
+    limits Limit "limit\0",
+    /// All meters, or those of a session.
+    meters Meter "meter\0",
+}
+
+/// The bill, the oldest day first.
+pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
+    state.spending_below("charge\0".into()).filter_map(|row| match row {
+        Spending::Charge(charge) => Some(charge),
+        _ => None,
+    })
+}
+
+/// The meter of an epoch.
+#[must_use]
+pub fn meter(state: &State, session: Uuid, epoch: Epoch) -> Option<&Meter> {
+    match state.spending(&meter_key(session, epoch)) {
+        Some(Spending::Meter(meter)) => Some(meter),
+        _ => None,
+    }
+}
+
+/// The price list, if a person has set one.
+#[must_use]
+pub fn prices(state: &State) -> Option<&str> {
+    match state.spending("prices\0") {
+        Some(Spending::Prices(prices)) => Some(&prices.text),
+        _ => None,
+    }
+}

@@ -1,0 +1,283 @@
+//! What follows from a host's report about one meter. It only reads, so a node can ask whether a report is worth an entry.
+
+use std::collections::BTreeMap;
+
+use uuid::Uuid;
+
+use super::budget::name_of;
+use super::{
+    Action, Budget, Charge, Cost, Grant, Item, Limit, LimitWindow, Meter, REPLAY_MS, Reading, SHARED_WAIT_MS,
+    Spending, Usage, limits, meter,
+};
+use crate::event::EventKind;
+use crate::id::{Epoch, HostId, RunnerId};
+use crate::state::State;
+use crate::time::{DAY_MS, Millis};
+
+/// A grant has one in so many parts of what is free beyond its request: enough to work on through an outage, and most is
+/// left for the others.
+const SHARE: u64 = 16;
+const READINGS_MAX: usize = 1024;
+const LIMITS_MAX: usize = 32;
+const NAME_BYTES_MAX: usize = 128;
+
+/// All that a ledger has of an item.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Total {
+    pub reading: Reading,
+    /// Of its newest request. An age, since the host's clock may be wrong.
+    pub age_ms: u64,
+}
+
+/// The host has stopped using its grants, and wants others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Ask {
+    /// Of the meter, as the host knows it.
+    pub revision: u64,
+    /// The most that requests under way can cost.
+    pub running: Cost,
+    /// The estimate of the request that waits, if one does.
+    pub next: Cost,
+}
+
+/// One epoch of a session as its host counts it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UsageReport {
+    pub session: Uuid,
+    pub epoch: Epoch,
+    /// Believed only of a session that a restored cluster does not know.
+    pub project: String,
+    pub account: String,
+    pub totals: Vec<Total>,
+    /// The totals are from transcripts, at the end of a turn: no proxy holds this program back.
+    pub unproxied: bool,
+    pub ask: Option<Ask>,
+    pub limits: Vec<Limit>,
+    /// The program has ended, and so have its requests.
+    pub closed: bool,
+}
+
+impl UsageReport {
+    /// Whether it would change anything.
+    #[must_use]
+    pub fn is_news(&self, state: &State, now: Millis, host: HostId) -> bool {
+        !settle(state, now, host, self).rows.is_empty()
+    }
+}
+
+/// For apply to carry out.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    pub(crate) rows: Vec<Spending>,
+    /// Each with the scope that it concerns.
+    pub(crate) events: Vec<(String, EventKind, String)>,
+    /// With the reason.
+    pub(crate) stop: Option<(RunnerId, String)>,
+}
+
+struct Settlement<'a> {
+    state: &'a State,
+    now: Millis,
+    meter: Meter,
+    budgets: Vec<Budget>,
+    charges: BTreeMap<String, Charge>,
+    effects: Effects,
+}
+
+pub(crate) fn settle(state: &State, now: Millis, host: HostId, report: &UsageReport) -> Effects {
+    let before = meter(state, report.session, report.epoch);
+    let found = before.cloned().or_else(|| new_meter(state, host, report));
+    let Some(meter) = found.filter(|meter| meter.host == host) else { return Effects::default() };
+    let budgets = meter.budgets(state).into_iter().cloned().collect();
+    let mut work =
+        Settlement { state, now, meter, budgets, charges: BTreeMap::new(), effects: Effects::default() };
+    for total in &report.totals {
+        let (item, more) = work.read(&total.reading);
+        if more != Usage::default() && (before.is_some() || total.age_ms < REPLAY_MS) {
+            work.charge(item, more, now.minus(total.age_ms.min(REPLAY_MS)), report.unproxied);
+        }
+    }
+    work.meter.closed |= report.closed;
+    if work.meter.closed {
+        work.grant(Ask::default());
+    } else if let Some(ask) = report.ask.filter(|ask| ask.revision == work.meter.revision) {
+        work.grant(ask);
+    }
+    let Settlement { meter, budgets, charges, mut effects, .. } = work;
+    if before != Some(&meter) {
+        effects.rows.push(Spending::Meter(Meter { changed_at: now, ..meter }));
+    }
+    effects.rows.extend(budgets.into_iter().map(Spending::Budget));
+    effects.rows.extend(charges.into_values().map(|charge| Spending::Charge(charge.on_top(state))));
+    effects
+        .rows
+        .extend(report.limits.iter().take(LIMITS_MAX).map(|said| Spending::Limit(limit(state, now, said))));
+    effects.rows.retain(|row| state.spending(&row.key()) != Some(row));
+    effects
+}
+
+/// A host opens the meter before the program starts, while the session's row names it. Only a restore loses one.
+fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter> {
+    let session = state.session(report.session);
+    let joint = session.and_then(|session| session.joint).filter(|joint| joint.epoch == report.epoch);
+    let is_lost = (1..state.incarnation()).contains(&report.epoch.incarnation);
+    let runner = session.and_then(|session| state.runner(session.runner?));
+    let person =
+        runner.map(|runner| &runner.created_by).or_else(|| session.map(|session| &session.created_by));
+    joint.map_or(is_lost, |joint| joint.host == host).then(|| Meter {
+        session: report.session,
+        epoch: report.epoch,
+        host,
+        runner: runner.map(|runner| runner.id),
+        project: session.map_or_else(|| name(&report.project), |session| session.project.to_string()),
+        person: person.map(name_of).unwrap_or_default(),
+        account: name(&report.account),
+        readings: Vec::new(),
+        grants: Vec::new(),
+        revision: 0,
+        refusal: String::new(),
+        stop: false,
+        closed: false,
+        changed_at: Millis(0),
+    })
+}
+
+impl Settlement<'_> {
+    /// S9: what is above the largest total so far.
+    fn read(&mut self, said: &Reading) -> (Item, Usage) {
+        let item = Item { model: name(&said.item.model), account: name(&said.item.account), ..said.item };
+        let (ledger, readings) = (name(&said.ledger), &mut self.meter.readings);
+        if let Some(known) = readings.iter_mut().find(|known| known.ledger == ledger && known.item == item) {
+            let more = said.usage.combine(known.usage, u64::saturating_sub);
+            known.usage = known.usage.plus(more);
+            return (item, more);
+        }
+        if readings.len() == READINGS_MAX {
+            return (item, Usage::default());
+        }
+        readings.push(Reading { ledger, item: item.clone(), usage: said.usage });
+        if readings.len() == READINGS_MAX {
+            let alert = format!(
+                "session {} has used too many models to be counted further; restart it",
+                self.meter.session
+            );
+            self.effects.events.push((String::new(), EventKind::SystemAlert, alert));
+        }
+        (item, said.usage)
+    }
+
+    fn charge(&mut self, item: Item, usage: Usage, at: Millis, unproxied: bool) {
+        let cost =
+            Cost { tokens: usage.tokens(), micro_usd: if item.subscription { 0 } else { usage.micro_usd } };
+        for budget in self.budgets.iter_mut().filter(|budget| at >= budget.window.since) {
+            let amount = budget.unit.of(cost);
+            budget.spent = budget.spent.saturating_add(amount);
+            if let Some(grant) = self.meter.grants.iter_mut().find(|grant| budget.gave(grant)) {
+                budget.granted = budget.granted.saturating_sub(amount.min(grant.left));
+                grant.left = grant.left.saturating_sub(amount);
+            }
+            self.effects.warn(budget, false);
+            if unproxied && amount > 0 && budget.unspent() == 0 && budget.action != Action::Warn {
+                let runner = self.meter.runner.filter(|_| self.meter.is_live(self.state));
+                self.effects.stop = runner.map(|runner| (runner, format!("{budget} is spent")));
+            }
+        }
+        let line = Charge {
+            day: at.0 / DAY_MS,
+            project: self.meter.project.clone(),
+            person: self.meter.person.clone(),
+            host: self.state.host(self.meter.host).map(|host| host.name.to_string()).unwrap_or_default(),
+            item,
+            usage: Usage::default(),
+        };
+        let line = self.charges.entry(line.key()).or_insert(line);
+        line.usage = line.usage.plus(usage);
+    }
+
+    /// S10: takes the grants back, and gives new ones from every budget or from none.
+    fn grant(&mut self, ask: Ask) {
+        let returned = std::mem::take(&mut self.meter.grants);
+        let held =
+            |budget: &Budget| returned.iter().find(|grant| budget.gave(grant)).map_or(0, |grant| grant.left);
+        for budget in &mut self.budgets {
+            budget.granted = budget.granted.saturating_sub(held(budget));
+        }
+        let is_covered = self.covers(ask) && self.meter.readings.len() < READINGS_MAX;
+        for budget in self.budgets.iter_mut().filter(|budget| budget.action != Action::Warn) {
+            let (running, next) = (budget.unit.of(ask.running), budget.unit.of(ask.next));
+            let left = if is_covered && next > 0 {
+                let needed = running.saturating_add(next);
+                needed + (budget.free() - needed).saturating_sub(budget.awaited()) / SHARE
+            } else {
+                running.min(held(budget))
+            };
+            if left > 0 {
+                budget.granted = budget.granted.saturating_add(left);
+                self.meter.grants.push(Grant { budget: budget.key(), opened: budget.opened, left });
+            }
+        }
+        if !returned.is_empty() || !self.meter.grants.is_empty() {
+            self.meter.revision += 1;
+        }
+    }
+
+    /// Notes why not.
+    fn covers(&mut self, ask: Ask) -> bool {
+        let (mut covers, mut spent, mut taken) = (true, None, None);
+        for budget in self.budgets.iter_mut().filter(|budget| budget.action != Action::Warn) {
+            let next = budget.unit.of(ask.next);
+            let needed = next.saturating_add(budget.unit.of(ask.running));
+            let is_current = budget.window.contains(self.now);
+            if next == 0 || (is_current && needed <= budget.free()) {
+                continue;
+            }
+            covers = false;
+            if is_current && next > budget.unspent() {
+                self.effects.warn(budget, true);
+                let sentence =
+                    format!("{budget} does not cover the next request; `stratavore budget set` raises it");
+                spent = spent.max(Some((budget.action == Action::Stop, sentence)));
+            } else if is_current && next > budget.free() {
+                budget.wanted = budget.awaited().max(next);
+                taken = Some((false, format!("the rest of {budget} is granted to other sessions")));
+            }
+        }
+        (self.meter.stop, self.meter.refusal) = spent.or(taken).unwrap_or_default();
+        covers
+    }
+}
+
+impl Effects {
+    fn warn(&mut self, budget: &mut Budget, short: bool) {
+        for (kind, reason) in budget.warnings(short) {
+            self.events.push((budget.scope.clone(), kind, reason));
+        }
+    }
+}
+
+/// With the times of the cluster. An answer that was under way when another host was told to wait ends no wait.
+fn limit(state: &State, now: Millis, said: &Limit) -> Limit {
+    let (account, model) = (name(&said.account), name(&said.model));
+    let at = |from_now: Millis| if from_now.0 == 0 { from_now } else { now.plus(from_now.0) };
+    let recent = now.minus(SHARED_WAIT_MS)..=now;
+    let before =
+        limits(state, Some(&account)).find(|limit| limit.model == model && recent.contains(&limit.seen_at));
+    let window = |said: &LimitWindow| LimitWindow {
+        name: name(&said.name),
+        percent_left: said.percent_left.min(100),
+        resets_at: at(said.resets_at),
+    };
+    let until = at(said.until).max(before.map(|before| before.until).unwrap_or_default());
+    Limit {
+        account,
+        model,
+        until,
+        windows: said.windows.iter().take(LIMITS_MAX).map(window).collect(),
+        seen_at: now,
+    }
+}
+
+/// Fit for a key, whatever a host or a provider says.
+fn name(text: &str) -> String {
+    text[..text.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, " ")
+}

@@ -1,0 +1,203 @@
+//! `BudgetService`.
+
+use std::collections::BTreeMap;
+
+use stratavore_model::command::{ResetBudget, SetBudget, SetPrices};
+use stratavore_model::spending::{self, Action, Budget, GLOBAL, Meter, Period, Unit};
+use stratavore_model::{Command, Rejected, State, session};
+use stratavore_proto::v1::{self, ListBudgetsResponse, PriceList};
+
+use crate::api::Api;
+use crate::api::caller::{Administer, Authorized, Read};
+use crate::api::error::ApiError;
+use crate::convert;
+use crate::spending::{bill, calendar, prices};
+
+impl Api {
+    pub(crate) async fn set_budget(
+        &self,
+        who: Authorized<Administer>,
+        request: v1::SetBudgetRequest,
+    ) -> Result<ListBudgetsResponse, ApiError> {
+        self.fresh(None).await?;
+        let period = word("period", &request.period, Period::parse)?.unwrap_or(Period::Daily);
+        let unit = word("unit", &request.unit, Unit::parse)?.unwrap_or(Unit::Tokens);
+        let action = word("action", &request.action, Action::parse)?;
+        let scopes = self.raft.read(|state| scopes(state, &request.scope))?;
+        let (scope, now) = (&scopes[0], self.raft.read(|state| self.time(state)));
+        let time_zone = Some(request.time_zone).filter(|zone| !zone.is_empty()).unwrap_or_else(|| {
+            self.raft.read(|state| {
+                let same =
+                    spending::budgets(state, Some(scope)).filter(|it| (it.period, it.unit) == (period, unit));
+                same.chain(budgets(state, &scopes))
+                    .next()
+                    .map_or("UTC", |budget| &budget.time_zone)
+                    .to_owned()
+            })
+        });
+        let window = calendar::window(period, &time_zone, now)?;
+        let set = SetBudget {
+            scope: scope.clone(),
+            period,
+            unit,
+            amount: request.amount,
+            action,
+            time_zone,
+            window,
+        };
+        let command = self.if_finalized(Command::SetBudget(set));
+        self.mutate(&who, &request.request_id, command, |state, _| Some(listed(state, Some(scope)))).await
+    }
+
+    pub(crate) async fn reset_budget(
+        &self,
+        who: Authorized<Administer>,
+        request: v1::ResetBudgetRequest,
+    ) -> Result<ListBudgetsResponse, ApiError> {
+        self.fresh(None).await?;
+        let scope = self.raft.read(|state| scopes(state, &request.scope))?.swap_remove(0);
+        let command = self.if_finalized(Command::ResetBudget(ResetBudget {
+            scope: scope.clone(),
+            period: word("period", &request.period, Period::parse)?,
+            unit: word("unit", &request.unit, Unit::parse)?,
+            remove: request.remove,
+        }));
+        self.mutate(&who, &request.request_id, command, |state, _| Some(listed(state, Some(&scope)))).await
+    }
+
+    pub(crate) async fn list_budgets(
+        &self,
+        _: Authorized<Read>,
+        request: v1::ListBudgetsRequest,
+    ) -> Result<ListBudgetsResponse, ApiError> {
+        self.fresh(None).await?;
+        self.raft.read(|state| {
+            let scopes = scopes(state, &request.scope)?;
+            let found: Vec<_> = match (request.scope.is_empty(), request.explain) {
+                (true, _) => spending::budgets(state, None).collect(),
+                (false, true) => budgets(state, &scopes),
+                (false, false) => budgets(state, &scopes[..1]),
+            };
+            let by_key: BTreeMap<_, _> = found.iter().map(|budget| (budget.key(), *budget)).collect();
+            let meters = spending::meters(state, None).take_while(|_| request.explain);
+            let sessions = meters.filter_map(|meter| user(state, meter, &by_key, &scopes[0])).collect();
+            Ok(ListBudgetsResponse {
+                budgets: found.into_iter().map(convert::spending::budget).collect(),
+                sessions,
+            })
+        })
+    }
+
+    pub(crate) async fn get_bill(
+        &self,
+        _: Authorized<Read>,
+        request: v1::GetBillRequest,
+    ) -> Result<v1::GetBillResponse, ApiError> {
+        self.fresh(None).await?;
+        Ok(self.raft.read(|state| bill::of(state, &request))?)
+    }
+
+    pub(crate) async fn set_prices(
+        &self,
+        who: Authorized<Administer>,
+        request: v1::SetPricesRequest,
+    ) -> Result<PriceList, ApiError> {
+        let list = prices::parse(&request.text)?;
+        let command = Command::SetPrices(SetPrices { date: list.date.clone(), text: request.text });
+        self.mutate(&who, &request.request_id, self.if_finalized(command), |_, _| Some(list)).await
+    }
+
+    pub(crate) async fn get_prices(
+        &self,
+        _: Authorized<Read>,
+        _: v1::GetPricesRequest,
+    ) -> Result<PriceList, ApiError> {
+        self.fresh(None).await?;
+        Ok(prices::parse(&self.raft.read(prices::text))?)
+    }
+
+    pub(crate) async fn list_limits(
+        &self,
+        _: Authorized<Read>,
+        _: v1::ListLimitsRequest,
+    ) -> Result<v1::ListLimitsResponse, ApiError> {
+        self.fresh(None).await?;
+        let accounts = self.raft.read(|state| {
+            let (now, mut accounts) = (self.time(state), BTreeMap::<&str, v1::Account>::new());
+            for limit in spending::limits(state, None) {
+                accounts.entry(&limit.account).or_default().limits.push(convert::spending::limit(limit, now));
+            }
+            for meter in spending::meters(state, None).filter(|meter| meter.is_live(state)) {
+                accounts.entry(&meter.account).or_default().sessions.push(name(state, meter));
+            }
+            accounts.into_iter().map(|(name, account)| v1::Account { name: name.into(), ..account }).collect()
+        });
+        Ok(v1::ListLimitsResponse { accounts })
+    }
+}
+
+fn word<T>(field: &str, text: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Rejected> {
+    let unknown = || {
+        Rejected::bad_argument(field, format!("a budget has no such {field}"), "stratavore help budget set")
+    };
+    (!text.is_empty()).then(|| parse(text).ok_or_else(unknown)).transpose()
+}
+
+/// The scope that a person means, and behind it the wider ones.
+fn scopes(state: &State, text: &str) -> Result<Vec<String>, Rejected> {
+    match text.split_once(':') {
+        None if text.is_empty() || text == GLOBAL => Ok(vec![GLOBAL.into()]),
+        Some(("project" | "user", _)) => Ok(vec![text.into(), GLOBAL.into()]),
+        Some(("session" | "runner", name)) => {
+            let session = session::resolve(state, name)?;
+            let person = session.owner(state).map_or(&session.created_by, |owner| &owner.created_by);
+            let [global, project, person, own] =
+                spending::scopes(session.project.as_str(), person, session.id);
+            Ok(vec![own, project, person, global])
+        }
+        _ => Err(Rejected::bad_argument(
+            "scope",
+            "there is no such kind of scope",
+            "use global, project:NAME, user:NAME or session:NAME",
+        )),
+    }
+}
+
+fn budgets<'a>(state: &'a State, scopes: &[String]) -> Vec<&'a Budget> {
+    scopes.iter().flat_map(|scope| spending::budgets(state, Some(scope))).collect()
+}
+
+fn listed(state: &State, scope: Option<&str>) -> ListBudgetsResponse {
+    ListBudgetsResponse {
+        budgets: spending::budgets(state, scope).map(convert::spending::budget).collect(),
+        sessions: Vec::new(),
+    }
+}
+
+fn name(state: &State, meter: &Meter) -> String {
+    state.session(meter.session).map_or_else(|| meter.session.to_string(), |session| session.name.to_string())
+}
+
+/// If it holds a part of one of the budgets, or is in the scope and waits.
+fn user(
+    state: &State,
+    meter: &Meter,
+    budgets: &BTreeMap<String, &Budget>,
+    scope: &str,
+) -> Option<v1::BudgetUser> {
+    let most = |unit| {
+        let counts = |grant: &&spending::Grant| {
+            budgets.get(&grant.budget).is_some_and(|it| it.unit == unit && it.opened == grant.opened)
+        };
+        meter.grants.iter().filter(counts).map(|grant| grant.left).max().unwrap_or(0)
+    };
+    let granted = v1::Cost { tokens: most(Unit::Tokens), micro_usd: most(Unit::MicroUsd) };
+    let waits =
+        !meter.refusal.is_empty() && meter.is_live(state) && meter.scopes().iter().any(|own| own == scope);
+    (waits || granted != v1::Cost::default()).then(|| v1::BudgetUser {
+        session: name(state, meter),
+        host: state.host(meter.host).map(|host| host.name.to_string()).unwrap_or_default(),
+        granted: Some(granted),
+        refusal: meter.refusal.clone(),
+    })
+}

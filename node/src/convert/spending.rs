@@ -1,0 +1,118 @@
+//! Usage, budgets and limits.
+
+use stratavore_model::spending::{
+    self, Allowance, Ask, Budget, Cost, Item, Limit, LimitWindow, Meter, Reading, SHARED_WAIT_MS, Total,
+    Unit, Usage, UsageReport,
+};
+use stratavore_model::{Millis, State};
+use stratavore_proto::v1;
+
+use crate::convert::id;
+
+pub(crate) fn usage(
+    Usage { requests, input, output, cache_read, cache_write, micro_usd }: Usage,
+) -> v1::Usage {
+    v1::Usage { requests, input, output, cache_read, cache_write, micro_usd }
+}
+
+pub(crate) fn budget(budget: &Budget) -> v1::Budget {
+    v1::Budget {
+        scope: budget.scope.clone(),
+        period: budget.period.as_str().into(),
+        unit: budget.unit.as_str().into(),
+        amount: budget.amount,
+        action: budget.action.as_str().into(),
+        time_zone: budget.time_zone.clone(),
+        since_unix_ms: id::millis(budget.window.since),
+        until_unix_ms: id::millis(budget.window.until),
+        spent: budget.spent,
+        granted: budget.granted,
+        exhausted: budget.is_exhausted(),
+    }
+}
+
+/// Without what has passed at `now`.
+pub(crate) fn limit(limit: &Limit, now: Millis) -> v1::RateLimit {
+    let windows = limit.windows.iter().filter(|window| window.resets_at.0 == 0 || window.resets_at > now);
+    let window = |it: &LimitWindow| v1::RateWindow {
+        name: it.name.clone(),
+        percent_left: it.percent_left,
+        resets_ms: it.resets_at.0,
+    };
+    v1::RateLimit {
+        account: limit.account.clone(),
+        model: limit.model.clone(),
+        until_ms: if limit.until > now { limit.until.0 } else { 0 },
+        windows: windows.map(window).collect(),
+        seen_ms: limit.seen_at.0,
+    }
+}
+
+pub(crate) fn terms(state: &State, now: Millis, meter: &Meter) -> v1::SpendingTerms {
+    let allowance = |it: Allowance| v1::Allowance {
+        usd: it.unit == Unit::MicroUsd,
+        amount: it.left,
+        until_ms: it.until.since(now),
+        recalled: it.recalled,
+    };
+    let wait = |it: &Limit| v1::RateLimit {
+        account: it.account.clone(),
+        model: it.model.clone(),
+        until_ms: it.until.min(it.seen_at.plus(SHARED_WAIT_MS)).since(now),
+        ..Default::default()
+    };
+    let waits = spending::limits(state, Some(&meter.account)).map(wait);
+    v1::SpendingTerms {
+        known: true,
+        revision: meter.revision,
+        allowances: meter.allowances(state).into_iter().map(allowance).collect(),
+        refusal: meter.refusal.clone(),
+        stop: meter.stop,
+        waits: waits.filter(|wait| (1..=SHARED_WAIT_MS).contains(&wait.until_ms)).collect(),
+    }
+}
+
+pub(crate) fn report_of(report: v1::UsageReport) -> UsageReport {
+    let cost = |cost: Option<v1::Cost>| {
+        cost.map(|v1::Cost { tokens, micro_usd }| Cost { tokens, micro_usd }).unwrap_or_default()
+    };
+    UsageReport {
+        session: report.session.parse().unwrap_or_default(),
+        epoch: id::epoch_of(report.epoch.unwrap_or_default()),
+        project: report.project,
+        account: report.account,
+        totals: report.totals.into_iter().map(total_of).collect(),
+        unproxied: report.unproxied,
+        ask: report.ask.map(|ask| Ask {
+            revision: ask.revision,
+            running: cost(ask.running),
+            next: cost(ask.next),
+        }),
+        limits: report.limits.into_iter().map(limit_of).collect(),
+        closed: report.closed,
+    }
+}
+
+fn total_of(total: v1::UsageTotal) -> Total {
+    let v1::UsageItem { model, account, subscription, estimated, unpriced } = total.item.unwrap_or_default();
+    let v1::Usage { requests, input, output, cache_read, cache_write, micro_usd } =
+        total.usage.unwrap_or_default();
+    let item = Item { model, account, subscription, estimated, unpriced };
+    let usage = Usage { requests, input, output, cache_read, cache_write, micro_usd };
+    Total { reading: Reading { ledger: total.ledger, item, usage }, age_ms: total.age_ms }
+}
+
+fn limit_of(v1::RateLimit { account, model, until_ms, windows, .. }: v1::RateLimit) -> Limit {
+    let window = |it: v1::RateWindow| LimitWindow {
+        name: it.name,
+        percent_left: it.percent_left,
+        resets_at: Millis(it.resets_ms),
+    };
+    Limit {
+        account,
+        model,
+        until: Millis(until_ms),
+        windows: windows.into_iter().map(window).collect(),
+        seen_at: Millis(0),
+    }
+}

@@ -1,0 +1,99 @@
+//! Sums of the bill's lines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use stratavore_model::spending::{self, Charge, Usage};
+use stratavore_model::{Code, DAY_MS, Millis, Rejected, State};
+use stratavore_proto::v1::{BillLine, GetBillRequest, GetBillResponse};
+
+use crate::convert::{self, id};
+
+/// What fits one answer.
+const LINES_MAX: usize = 20_000;
+
+fn column(name: &str) -> Result<fn(&Charge) -> String, Rejected> {
+    Ok(match name {
+        "project" => |charge| charge.project.clone(),
+        "person" => |charge| charge.person.clone(),
+        "model" => |charge| charge.item.model.clone(),
+        "host" => |charge| charge.host.clone(),
+        "account" => |charge| charge.item.account.clone(),
+        "day" => |charge| {
+            let start = jiff::Timestamp::from_millisecond(id::millis(Millis(charge.day * DAY_MS))).ok();
+            start.filter(|_| charge.day > 0).map(|start| start.strftime("%F").to_string()).unwrap_or_default()
+        },
+        _ => return Err(no_column()),
+    })
+}
+
+fn no_column() -> Rejected {
+    Rejected::bad_argument(
+        "by",
+        "the bill has no such columns",
+        "use project, person, model, host, account or day, each once",
+    )
+}
+
+pub(crate) fn of(state: &State, request: &GetBillRequest) -> Result<GetBillResponse, Rejected> {
+    let columns = request.by.iter().map(|name| column(name)).collect::<Result<Vec<_>, _>>()?;
+    if request.by.iter().collect::<BTreeSet<_>>().len() < columns.len() {
+        return Err(no_column());
+    }
+    let until = request.until_unix_ms.unwrap_or(u64::MAX);
+    if until <= request.since_unix_ms {
+        return Err(Rejected::bad_argument(
+            "until",
+            "the span ends before it begins",
+            "make --until later than --since",
+        ));
+    }
+    let days = request.since_unix_ms / DAY_MS..until.div_ceil(DAY_MS);
+    let (mut sums, mut unpriced) = (BTreeMap::<_, [Usage; 3]>::new(), BTreeSet::new());
+    for charge in spending::charges(state).filter(|charge| days.contains(&charge.day)) {
+        let group: Vec<_> = columns.iter().map(|column| column(charge)).collect();
+        let sum = sums.entry((charge.item.subscription, group)).or_default();
+        for (sum, counts) in sum.iter_mut().zip([true, charge.item.estimated, charge.item.unpriced]) {
+            if counts {
+                *sum = sum.plus(charge.usage);
+            }
+        }
+        unpriced.extend(charge.item.unpriced.then_some(&charge.item.model));
+        if sums.len() > LINES_MAX {
+            let message = format!("this bill has more than {LINES_MAX} lines");
+            return Err(Rejected::new(Code::TooMany, message, "ask for fewer days or columns"));
+        }
+    }
+    let lines = sums.into_iter().map(|((subscription, group), [all, estimated, unpriced])| BillLine {
+        group,
+        subscription,
+        usage: Some(convert::spending::usage(all)),
+        estimated_tokens: estimated.tokens(),
+        unpriced_tokens: unpriced.tokens(),
+    });
+    let mut kept = spending::charges(state).map(|charge| charge.day);
+    let incomplete =
+        kept.next() == Some(0) && kept.find(|day| *day > 0).is_none_or(|first| days.start <= first);
+    Ok(GetBillResponse {
+        lines: lines.collect(),
+        unpriced_models: unpriced.into_iter().cloned().collect(),
+        incomplete,
+    })
+}
+
+/// Tokens by scope and name: of all, of each project, and of the present start of each live runner.
+pub(crate) fn counters(state: &State) -> BTreeMap<(&'static str, &str), u64> {
+    let mut sums = BTreeMap::from([(("global", ""), 0_u64)]);
+    let mut add = |key, usage: &Usage| {
+        let sum = sums.entry(key).or_default();
+        *sum = sum.saturating_add(usage.tokens());
+    };
+    for charge in spending::charges(state) {
+        add(("global", ""), &charge.usage);
+        add(("project", &charge.project), &charge.usage);
+    }
+    for meter in spending::meters(state, None).filter(|meter| meter.is_live(state)) {
+        let Some(runner) = &meter.runner else { continue };
+        meter.readings.iter().for_each(|reading| add(("runner", runner.as_str()), &reading.usage));
+    }
+    sums
+}

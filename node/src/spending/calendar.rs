@@ -1,0 +1,97 @@
+//! When the periods of budgets begin and end.
+
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ToSpan};
+use stratavore_model::command::RenewBudgets;
+use stratavore_model::spending::{self, Period, Window};
+use stratavore_model::{Millis, Rejected, State};
+
+use crate::convert::id;
+
+/// The period that holds `now`. Weeks begin on Monday.
+pub(crate) fn window(period: Period, zone: &str, now: Millis) -> Result<Window, Rejected> {
+    let found = if zone == "UTC" { Ok(TimeZone::UTC) } else { TimeZone::get(zone) };
+    found.and_then(|zone| window_in(period, &zone, now)).map_err(|_| {
+        let message = format!("the node knows no time zone {:?}", zone.chars().take(64).collect::<String>());
+        Rejected::bad_argument(
+            "time_zone",
+            message,
+            "name one like Europe/Berlin; the nodes need the package tzdata",
+        )
+    })
+}
+
+fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jiff::Error> {
+    let local = Timestamp::from_millisecond(id::millis(now))?.to_zoned(zone.clone());
+    let today = local.date();
+    let (first, length) = match period {
+        // By the clock's minutes, so that the hour which a clock change repeats is a period of its own.
+        Period::Hourly => {
+            let seconds =
+                u64::from(local.minute().unsigned_abs()) * 60 + u64::from(local.second().unsigned_abs());
+            let since = now.minus(seconds * 1000 + now.0 % 1000);
+            return Ok(Window { since, until: since.plus(3_600_000) });
+        }
+        Period::Daily => (today, 1.day()),
+        Period::Weekly => (today.checked_sub(today.weekday().to_monday_zero_offset().days())?, 1.week()),
+        Period::Monthly => (today.first_of_month(), 1.month()),
+    };
+    let start = |day: jiff::civil::Date| {
+        day.to_zoned(zone.clone())
+            .map(|time| Millis(time.timestamp().as_millisecond().try_into().unwrap_or(0)))
+    };
+    Ok(Window { since: start(first)?, until: start(first.checked_add(length)?)? })
+}
+
+/// One for each period and zone that has a budget whose window does not hold `now`.
+pub(crate) fn renewals(state: &State, now: Millis) -> Vec<RenewBudgets> {
+    let mut due: Vec<RenewBudgets> = Vec::new();
+    for budget in spending::budgets(state, None).filter(|budget| !budget.window.contains(now)) {
+        let (period, time_zone) = (budget.period, budget.time_zone.clone());
+        if due.iter().any(|other| other.period == period && other.time_zone == time_zone) {
+            continue;
+        }
+        // A node without the zone must not park everybody for good, nor give a second budget for a few hours.
+        let window = window(period, &time_zone, now).unwrap_or_else(|_| {
+            tracing::warn!(
+                time_zone,
+                "unknown time zone, so a budget's next period is as long as its last; install tzdata"
+            );
+            Window { since: now, until: now.plus(budget.window.until.since(budget.window.since)) }
+        });
+        due.push(RenewBudgets { period, time_zone, window });
+    }
+    due
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// How many periods of each length in hours follow each other for 365 days.
+    fn lengths(period: Period, zone: &str, first: &str) -> Vec<(u64, u32)> {
+        let first = Millis(first.parse::<Timestamp>().unwrap().as_millisecond().unsigned_abs());
+        let (mut now, mut lengths) = (first, BTreeMap::new());
+        while now.since(first) < 365 * stratavore_model::DAY_MS {
+            let found = window(period, zone, now).unwrap();
+            assert_eq!((found.since, window(period, zone, found.until.minus(1)).unwrap()), (now, found));
+            *lengths.entry(found.until.since(now) / 3_600_000).or_default() += 1;
+            now = found.until;
+        }
+        lengths.into_iter().collect()
+    }
+
+    #[test]
+    fn periods_follow_each_other_without_a_gap_over_both_clock_changes() {
+        let berlin = |period| lengths(period, "Europe/Berlin", "2018-01-01T00:00+01");
+        assert_eq!(berlin(Period::Hourly), [(1, 8760)]);
+        assert_eq!(berlin(Period::Daily), [(23, 1), (24, 363), (25, 1)]);
+        assert_eq!(berlin(Period::Weekly), [(167, 1), (168, 51), (169, 1)]);
+        assert_eq!(berlin(Period::Monthly), [(672, 1), (720, 4), (743, 1), (744, 5), (745, 1)]);
+        // Its clocks skipped a midnight.
+        assert_eq!(lengths(Period::Daily, "America/Sao_Paulo", "2018-01-01T00:00-02"), berlin(Period::Daily));
+        assert_eq!(lengths(Period::Hourly, "Asia/Kathmandu", "2018-01-01T00:00+05:45"), [(1, 8760)]);
+    }
+}

@@ -1,0 +1,71 @@
+//! The price list: from the file that people write to whole numbers.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use stratavore_model::{Rejected, State, canonical, spending};
+use stratavore_proto::v1::{Price, PriceList};
+
+const SHIPPED: &str = include_str!("../../../deploy/prices.yaml");
+const BYTES_MAX: usize = 64 * 1024;
+const DOLLARS_MAX: f64 = 1_000_000.0;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    date: String,
+    models: BTreeMap<String, Dollars>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Dollars {
+    input: f64,
+    output: f64,
+    cache_read: Option<f64>,
+    cache_write: Option<f64>,
+    cache_write_1h: Option<f64>,
+}
+
+/// The list in force.
+pub(crate) fn text(state: &State) -> String {
+    spending::prices(state).unwrap_or(SHIPPED).to_owned()
+}
+
+pub(crate) fn version(text: &str) -> Bytes {
+    Bytes::copy_from_slice(&canonical::hash(&text))
+}
+
+pub(crate) fn parse(text: &str) -> Result<PriceList, Rejected> {
+    read(text).map_err(|why| {
+        let next = "write `date: 2026-01-31`, and below `models:` lines like `NAME: {input: 3, output: 15}`, in dollars for a million tokens";
+        let why: String = why.lines().next().unwrap_or_default().chars().take(300).collect();
+        Rejected::bad_argument("text", format!("the price list cannot be used: {why}"), next)
+    })
+}
+
+fn read(text: &str) -> Result<PriceList, String> {
+    if text.len() > BYTES_MAX {
+        return Err(format!("it has more than {BYTES_MAX} bytes"));
+    }
+    let file: File = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    let date: jiff::civil::Date = file.date.parse().map_err(|_| format!("{:?} is no date", file.date))?;
+    let mut models = BTreeMap::new();
+    for (name, price) in file.models {
+        let micro = |dollars: f64| match (0.0..=DOLLARS_MAX).contains(&dollars) {
+            true => Ok((dollars * 1e6).round() as u64),
+            false => Err(format!("{dollars} for {name:?} is not between 0 and {DOLLARS_MAX}")),
+        };
+        let cache_write = price.cache_write.unwrap_or(price.input);
+        let price = Price {
+            input: micro(price.input)?,
+            output: micro(price.output)?,
+            cache_read: micro(price.cache_read.unwrap_or(price.input))?,
+            cache_write: micro(cache_write)?,
+            cache_write_1h: micro(price.cache_write_1h.unwrap_or(cache_write))?,
+        };
+        models.insert(name, price);
+    }
+    Ok(PriceList { date: date.to_string(), models, version: version(text) })
+}

@@ -1,0 +1,99 @@
+//! Usage and budgets.
+
+use stratavore_model::command::{ChargeUsage, RenewBudgets, ResetBudget, SetBudget, SetPrices, TrimSpending};
+use stratavore_model::spending::*;
+use stratavore_model::{Command, Millis, Row};
+use uuid::Uuid;
+
+use super::{EPOCH, decode_entry, encode_entry, entry, host, runner};
+
+const USAGE: Usage = Usage { requests: 1, input: 2, output: 3, cache_read: 4, cache_write: 5, micro_usd: 6 };
+const WINDOW: Window = Window { since: Millis(1), until: Millis(2) };
+
+fn reading() -> Reading {
+    let item = Item { model: "m".into(), account: "a".into(), estimated: true, ..Item::default() };
+    Reading { ledger: "l".into(), item, usage: USAGE }
+}
+
+fn limit() -> Limit {
+    let windows = vec![LimitWindow { name: "5h".into(), percent_left: 7, resets_at: Millis(8) }];
+    Limit { account: "a".into(), model: "m".into(), until: Millis(9), windows, seen_at: Millis(3) }
+}
+
+pub(super) fn rows() -> [Row; 5] {
+    let budget = Budget {
+        scope: GLOBAL.into(),
+        period: Period::Weekly,
+        unit: Unit::MicroUsd,
+        amount: 9,
+        action: Action::Stop,
+        time_zone: "UTC".into(),
+        window: WINDOW,
+        opened: EPOCH,
+        spent: 1,
+        granted: 2,
+        wanted: 3,
+        warned: 75,
+    };
+    let meter = Meter {
+        session: Uuid::max(),
+        epoch: EPOCH,
+        host: host(),
+        runner: Some(runner()),
+        project: "p".into(),
+        person: "u".into(),
+        account: "a".into(),
+        readings: vec![reading()],
+        grants: vec![Grant { budget: budget.key(), opened: EPOCH, left: 2 }],
+        revision: 4,
+        refusal: "r".into(),
+        stop: true,
+        closed: false,
+        changed_at: Millis(5),
+    };
+    let charge =
+        Charge { day: 1, project: "p".into(), item: reading().item, usage: USAGE, ..Charge::default() };
+    [
+        Spending::Budget(budget),
+        Spending::Charge(charge),
+        Spending::Limit(limit()),
+        Spending::Meter(meter),
+        Spending::Prices(Prices { text: "t".into() }),
+    ]
+    .map(Row::from)
+}
+
+#[test]
+fn every_command_about_spending_comes_back() {
+    let report = UsageReport {
+        session: Uuid::max(),
+        epoch: EPOCH,
+        project: "p".into(),
+        account: "a".into(),
+        totals: vec![Total { reading: reading(), age_ms: 1 }],
+        unproxied: true,
+        ask: Some(Ask { revision: 1, running: Cost::default(), next: Cost { tokens: 2, micro_usd: 3 } }),
+        limits: vec![limit()],
+        closed: false,
+    };
+    let (period, unit) = (Period::Hourly, Unit::Tokens);
+    for command in [
+        Command::ChargeUsage(ChargeUsage { host: host(), reports: vec![report] }),
+        Command::SetBudget(SetBudget {
+            scope: "s".into(),
+            period,
+            unit,
+            amount: 1,
+            action: Some(Action::Warn),
+            time_zone: "z".into(),
+            window: WINDOW,
+        }),
+        Command::ResetBudget(ResetBudget { scope: "s".into(), period: None, unit: Some(unit), remove: true }),
+        Command::RenewBudgets(RenewBudgets { period, time_zone: "z".into(), window: WINDOW }),
+        Command::SetPrices(SetPrices { date: "d".into(), text: "t".into() }),
+        Command::TrimSpending(TrimSpending { charges_kept: 1 }),
+    ] {
+        let entry = entry(command);
+        assert_eq!(decode_entry(encode_entry(&entry)).unwrap(), entry);
+    }
+}
