@@ -6,6 +6,7 @@ verb=$1 prefix=$2
 shift 2
 units=/etc/systemd/system
 users=/etc/sysusers.d
+buffers=/etc/sysctl.d/30-stratavore.conf
 say() { printf '%s\n' "$*" >&2; }
 
 has_systemd() { [ "$(id -u)" -eq 0 ] && [ -d "$units" ]; }
@@ -27,6 +28,10 @@ case "$verb" in
       done
       install -D -m 0644 deploy/systemd/stratavore-agent.sysusers.conf "$users/stratavore-agent.conf"
       if command -v systemd-sysusers >/dev/null; then systemd-sysusers "$users/stratavore-agent.conf" >&2; fi
+      if [ "$(cat /proc/sys/net/core/rmem_max 2>/dev/null || echo 0)" -lt 8388608 ]; then
+        install -D -m 0644 deploy/sysctl.conf "$buffers"
+        say "installed: $buffers; it counts from the next boot on, or after: sysctl -p $buffers"
+      fi
       reload
       say "installed: $(cd deploy/systemd && echo *.service *.socket) in $units; each says at its top what to do before the first start"
     fi ;;
@@ -34,7 +39,7 @@ case "$verb" in
     for program in "$@"; do rm -f "$prefix/bin/$program"; done
     if has_systemd; then
       for unit in deploy/systemd/*.service deploy/systemd/*.socket; do rm -f "$units/$(basename "$unit")"; done
-      rm -f "$users/stratavore-agent.conf"
+      rm -f "$users/stratavore-agent.conf" "$buffers"
       reload
     fi
     say "removed: $* from $prefix/bin; data directories and the user stratavore-agent are left alone" ;;

@@ -5,12 +5,14 @@
 set -euo pipefail
 
 # Programs whose presence is enough, and the Debian package of each.
-build=(g++:g++ make:make ccache:ccache)
+build=(g++:g++ make:make ccache:ccache tzdata:tzdata)
 # Sessions need git; npm fetches the agent programs; unshare makes hosts that share no files.
 agents=(git:git npm:npm unshare:util-linux)
 # tmux, vim and top are what the attach tests run; runuser drops privileges; systemd-analyze checks the units,
 # systemd-nspawn boots a host.
 test=(curl:curl git-lfs:git-lfs venv:python3-venv tmux:tmux vim:vim-tiny top:procps ip:iproute2 runuser:util-linux systemd-analyze:systemd systemd-nspawn:systemd-container)
+# A login in that host.
+test+=(dbus-daemon:dbus pam_systemd:libpam-systemd)
 # The servers of history: their programs only, run in private directories. Debian also starts a server of each; nobody here
 # uses those.
 history=(initdb:postgresql rabbitmq-server:rabbitmq-server)
@@ -23,6 +25,8 @@ say() { printf '%s\n' "$*" >&2; }
 has() {
   case "$1" in
     initdb) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null ;;
+    pam_systemd) compgen -G '/usr/lib/*/security/pam_systemd.so' >/dev/null ;;
+    tzdata) [ -e /usr/share/zoneinfo/Europe/Berlin ] ;;
     venv) python3 -c 'import ensurepip' 2>/dev/null ;;
     vim) command -v vim >/dev/null || command -v vim.tiny >/dev/null ;;
     *) command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] ;;

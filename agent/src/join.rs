@@ -78,8 +78,8 @@ fn read_token(file: Option<&Path>) -> Result<JoinToken, Failure> {
     let next = "give the token by --token-file FILE, by stdin with --token-file -, or in STRATAVORE_TOKEN";
     let token = match (file, std::env::var(TOKEN_VARIABLE)) {
         (Some(file), _) => JoinToken::read(file),
-        (None, Ok(text)) => JoinToken::parse(text.trim()).map_err(Into::into),
-        (None, Err(_)) => return Err(Failure::new(Code::Usage, "no token", "", next)),
+        (None, Ok(text)) if !text.is_empty() => JoinToken::find(&text).map_err(Into::into),
+        (None, _) => return Err(Failure::new(Code::Usage, "no token", "", next)),
     };
     token.map_err(|error| Failure::new(Code::Usage, "cannot use the token", chain(&error), next))
 }

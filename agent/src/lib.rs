@@ -7,7 +7,7 @@
 mod adopt;
 mod args;
 mod clock;
-mod config;
+
 mod control;
 pub mod cores;
 mod data_dir;
@@ -41,3 +41,4 @@ mod trust;
 
 pub use config::{AgentConfig, AgentSection, ModelProxy};
 pub use program::main;
+use stratavore_settings::agent as config;

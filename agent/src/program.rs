@@ -4,8 +4,8 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
-use stratavore_settings::Sources;
 use stratavore_settings::log::{self, LogFormat, LogOptions};
+use stratavore_settings::{Sources, owner, threads, tilde};
 
 use crate::args::{Arguments, Command, Run};
 use crate::config::AgentConfig;
@@ -18,10 +18,16 @@ const WORKERS: usize = 2;
 /// Threads for files: batches are serial, adoption and logs are few.
 const BLOCKING_THREADS_MAX: usize = 16;
 
+/// The workers, one for the log and one for files.
+const THREADS_MIN: usize = WORKERS + 2;
+
+/// Whose this file is, theirs is the data directory.
+const IDENTITY: &str = "agent.json";
+
 /// Runs the program with the process's arguments. `shim` is not among its commands: see [`crate::shim`].
 #[must_use]
 pub fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let arguments = match Arguments::try_parse_from(tilde::arguments()) {
         Ok(arguments) => arguments,
         Err(error) => {
             let _closed = error.print();
@@ -49,15 +55,15 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
         Command::Version => Ok(format!("stratavore-agent {}", env!("CARGO_PKG_VERSION"))),
         Command::Join(args) => {
             log_briefly(format)?;
-            block_on(join::join(args))
+            owner::keeping(&args.data_dir.clone(), IDENTITY, || block_on(join::join(args)))
         }
         Command::Stop(args) => {
             log_briefly(format)?;
-            block_on(stop::stop(args))
+            owner::keeping(&args.data_dir.clone(), IDENTITY, || block_on(stop::stop(args)))
         }
         Command::Trust(args) => {
             log_briefly(format)?;
-            trust::trust(&args)
+            owner::keeping(&args.data_dir, IDENTITY, || trust::trust(&args))
         }
         Command::Run(args) => {
             let dir = join::data_dir(&args.data_dir)?;
@@ -70,15 +76,23 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
 /// Commands that a person waits for log only what went wrong.
 fn log_briefly(format: Option<LogFormat>) -> Result<(), Failure> {
     let options = LogOptions { format: format.unwrap_or_default(), level: "warn".into() };
+    threads::check_room::<Code>(THREADS_MIN)?;
     log::init(&options).map_err(|error| Failure::of(Code::Usage, &error, ""))
 }
 
 fn configure(args: &Run, format: Option<LogFormat>) -> Result<AgentConfig, Failure> {
     let sources = Sources::new(args.config.clone()).flag("--log-format", "log.format", format);
     let loaded = stratavore_settings::load::<AgentConfig>(sources).map_err(|error| {
-        Failure::of(Code::Usage, &error, "correct the configuration, or leave it out: defaults suffice")
+        Failure::new(
+            Code::Usage,
+            "the configuration is not valid",
+            stratavore_settings::chain(&error),
+            "correct it, or leave it out: defaults suffice",
+        )
     })?;
+    threads::check_room::<Code>(THREADS_MIN)?;
     log::init(&loaded.value.log).map_err(|error| Failure::of(Code::Usage, &error, "correct log.level"))?;
+    loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(loaded.value)
 }
 

@@ -10,6 +10,9 @@ use crate::failure::{Code, Failure};
 use crate::join::data_dir;
 use crate::membership::{Gateway, JOIN_FIRST, Membership, Trust};
 
+/// Where nodes listen for agents by default.
+const QUIC_PORT: u16 = 50052;
+
 /// Replaces the trust bundle; the first welcome brings a new one.
 pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
     let dir = data_dir(&args.data_dir)?;
@@ -32,7 +35,10 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
     Credentials::load(&dir.pki(), "host")
         .and_then(|present| present.trusting(present.issuer_der())?.save(&dir.pki(), "host"))
         .map_err(|error| unusable(&error))?;
-    let nodes = (0..).zip(&args.node).map(|(id, quic)| Gateway { id, quic: quic.clone() }).collect();
+    let nodes = (0..)
+        .zip(&args.node)
+        .map(|(id, quic)| Gateway { id, quic: stratavore_join::with_port(quic, QUIC_PORT) })
+        .collect();
     Trust { nodes, ..Trust::default() }
         .save(&dir)
         .map_err(|error| Failure::of(Code::Generic, &error, "check that the disk has room"))?;

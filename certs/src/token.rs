@@ -11,22 +11,24 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
+use crate::base32;
 use crate::error::Error;
 use crate::identity::{CLUSTER_ID_LENGTH, ID_LENGTH};
 use crate::spki::SpkiHash;
-use crate::{base32, files};
 
 const VERSION: &str = "svt1";
 /// As many digits of the cluster id as a token carries: enough to name the wrong cluster in a message.
 const CLUSTER_PREFIX_LENGTH: usize = 8;
-/// A token has 109 bytes; the rest is room for blanks and line ends around it.
-const TEXT_BYTES_MAX: u64 = 1024;
+/// A token has 109 bytes; the rest is room for what was saved with it.
+const TEXT_BYTES_MAX: u64 = 8 * 1024;
 
 /// Why a text is no join token. The text itself is never repeated: it may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("the join token is empty")]
     Empty,
+    #[error("there are several join tokens; keep the one that is meant")]
+    Several,
     #[error("this is not a join token: it must begin with \"svt1.\"")]
     Version,
     #[error("the join token is cut off or damaged: it has {found} parts instead of 6; copy it again, whole")]
@@ -188,27 +190,44 @@ impl JoinToken {
         Ok(Self { role, cluster_prefix: cluster.to_owned(), pin, id: id.to_owned(), secret })
     }
 
+    /// The token in a text that may hold more, such as all that `token create` has printed.
+    ///
+    /// # Errors
+    /// As [`Self::parse`], or [`TokenError::Several`].
+    pub fn find(text: &str) -> Result<Self, TokenError> {
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
+        let candidates = words.filter(|word| word.starts_with(VERSION));
+        let mut tokens = candidates.clone().filter_map(|word| Self::parse(word).ok());
+        match tokens.next() {
+            Some(first) if tokens.all(|other| other == first) => Ok(first),
+            Some(_) => Err(TokenError::Several),
+            None => Self::parse(candidates.min_by_key(|word| word.len()).unwrap_or(text)),
+        }
+    }
+
     /// Reads a token from `path`, or from standard input when that is `-`. Tokens never travel in arguments, where
     /// every user of the machine could read them.
     ///
     /// # Errors
     /// [`Error::File`], [`Error::TooLarge`] or [`Error::Token`].
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let mut text = Zeroizing::new(String::new());
-        if path == Path::new("-") {
-            let path = Path::new("standard input");
-            std::io::stdin()
-                .lock()
-                .take(TEXT_BYTES_MAX + 1)
-                .read_to_string(&mut text)
-                .map_err(|source| Error::File { action: "read", path: path.to_owned(), source })?;
-            if text.len() as u64 > TEXT_BYTES_MAX {
-                return Err(Error::TooLarge { path: path.to_owned(), limit: TEXT_BYTES_MAX });
-            }
+        let mut bytes = Zeroizing::new(Vec::new());
+        let mut take = |from: &mut dyn Read| from.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes);
+        let (path, read) = if path == Path::new("-") {
+            (Path::new("standard input"), take(&mut std::io::stdin()))
         } else {
-            text = files::read_text(path, TEXT_BYTES_MAX)?;
+            (path, std::fs::File::open(path).and_then(|mut file| take(&mut file)))
+        };
+        if read.map_err(|source| Error::File { action: "read", path: path.to_owned(), source })? as u64
+            > TEXT_BYTES_MAX
+        {
+            return Err(Error::TooLarge { path: path.to_owned(), limit: TEXT_BYTES_MAX });
         }
-        Ok(Self::parse(&text)?)
+        // A token is ASCII, which is the same in every encoding but for the zeros of UTF-16.
+        let text = Zeroizing::new(
+            bytes.iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect::<String>(),
+        );
+        Ok(Self::find(&text)?)
     }
 
     /// The text with the secret in it: for the person who asked for it, never for a log.
@@ -342,7 +361,7 @@ mod tests {
         let token = token();
         std::fs::write(&path, format!("{}\n", *token.reveal())).unwrap();
         assert_eq!(JoinToken::read(&path).unwrap(), token);
-        std::fs::write(&path, "x".repeat(2000)).unwrap();
+        std::fs::write(&path, "x".repeat(9000)).unwrap();
         assert!(matches!(JoinToken::read(&path), Err(Error::TooLarge { .. })));
         assert!(matches!(JoinToken::read(&dir.path().join("none")), Err(Error::File { .. })));
     }

@@ -71,6 +71,17 @@ pub async fn call(channel: Channel, path: &'static str, body: Bytes) -> Result<B
     Ok(client.unary(tonic::Request::new(body), path, AnyBytes).await?.into_inner())
 }
 
+/// Whether a call of any kind is taken, without waiting for what it answers.
+///
+/// # Errors
+/// The server's refusal.
+pub async fn open(channel: Channel, path: &str, body: Bytes) -> Result<(), Status> {
+    let mut client = tonic::client::Grpc::new(channel);
+    client.ready().await.map_err(|error| Status::from_error(error.into()))?;
+    let path = path.parse().map_err(|_| Status::invalid_argument(path))?;
+    client.server_streaming(tonic::Request::new(body), path, AnyBytes).await.map(drop)
+}
+
 /// A runtime for synchronous callers.
 ///
 /// # Panics

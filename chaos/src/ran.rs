@@ -79,6 +79,19 @@ fn describe(command: &Command) -> String {
     std::iter::once(program.into_owned()).chain(arguments).collect::<Vec<_>>().join(" ")
 }
 
+/// Suggested commands repeat the options by which the harness chooses its cluster.
+fn without_choice(text: &str) -> String {
+    let mut text = text.to_owned();
+    for option in ["stratavore --context ", "stratavore --cluster "] {
+        while let Some((before, (_, after))) =
+            text.split_once(option).and_then(|(before, rest)| Some((before, rest.split_once(' ')?)))
+        {
+            text = format!("{before}stratavore {after}");
+        }
+    }
+    text
+}
+
 impl fmt::Display for Ran {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let code = self.code.map_or_else(|| "a signal".to_owned(), |c| c.to_string());
@@ -132,7 +145,7 @@ impl Ran {
     /// When one is missing.
     #[track_caller]
     pub fn says(self, words: &[&str]) -> Self {
-        let said = self.stderr.to_lowercase();
+        let said = without_choice(&self.stderr).to_lowercase();
         for word in words {
             assert!(said.contains(word), "stderr does not say '{word}': {self}");
         }

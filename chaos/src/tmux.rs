@@ -53,6 +53,11 @@ impl Tmux {
         self.ask(&arguments);
     }
 
+    /// Pastes a file, in brackets if the program has asked for them.
+    pub fn paste(&self, file: &std::path::Path) {
+        self.ask(&["load-buffer", &file.to_string_lossy(), ";", "paste-buffer", "-p"]);
+    }
+
     /// Waits until its screen has not changed for `quiet`.
     ///
     /// # Panics

@@ -1,6 +1,6 @@
 //! One invocation: its global flags, its cluster and the connection to that.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::OnceCell;
 
 use crate::args::{Globals, Output};
 use crate::client::Client;
@@ -13,23 +13,12 @@ pub(crate) struct App {
     pub(crate) globals: Globals,
     target: OnceCell<Target>,
     client: OnceCell<Client>,
-    own_signals: Cell<bool>,
 }
 
 impl App {
     /// An invocation with these global flags.
     pub(crate) fn new(globals: Globals) -> Self {
-        Self { globals, target: OnceCell::new(), client: OnceCell::new(), own_signals: Cell::new(false) }
-    }
-
-    /// From now on the command itself answers Ctrl-C and SIGTERM.
-    pub(crate) fn handles_signals(&self) {
-        self.own_signals.set(true);
-    }
-
-    /// Whether signals are left to the command.
-    pub(crate) fn leaves_signals(&self) -> bool {
-        self.own_signals.get()
+        Self { globals, target: OnceCell::new(), client: OnceCell::new() }
     }
 
     /// How to print.

@@ -1,6 +1,7 @@
 //! Names that the shell offers while one types: asked of the cluster, quickly or not at all.
 
 use std::ffi::OsStr;
+use std::path::Path;
 use std::time::Duration;
 
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
@@ -16,6 +17,9 @@ use crate::read;
 
 /// Longer than this and the person has typed on.
 const PATIENCE: Duration = Duration::from_millis(300);
+
+/// Nobody chooses among more.
+const PATHS_MAX: usize = 1000;
 
 /// Names of projects.
 pub(crate) fn projects() -> ArgValueCompleter {
@@ -76,6 +80,32 @@ pub(crate) fn keys() -> ArgValueCompleter {
     })
 }
 
+/// Files and directories for every argument that is a path.
+pub(crate) fn with_paths(grammar: clap::Command) -> clap::Command {
+    let is_path = |arg: &clap::Arg| arg.get_value_hint() == clap::ValueHint::AnyPath;
+    grammar
+        .mut_args(|arg| if is_path(&arg) { arg.add(ArgValueCompleter::new(paths)) } else { arg })
+        .mut_subcommands(with_paths)
+}
+
+/// Unlike clap's own, this looks only at the files that it offers, however large the directory is.
+fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
+    let typed = typed.to_string_lossy();
+    let (dir, start) = typed.split_at(typed.rfind('/').map_or(0, |at| at + 1));
+    let below_home = dir.strip_prefix("~/").and_then(|rest| Some(std::env::home_dir()?.join(rest)));
+    let place = below_home.unwrap_or_else(|| Path::new(".").join(dir));
+    let entries = std::fs::read_dir(&place).into_iter().flatten().flatten();
+    let mut names: Vec<_> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    names.retain(|name| name.starts_with(start) && !(start.is_empty() && name.starts_with('.')));
+    names.sort_unstable();
+    if names.len() > PATHS_MAX {
+        // The last one stays: the shell types what all that it is offered have in common.
+        names.drain(PATHS_MAX - 1..names.len() - 1);
+    }
+    let offer = |name: String| format!("{dir}{name}{}", if place.join(&name).is_dir() { "/" } else { "" });
+    names.into_iter().map(offer).map(CompletionCandidate::new).collect()
+}
+
 type Names = Vec<(String, String)>;
 
 fn offer(ask: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static) -> ArgValueCompleter {
@@ -98,7 +128,7 @@ fn typed_globals() -> Globals {
         let at = words.iter().position(|word| word == flag)?;
         words.get(at + 1).cloned()
     };
-    let from = |flag: &str, variable: &str| value(flag).or_else(|| std::env::var(variable).ok());
+    let from = |flag: &str, variable: &str| value(flag).or_else(|| crate::session::variable(variable));
     Globals {
         context: from("--context", "STRATAVORE_CONTEXT"),
         cluster: from("--cluster", "STRATAVORE_CLUSTER")

@@ -105,6 +105,19 @@ fn unresolved(globals: &Globals, error: &ContextError) -> Failure {
         Failure::new(exit, what).cause(chain(error)).next(next)
     };
     match error {
+        ContextError::Configuration { .. } => {
+            return unusable(
+                Exit::Usage,
+                "leave the option out, or name a context file such as admin.yaml with --context".into(),
+            );
+        }
+        ContextError::Io { .. } => {
+            return unusable(
+                Exit::NotFound,
+                "check the file and who may read it, or get a context of your own with stratavore login"
+                    .into(),
+            );
+        }
         ContextError::Exposed { path, .. } => {
             return unusable(Exit::Permission, format!("chmod 600 {}", path.display()));
         }
@@ -129,7 +142,7 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
     let port =
         endpoint.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
     match port {
-        Some(Ok(port)) if port > 0 => Ok(()),
+        Some(Ok(port)) if port > 0 && !endpoint.contains(['/', ' ']) => Ok(()),
         _ => Err(Failure::usage(format!("\"{endpoint}\" is no endpoint"))
             .cause("an endpoint is HOST:PORT, for example 127.0.0.1:50051")
             .next("give --cluster HOST:PORT")),
@@ -158,6 +171,7 @@ pub(crate) fn failed(error: &ContextError) -> Failure {
         ContextError::None | ContextError::NoCurrent { .. } => {
             (Exit::NotFound, "stratavore up, or stratavore login")
         }
+        ContextError::Configuration { .. } => (Exit::Usage, "name a context file, such as admin.yaml"),
         ContextError::Name { .. } => (Exit::Usage, "choose another name"),
         ContextError::Exposed { .. } => (Exit::Permission, "run the chmod above"),
         _ => (Exit::Generic, "repair or remove the file"),

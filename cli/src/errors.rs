@@ -76,11 +76,7 @@ pub(crate) type Result<T> = std::result::Result<T, Failure>;
 impl Failure {
     /// A failure with its first line; cause and next step follow by [`Self::cause`] and [`Self::next`].
     pub(crate) fn new(exit: Exit, error: impl Into<String>) -> Self {
-        Self(Box::new(Lines {
-            text: failure::Failure::new(exit, error, "", ""),
-            reason: String::new(),
-            silent: false,
-        }))
+        failure::Failure::new(exit, error, "", "").into()
     }
 
     /// A wrong command line.
@@ -170,6 +166,12 @@ impl Failure {
         let styled = crate::view::style::error_lines(&self.render());
         let mut stderr = anstream::stderr().lock();
         drop(stderr.write_all(styled.as_bytes()));
+    }
+}
+
+impl From<failure::Failure<Exit>> for Failure {
+    fn from(text: failure::Failure<Exit>) -> Self {
+        Self(Box::new(Lines { text, reason: String::new(), silent: false }))
     }
 }
 

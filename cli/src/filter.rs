@@ -22,7 +22,7 @@ enum State {
     CsiIgnored,
     /// OSC: ends with BEL or ST, and, being one line by nature, with a newline.
     Osc,
-    /// DCS, APC, PM, SOS: ends with ST only.
+    /// DCS, APC, PM, SOS: ends with ST or with the line, so that a stray one hides no more than that.
     Text,
 }
 
@@ -101,15 +101,14 @@ impl LogFilter {
                 '\0'..='\x1f' => self.ground(unit, out),
                 _ => {}
             },
-            State::Osc => match unit {
-                '\x07' => self.enter(State::Ground),
+            State::Osc | State::Text => match unit {
+                '\x07' if self.state == State::Osc => self.enter(State::Ground),
                 '\n' => {
                     self.enter(State::Ground);
                     self.ground(unit, out);
                 }
                 _ => self.swallow(),
             },
-            State::Text => self.swallow(),
         }
     }
 

@@ -13,11 +13,13 @@ mod context;
 mod errors;
 mod keys;
 mod line;
+#[cfg(target_os = "linux")]
 mod local;
 mod program;
 mod read;
 mod readable;
 mod session;
+mod signals;
 mod term;
 mod token;
 mod view;
@@ -26,21 +28,14 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use stratavore_cli::filter;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::app::App;
-use crate::errors::{Exit, Failure, Result};
-
-/// What a shell reports for a program ended by SIGTERM and SIGHUP.
-const EXIT_TERMINATED: u8 = 128 + 15;
-const EXIT_HANGUP: u8 = 128 + 1;
+use crate::errors::{Exit, Failure};
 
 fn main() -> ExitCode {
     clap_complete::CompleteEnv::with_factory(line::for_completion).complete();
-    let line: Vec<OsString> = std::env::args_os().collect();
-    if let Some(word) = line.first().and_then(|word| word.to_str()) {
-        program::set(word);
-    }
+    let line = stratavore_settings::tilde::arguments();
+    program::set(&line);
     let invocation = match line::parse(line.clone()) {
         Ok(invocation) => invocation,
         Err(error) => return refused(&error, &line),
@@ -50,40 +45,13 @@ fn main() -> ExitCode {
         Err(error) => return failed(&Failure::new(Exit::Generic, "cannot start").cause(error.to_string())),
     };
     let app = App::new(invocation.globals);
-    let result = runtime.block_on(interruptible(&app, cmd::run(&app, invocation.action)));
+    let result = runtime.block_on(signals::interruptible(cmd::run(&app, invocation.action)));
     // A thread that still reads stdin must not hold up the end.
     runtime.shutdown_background();
     match result {
         Ok(code) => code,
         Err(failure) => failed(&failure),
     }
-}
-
-/// Runs a command until it ends or a signal ends it; either way what it borrowed (the terminal) is given back,
-/// because its future is dropped.
-async fn interruptible(app: &App, command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
-    let (mut interrupt, mut terminate, mut hangup) = match signals() {
-        Ok(signals) => signals,
-        Err(error) => {
-            return Err(Failure::new(Exit::Generic, "cannot listen for signals").cause(error.to_string()));
-        }
-    };
-    tokio::pin!(command);
-    loop {
-        let ended = tokio::select! {
-            result = &mut command => return result,
-            _ = interrupt.recv() => Err(Failure::interrupted()),
-            _ = terminate.recv() => Ok(ExitCode::from(EXIT_TERMINATED)),
-            _ = hangup.recv() => Ok(ExitCode::from(EXIT_HANGUP)),
-        };
-        if !app.leaves_signals() {
-            return ended;
-        }
-    }
-}
-
-fn signals() -> std::io::Result<(Signal, Signal, Signal)> {
-    Ok((signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?))
 }
 
 fn failed(failure: &Failure) -> ExitCode {

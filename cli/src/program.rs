@@ -1,5 +1,6 @@
 //! How this program was called, so that the commands it suggests can be pasted as they are.
 
+use std::ffi::OsString;
 use std::sync::OnceLock;
 
 /// The name in every text of ours.
@@ -7,10 +8,35 @@ const NAME: &str = "stratavore";
 
 static CALLED: OnceLock<String> = OnceLock::new();
 
-/// Remembers the first word of the command line. A bare name is found on PATH again; a path is repeated.
-pub(crate) fn set(word: &str) {
-    // Called once, by main; a second word would change nothing.
-    CALLED.set(if word.contains('/') { word.to_owned() } else { NAME.to_owned() }).ok();
+/// Options that choose the cluster. A suggested command without them would go to another one.
+const CHOOSING: [&str; 3] = ["--config", "--context", "--cluster"];
+
+/// Those of them that were typed, each behind a space.
+static CHOICE: OnceLock<String> = OnceLock::new();
+
+/// Commands that are not about the chosen cluster.
+const UNCHOSEN: [&str; 5] = [" up", " down", " login", " context", " --"];
+
+/// Remembers the command line. A bare name is found on PATH again; a path is repeated.
+pub(crate) fn set(line: &[OsString]) {
+    let words: Vec<_> =
+        line.iter().map(|word| word.to_string_lossy()).take_while(|word| word != "--").collect();
+    CALLED
+        .get_or_init(|| words.first().filter(|word| word.contains('/')).map_or(NAME, |word| word).to_owned());
+    let typed = words.iter().enumerate().filter_map(|(at, word)| {
+        let (option, value) = word.split_once('=').or_else(|| Some((word, words.get(at + 1)?)))?;
+        CHOOSING.contains(&option).then(|| format!(" {option} {}", quoted(value)))
+    });
+    CHOICE.get_or_init(|| typed.collect());
+}
+
+/// A word as a shell needs it.
+pub(crate) fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_alphanumeric() || "-_./=:,+@%^".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 /// The program as it was called.
@@ -20,13 +46,10 @@ pub(crate) fn called() -> &'static str {
 
 /// `text` with suggested commands (`stratavore VERB …`) as they must be typed here.
 pub(crate) fn hinted(text: &str) -> String {
-    hinted_as(text, called())
+    hinted_as(text, &quoted(called()), CHOICE.get().map_or("", String::as_str))
 }
 
-fn hinted_as(text: &str, called: &str) -> String {
-    if called == NAME {
-        return text.to_owned();
-    }
+fn hinted_as(text: &str, called: &str, choice: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find(NAME) {
@@ -38,6 +61,13 @@ fn hinted_as(text: &str, called: &str) -> String {
             .is_some_and(|t| t.starts_with(|c: char| c.is_ascii_alphabetic() || c == '-'));
         out.push_str(before);
         out.push_str(if begins && goes_on { called } else { NAME });
+        if begins
+            && goes_on
+            && !tail.ends_with("--help")
+            && !UNCHOSEN.iter().any(|command| tail.starts_with(command))
+        {
+            out.push_str(choice);
+        }
         rest = tail;
     }
     out.push_str(rest);
@@ -50,7 +80,7 @@ mod tests {
 
     #[test]
     fn commands_are_suggested_as_the_program_was_called() {
-        let hint = |text| hinted_as(text, "target/release/stratavore");
+        let hint = |text| hinted_as(text, "target/release/stratavore", "");
         assert_eq!(hint("stratavore up"), "target/release/stratavore up");
         assert_eq!(
             hint("run stratavore doctor, (stratavore x)"),
@@ -60,6 +90,6 @@ mod tests {
             hint("stratavore-agent join; /etc/stratavore x; stratavored run"),
             "stratavore-agent join; /etc/stratavore x; stratavored run"
         );
-        assert_eq!(hinted_as("stratavore up", "stratavore"), "stratavore up");
+        assert_eq!(hinted_as("stratavore up", "stratavore", " --context a"), "stratavore up");
     }
 }

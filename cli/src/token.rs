@@ -23,6 +23,7 @@ pub(crate) enum TokenRole {
 #[derive(Debug, Clone)]
 pub(crate) struct Wanted {
     pub(crate) role: TokenRole,
+    pub(crate) roles: Option<v1::Roles>,
     pub(crate) ttl: Option<Duration>,
     pub(crate) labels: Vec<(String, String)>,
     pub(crate) request_id: Option<Uuid>,
@@ -55,10 +56,17 @@ pub(crate) async fn create(app: &App, wanted: Wanted) -> Result<(JoinToken, v1::
                 token_id: token.id().to_owned(),
                 secret_sha256: token.secret_hash().to_vec().into(),
                 pins_answer: true,
+                roles: wanted.roles.clone(),
             };
             client::tokens(channel).create_token(request).await
         })
         .await?;
+    if wanted.roles.is_some() && answer.token.as_ref().is_none_or(|token| token.roles.is_none()) {
+        // Its secret goes nowhere, so nobody can use it.
+        return Err(Failure::new(Exit::Conflict, "cannot create a token with a role")
+            .cause("this node knows no roles, and would give all rights")
+            .next("update every node, then run stratavore cluster finalize"));
+    }
     // The cluster may have another CA than this context has heard of.
     let pin = <[u8; 32]>::try_from(&answer.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);
     Ok((token.pinning(pin), answer))

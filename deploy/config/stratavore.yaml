@@ -1,8 +1,8 @@
 # Every key with its default. Looked for in ~/.config/stratavore/stratavore.yaml and /etc/stratavore/stratavore.yaml
 # (the first wins, key by key); `--config FILE` replaces both. Stronger still: the environment, for example
 # STRATAVORE_DAEMON__GRPC_PORT=50061, and flags. `stratavored config show --source` says where each value comes from.
-# All programs read this one file, each its own sections. ${NAME}, ${NAME:-default} and ${NAME:?message} are filled in
-# from the environment.
+# stratavored and stratavore-agent read this one file, each its own sections; the command line does not. ${NAME},
+# ${NAME:-default} and ${NAME:?message} are filled in from the environment. More: docs/configuration.md.
 
 # stratavored: where a node listens. Ports that are not set are those that `init` or `join` recorded.
 daemon:

@@ -111,6 +111,7 @@ fn decide(tx: &mut Tx<'_>, entry: &Entry) -> Result<Decision, Rejected> {
         check_request_id(tx, request_id)?;
     }
     history::check_room(tx, &entry.command)?;
+    crate::role::check(tx.state(), &entry.actor, &entry.command)?;
     let Success { reply, stored } = entry.command.apply(tx)?;
     if let Some((request_id, payload)) = remembered {
         let (actor, at) = (entry.actor.clone(), tx.now());

@@ -113,6 +113,9 @@ pub struct ClusterRecord {
     /// The store of sessions has been used.
     #[serde(skip_serializing_if = "is_false")]
     pub has_store: bool,
+    /// A user token without a role makes a developer. In a cluster of the first release it makes an admin, as it always has.
+    #[serde(skip_serializing_if = "is_false")]
+    pub began_with_roles: bool,
 }
 
 impl Maintenance {

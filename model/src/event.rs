@@ -113,6 +113,17 @@ kinds! {
     SessionStored = "session.stored",
     SessionAdopted = "session.adopted",
     SessionDeleted = "session.deleted",
+    ProjectUpdated = "project.updated",
+    ProjectRemoved = "project.removed",
+    /// A person has sent input or taken the keyboard; the reason says which.
+    TerminalUsed = "terminal.used",
+    UserChanged = "user.changed",
+    UserRemoved = "user.removed",
+    /// The reason of every event of a schedule begins with its id.
+    ScheduleCreated = "schedule.created",
+    ScheduleFired = "schedule.fired",
+    ScheduleSkipped = "schedule.skipped",
+    ScheduleRemoved = "schedule.removed",
     /// A request of it waits for a budget.
     SessionParked = "session.parked",
     BudgetSet = "budget.set",

@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use serde::Serialize;
 
 use crate::id::{HostId, IdError, NodeId, TokenId, UserName};
+use crate::role::Roles;
 use crate::time::Millis;
 
 /// SHA-256 over a SubjectPublicKeyInfo.
@@ -91,6 +93,12 @@ pub struct UserRecord {
     pub name: UserName,
     pub created_at: Millis,
     pub removed: bool,
+    /// None = admin; see [`Self::roles`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub roles: Option<Arc<Roles>>,
+    /// How often rights were taken away. Nodes close the person's connections each time.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub demotions: u32,
 }
 
 #[cfg(test)]

@@ -28,6 +28,9 @@ pub(crate) const LOST_WITH_HOST: &str = "lost_with_host";
 /// Reason of a runner that was killed before it was placed.
 pub(crate) const KILLED: &str = "killed";
 
+/// Reason of a runner whose time was over.
+pub(crate) const MAX_RUNTIME: &str = "max_runtime";
+
 /// Reason of a runner that an operator gave up while its host was silent.
 pub(crate) const CLOSED_WHILE_LOST: &str = "closed_while_lost";
 
@@ -199,11 +202,10 @@ pub(crate) fn quota_places(tx: &Tx<'_>, project: &ProjectName) -> u32 {
     max.saturating_sub(tx.state().admitted(project))
 }
 
-/// Gives free quota places to the runners that have waited longest.
+/// Gives free quota places to the runners whose turn it is.
 pub(crate) fn admit_waiting(tx: &mut Tx<'_>, project: &ProjectName) {
     while has_quota_place(tx, project) {
-        let longest = tx.state().waiting(project).next();
-        let Some(runner) = longest.and_then(|id| tx.state().runner(id).cloned()) else { return };
+        let Some(runner) = tx.state().next_to_admit(project).cloned() else { return };
         tx.put_runner(RunnerRecord { admitted: true, reason: String::new(), ..runner });
     }
 }
@@ -247,6 +249,7 @@ pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, af
     }
     let reason = match (after, force) {
         (After::Restart | After::Move, _) => "restart",
+        (After::End, false) if marks.overdue => MAX_RUNTIME,
         (After::End, true) => "kill --force",
         (After::End, false) => "kill",
     };

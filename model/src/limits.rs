@@ -3,14 +3,22 @@
 use crate::cluster::ClusterRecord;
 use crate::command::REVISED_SINCE;
 use crate::host::Labels;
+use crate::queue::PRIORITY_MAX;
 use crate::reply::Rejected;
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerSpec};
+use crate::state::State;
 
-/// argv + environment of a runner (P23): what fits an entry many times over.
-pub const SPEC_BYTES_MAX: usize = 48 * 1024;
+/// argv + environment of a runner (P23): half of what an entry and a frame hold.
+pub const SPEC_BYTES_MAX: usize = 512 * 1024;
 
-/// Arguments of a command; more belongs into a file.
-pub const ARGV_MAX: usize = 256;
+/// Arguments of a command, and its variables: each takes some bytes more on the wire.
+pub const ARGV_MAX: usize = 16 * 1024;
+
+/// The same two before cluster version 6 (P22).
+const SPEC_BOUNDS_BEFORE: (usize, usize) = (48 * 1024, 256);
+
+/// Linux' MAX_ARG_STRLEN, without the final zero: of one argument, and of one `NAME=VALUE`.
+const WORD_BYTES_MAX: usize = 128 * 1024 - 1;
 
 /// Linux' PATH_MAX.
 pub const PATH_BYTES_MAX: usize = 4096;
@@ -83,22 +91,37 @@ pub(crate) fn check_path(field: &str, path: &str) -> Result<(), Rejected> {
 }
 
 /// An argv, which may be empty (then something else supplies it).
-pub(crate) fn check_command(field: &str, command: &[String]) -> Result<(), Rejected> {
+pub(crate) fn check_command(state: &State, field: &str, command: &[String]) -> Result<(), Rejected> {
     let next = "give a program and its arguments after --";
     let bad = |message: String| Err(Rejected::bad_argument(field, message, next));
-    if command.len() > ARGV_MAX {
-        return bad(format!("{} arguments are more than {ARGV_MAX}", command.len()));
-    }
+    let (bytes_max, count_max) = spec_bounds(state);
+    check_size(state, field, "the number of arguments", command.len(), count_max)?;
     if command.first().is_some_and(String::is_empty) {
         return bad("the program's name is empty".into());
     }
     if command.iter().any(|argument| argument.contains('\0')) {
         return bad("an argument holds a NUL byte".into());
     }
-    if command.iter().map(String::len).sum::<usize>() > SPEC_BYTES_MAX {
-        return bad(format!("the arguments are longer than {SPEC_BYTES_MAX} bytes"));
+    let lengths = || command.iter().map(String::len);
+    check_size(state, field, "the command's length in bytes", lengths().sum(), bytes_max)?;
+    check_size(state, field, "an argument's length in bytes", lengths().max().unwrap_or(0), WORD_BYTES_MAX)
+}
+
+fn spec_bounds(state: &State) -> (usize, usize) {
+    if state.is_at(REVISED_SINCE) { (SPEC_BYTES_MAX, ARGV_MAX) } else { SPEC_BOUNDS_BEFORE }
+}
+
+fn check_size(state: &State, field: &str, what: &str, size: usize, max: usize) -> Result<(), Rejected> {
+    if size <= max {
+        return Ok(());
     }
-    Ok(())
+    let more = if state.is_at(REVISED_SINCE) {
+        ""
+    } else {
+        "; more is possible after `stratavore cluster finalize`"
+    };
+    let next = format!("put large input into a file, and pass its name{more}");
+    Err(Rejected::bad_argument(field, format!("{what} is {size}, more than {max}"), next))
 }
 
 fn label_text(text: &str) -> bool {
@@ -135,27 +158,36 @@ fn check_env(env: &[(String, String)]) -> Result<(), Rejected> {
 }
 
 /// Bytes of argv and environment, as P23 counts them.
-pub(crate) fn spec_bytes(spec: &RunnerSpec) -> usize {
+#[must_use]
+pub fn spec_bytes(spec: &RunnerSpec) -> usize {
     let argv: usize = spec.command.iter().map(|argument| argument.len() + 1).sum();
     let env: usize = spec.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
     argv + env + spec.session.as_ref().map_or(0, |session| session.message.len())
 }
 
 /// A spec with its project's defaults filled in.
-pub(crate) fn check_spec(spec: &RunnerSpec) -> Result<(), Rejected> {
-    check_command("spec.command", &spec.command)?;
+pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejected> {
+    check_command(state, "spec.command", &spec.command)?;
     check_env(&spec.env)?;
-    let bytes = spec_bytes(spec);
-    if bytes > SPEC_BYTES_MAX {
-        let message = format!("command and environment take {bytes} bytes, more than {SPEC_BYTES_MAX}");
-        let next = "put large input into a file on the host";
-        return Err(Rejected::bad_argument("spec.env", message, next));
-    }
+    check_size(
+        state,
+        "spec.env",
+        "the length of command and environment in bytes",
+        spec_bytes(spec),
+        spec_bounds(state).0,
+    )?;
+    check_size(state, "spec.env", "the number of variables", spec.env.len(), ARGV_MAX)?;
+    let longest = spec.env.iter().map(|(name, value)| name.len() + 1 + value.len()).max();
+    check_size(state, "spec.env", "a variable's length in bytes", longest.unwrap_or(0), WORD_BYTES_MAX)?;
     check_path("spec.workdir", &spec.workdir)?;
     check_labels("spec.labels", &spec.labels)?;
     if spec.slots > SLOTS_MAX {
         let message = format!("{} slots are more than {SLOTS_MAX}", spec.slots);
         return Err(Rejected::bad_argument("spec.slots", message, "ask for fewer slots"));
+    }
+    if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&spec.priority) {
+        let message = format!("a priority is between -{PRIORITY_MAX} and {PRIORITY_MAX}");
+        return Err(Rejected::bad_argument("spec.priority", message, "choose one between"));
     }
     check_policies(spec)
 }
@@ -191,21 +223,21 @@ mod tests {
     }
 
     fn refused(spec: &RunnerSpec) -> (Code, String) {
-        let rejected = check_spec(spec).unwrap_err();
+        let rejected = check_spec(&State::new(), spec).unwrap_err();
         (rejected.code, rejected.field.unwrap())
     }
 
     #[test]
     fn each_bound_names_its_field() {
-        assert_eq!(check_spec(&good()), Ok(()));
+        assert_eq!(check_spec(&State::new(), &good()), Ok(()));
         let cases = [
             (RunnerSpec { workdir: "srv".into(), ..good() }, "spec.workdir"),
             (RunnerSpec { workdir: format!("/{}", "x".repeat(4096)), ..good() }, "spec.workdir"),
             (RunnerSpec { command: vec![String::new()], ..good() }, "spec.command"),
             (RunnerSpec { command: vec!["a\0".into()], ..good() }, "spec.command"),
-            (RunnerSpec { command: vec!["a".into(); 257], ..good() }, "spec.command"),
+            (RunnerSpec { command: vec!["a".into(); ARGV_MAX + 1], ..good() }, "spec.command"),
             (RunnerSpec { env: vec![("A=B".into(), "c".into())], ..good() }, "spec.env"),
-            (RunnerSpec { env: vec![("A".into(), "x".repeat(49_152))], ..good() }, "spec.env"),
+            (RunnerSpec { env: vec![("A".into(), "x".repeat(WORD_BYTES_MAX))], ..good() }, "spec.env"),
             (RunnerSpec { labels: Labels::from([("ä".into(), "b".into())]), ..good() }, "spec.labels"),
             (RunnerSpec { slots: SLOTS_MAX + 1, ..good() }, "spec.slots"),
         ];
@@ -218,7 +250,10 @@ mod tests {
     fn p9_a_restart_policy_goes_with_stop_only() {
         let restart = RunnerSpec { restart: RestartPolicy::OnFailure, ..good() };
         assert_eq!(refused(&restart), (Code::BadArgument, "spec.on_disconnect".to_owned()));
-        assert_eq!(check_spec(&RunnerSpec { on_disconnect: OnDisconnect::Stop, ..restart }), Ok(()));
+        assert_eq!(
+            check_spec(&State::new(), &RunnerSpec { on_disconnect: OnDisconnect::Stop, ..restart }),
+            Ok(())
+        );
     }
 
     #[test]

@@ -11,6 +11,9 @@ pub const MAX_RUNNERS_DEFAULT: u32 = 5;
 /// Above this a quota is a typing error: the largest farm aimed at holds ten thousand sessions.
 pub const MAX_RUNNERS_LIMIT: u32 = 100_000;
 
+/// Of a project.
+pub const WEIGHT_MAX: u32 = 1000;
+
 /// A project.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ProjectRecord {
@@ -27,4 +30,10 @@ pub struct ProjectRecord {
     /// The adapter of its sessions; empty = by the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
+    /// Its part of a full farm, against that of others; 0 = 1.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub weight: u32,
+    /// When a runner of it was last placed, to the minute. 0 before cluster version 6.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub served_at: Millis,
 }

@@ -12,8 +12,10 @@ pub use crate::lease::{
 };
 use crate::limits::bounded;
 use crate::reply::{Code, Covered, Rejected, called};
+use crate::role::{Roles, UserRole};
 use crate::runner::{Lost, RunnerRecord, ShownState, Want};
 use crate::state::State;
+use crate::time::Millis;
 
 /// Candidates named in a refusal; more would not be read.
 const CANDIDATES_SHOWN: usize = 5;
@@ -56,12 +58,7 @@ fn by_prefix<'a>(state: &'a State, prefix: &str) -> Result<&'a RunnerRecord, Rej
         Some(found)
     };
     match found().unwrap_or_default().as_slice() {
-        [] => Err(Rejected::new(
-            Code::RunnerNotFound,
-            format!("there is no runner {:?}", bounded(prefix)),
-            "list them with `stratavore runners --all`",
-        )
-        .field("runner")),
+        [] => Err(no_runner(state, prefix)),
         [runner] => Ok(runner),
         several => {
             let names: Vec<_> =
@@ -75,6 +72,27 @@ fn by_prefix<'a>(state: &'a State, prefix: &str) -> Result<&'a RunnerRecord, Rej
             .field("runner"))
         }
     }
+}
+
+/// After `stratavore web`, people say `logs web`.
+fn no_runner(state: &State, text: &str) -> Rejected {
+    let mut message = format!("there is no runner {:?}", bounded(text));
+    let mut next = "list them with `stratavore runners --all`".to_owned();
+    if let Some(project) = text.parse().ok().filter(|name| state.project(name).is_some()) {
+        let mut runners: Vec<_> = state.runners().filter(|runner| runner.project == project).collect();
+        runners.sort_by_key(|runner| std::cmp::Reverse((runner.is_live(), runner.created_at)));
+        let names: Vec<_> =
+            runners.iter().take(CANDIDATES_SHOWN).map(|runner| runner.name.as_str()).collect();
+        message.push_str("; that is a project");
+        next = match names.len() {
+            0 => format!("it has no runners; `stratavore launch {project}` starts one"),
+            _ => format!(
+                "name one of its runners: {} (`stratavore runners {project} --all`)",
+                names.join(", ")
+            ),
+        };
+    }
+    Rejected::new(Code::RunnerNotFound, message, next).field("runner")
 }
 
 /// The smallest id with this prefix.
@@ -158,7 +176,13 @@ fn desired_line(runner: &RunnerRecord) -> Option<DesiredRunner> {
         (true, _) => DesiredWant::Gone,
         (false, Want::Run) => DesiredWant::Run,
         (false, Want::Stop { force }) => {
-            let reason = if runner.restart_wanted { "restarted" } else { "killed" };
+            let reason = if runner.restart_wanted {
+                "restarted"
+            } else if runner.marks.overdue {
+                crate::lifecycle::MAX_RUNTIME
+            } else {
+                "killed"
+            };
             DesiredWant::Stop { force, reason: reason.into() }
         }
     };
@@ -183,6 +207,8 @@ pub struct ResolvedFilter {
     project: Option<ProjectName>,
     states: Vec<ShownState>,
     include_ended: bool,
+    ended_after: Option<Millis>,
+    seen_with: Roles,
 }
 
 impl RunnerFilter {
@@ -203,6 +229,8 @@ impl RunnerFilter {
             ids: (!ids.is_empty()).then_some(ids),
             project: self.project.clone(),
             states: self.states.clone(),
+            ended_after: None,
+            seen_with: crate::role::ADMIN.clone(),
         })
     }
 }
@@ -212,9 +240,30 @@ impl ResolvedFilter {
     #[must_use]
     pub fn matches(&self, runner: &RunnerRecord) -> bool {
         (self.include_ended || runner.is_live())
+            && self.seen_with.has(UserRole::Viewer, Some(&runner.project))
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&runner.id))
             && self.project.as_ref().is_none_or(|project| *project == runner.project)
-            && (self.states.is_empty() || self.states.contains(&runner.shown_state()))
+            && (self.states.is_empty()
+                || self.states.contains(&runner.shown_state())
+                || (self.states.contains(&ShownState::Failed) && ended_with_error(runner)))
+            && (runner.is_live() || self.ended_after.is_none_or(|after| runner.ended_at > Some(after)))
+    }
+
+    /// The same for somebody with these roles.
+    ///
+    /// # Errors
+    /// `not_allowed` when it names what they may not see.
+    pub fn seen_with(self, state: &State, roles: &Roles) -> Result<Self, Rejected> {
+        let named =
+            self.ids.iter().flatten().filter_map(|id| state.runner(*id)).map(|runner| &runner.project);
+        named.chain(&self.project).try_for_each(|project| roles.require(UserRole::Viewer, Some(project)))?;
+        Ok(Self { seen_with: roles.clone(), ..self })
+    }
+
+    /// The same without what had ended by `time`.
+    #[must_use]
+    pub fn ended_after(&self, time: Option<Millis>) -> Self {
+        Self { ended_after: time, ..self.clone() }
     }
 
     /// One page by id: at most `limit` runners after `after`.
@@ -233,6 +282,13 @@ impl ResolvedFilter {
         let all = state.runners_from(first).filter(|runner| later(runner.id));
         all.filter(|runner| self.matches(runner)).take(limit).collect()
     }
+}
+
+/// Its state is `terminated`, as scripts of the first release expect, but it is what people look for among the failed.
+fn ended_with_error(runner: &RunnerRecord) -> bool {
+    let exit = runner.exit.as_ref().filter(|_| !runner.is_live());
+    exit.is_some_and(|exit| matches!(exit.reason.as_str(), "exited" | "signaled") && exit.code != Some(0))
+        || (!runner.is_live() && runner.marks.overdue)
 }
 
 /// # Errors

@@ -92,6 +92,10 @@ codes! {
     BudgetNotFound = "budget_not_found",
     BudgetExhausted = "budget_exhausted",
     HostRefused = "host_refused",
+    ProjectInUse = "project_in_use",
+    UserNotFound = "user_not_found",
+    LastAdmin = "last_admin",
+    ScheduleNotFound = "schedule_not_found",
 }
 
 impl fmt::Display for Code {

@@ -14,6 +14,7 @@ use crate::id::{EventId, HostId, NodeId, ProjectName, RunnerId, TokenId, UserNam
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::project::ProjectRecord;
 use crate::runner::RunnerRecord;
+use crate::schedule::ScheduleRecord;
 use crate::secret::SecretRecord;
 use crate::session::SessionRecord;
 use crate::spending::Spending;
@@ -37,12 +38,13 @@ pub enum Table {
     History = 12,
     Session = 13,
     Secret = 14,
-    Spending = 15,
+    Schedule = 15,
+    Spending = 16,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -57,6 +59,7 @@ impl Table {
         Self::History,
         Self::Session,
         Self::Secret,
+        Self::Schedule,
         Self::Spending,
     ];
 
@@ -92,6 +95,7 @@ pub enum RowKey {
     Session(Uuid),
     /// By holder and name.
     Secret(String, String),
+    Schedule(String),
     Spending(String),
 }
 
@@ -114,6 +118,7 @@ impl RowKey {
             Self::History => Table::History,
             Self::Session(_) => Table::Session,
             Self::Secret(..) => Table::Secret,
+            Self::Schedule(_) => Table::Schedule,
             Self::Spending(_) => Table::Spending,
         }
     }
@@ -127,6 +132,7 @@ impl RowKey {
             Self::User(name) => name.as_str().as_bytes().to_vec(),
             Self::Host(id) => id.as_str().as_bytes().to_vec(),
             Self::Session(id) => id.as_bytes().to_vec(),
+            Self::Schedule(id) => id.clone().into_bytes(),
             Self::Secret(holder, name) => format!("{holder}\0{name}").into_bytes(),
             Self::Spending(key) => key.as_bytes().to_vec(),
             Self::Key(spki) => spki.to_vec(),
@@ -163,6 +169,7 @@ pub enum Row {
     History(Arc<HistoryRecord>),
     Session(Arc<SessionRecord>),
     Secret(Arc<SecretRecord>),
+    Schedule(Arc<ScheduleRecord>),
     Spending(Arc<Spending>),
 }
 
@@ -184,6 +191,7 @@ impl Row {
             Self::Segment(segment) => RowKey::Segment(segment.first),
             Self::History(_) => RowKey::History,
             Self::Session(session) => RowKey::Session(session.id),
+            Self::Schedule(row) => RowKey::Schedule(row.id.clone()),
             Self::Secret(secret) => RowKey::Secret(secret.holder.clone(), secret.name.clone()),
             Self::Spending(row) => RowKey::Spending(row.key()),
         }
@@ -217,4 +225,5 @@ shared! {
     History HistoryRecord,
     Session SessionRecord,
     Secret SecretRecord,
+    Schedule ScheduleRecord,
 }

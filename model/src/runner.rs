@@ -216,6 +216,18 @@ pub struct RunnerSpec {
     /// None for a plain command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<Box<SessionSpec>>,
+    /// Without a terminal: its input is at its end from the start.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub no_stdin: bool,
+    /// Higher ones start first; see [`crate::queue`].
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub priority: i32,
+    /// The runners of its launch are placed all at once, or not at all.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub together: bool,
+    /// Of each start, from its placement; 0 = no limit.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub max_runtime_ms: u64,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.
@@ -232,6 +244,9 @@ pub struct Exit {
     pub max_rss_bytes: u64,
     /// Processes of the tree that could not be ended; they block a restart (P15).
     pub leftovers: Vec<String>,
+    /// Why the command did not start, for people. Empty before cluster version 6.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub detail: String,
 }
 
 /// What the cluster wants of a runner.
@@ -357,6 +372,12 @@ pub struct Marks {
     pub killed_in: Option<u64>,
     /// P8: it lived under an earlier boot of its host, and only that one's silence proves its end.
     pub boot: Option<EarlierBoot>,
+    /// When its `max_runtime_ms` is over.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub deadline: Option<Millis>,
+    /// It was asked to stop for that.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub overdue: bool,
 }
 
 impl Marks {

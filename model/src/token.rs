@@ -1,10 +1,13 @@
 //! Join tokens: single use, short-lived; the secret itself is never replicated.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 
 use crate::host::Labels;
 use crate::id::TokenId;
 use crate::identity::{Actor, Role, SpkiHash};
+use crate::role::Roles;
 use crate::time::Millis;
 
 /// Lifetime of a token whose creator named none.
@@ -40,6 +43,9 @@ pub struct TokenRecord {
     pub expires_at: Millis,
     pub created_by: Actor,
     pub state: TokenState,
+    /// Of the person who joins with it; none = admin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub roles: Option<Arc<Roles>>,
 }
 
 impl TokenRecord {

@@ -20,6 +20,7 @@ mod changes;
 pub mod config;
 mod convert;
 pub mod cores;
+mod cron;
 mod grpc;
 mod health;
 pub mod history;

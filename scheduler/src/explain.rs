@@ -6,6 +6,7 @@ use stratavore_model::{
     fits_nowhere, misfit, misfits,
 };
 
+use crate::batch;
 use crate::filter::describe;
 use crate::patience::prefer;
 use crate::plan::Planner;
@@ -147,6 +148,9 @@ fn summary(
 fn ended(runner: &RunnerRecord) -> String {
     let reason = if runner.reason.is_empty() { "no reason given" } else { &runner.reason };
     let mut text = format!("it has ended ({}): {reason}", runner.state.as_str());
+    if let Some(exit) = runner.exit.as_ref().filter(|exit| !exit.detail.is_empty()) {
+        text.push_str(&format!(": {}", exit.detail));
+    }
     if let (RESTART_LIMIT, Some(exit)) = (reason, &runner.exit) {
         text.push_str(&format!(
             ": {RESTARTS_MAX} restarts in a row did not help, and the last start {}",
@@ -268,14 +272,30 @@ fn pending(
     }
     let feasible = hosts.iter().filter(|host| host.feasible).count();
     if feasible > 0 {
-        return format!("{feasible} of {} hosts will do{}", hosts.len(), expected(view, runner));
+        let is_behind_batch = || {
+            view.state
+                .queue()
+                .filter_map(|id| view.state.runner(id))
+                .any(|other| other.batch().is_some() && other.batch() != runner.batch())
+        };
+        return batch::why(view, runner).unwrap_or_else(|| {
+            let kept = if is_behind_batch() {
+                ", unless their room is kept for a batch that has waited long"
+            } else {
+                ""
+            };
+            format!("{feasible} of {} hosts will do{kept}{}", hosts.len(), expected(view, runner))
+        });
     }
     let need = Need::of(runner);
     let full = |(host, load): &(&HostRecord, HostLoad)| {
         misfits(host, load, &need).into_iter().all(stratavore_model::Misfit::is_resource)
     };
     let full = view.hosts.iter().filter(|host| full(host)).count();
-    if full > 0 {
+    if full > 0 && nowhere {
+        "no_capacity: no host is large enough, even when empty; launch it with less, or add a larger host"
+            .into()
+    } else if full > 0 {
         let kept = kept_room(view, runner, kept);
         format!("no_capacity: {full} of {} hosts would do and are full{kept}", hosts.len())
     } else {

@@ -52,11 +52,27 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
         }
         Misfit::Cpu => {
             let free = host.cpu_milli.saturating_sub(load.cpu_milli);
-            format!("has {free} milli cpu free, {} needed", need.cpu_milli)
+            let [free, all, needed] =
+                [free, host.cpu_milli, need.cpu_milli].map(|milli| decimal(milli, 1000, 3));
+            format!("has {free} of {all} cpu cores free, {needed} needed")
         }
         Misfit::Memory => {
             let free = host.memory_bytes.saturating_sub(load.memory_bytes);
-            format!("has {free} bytes of memory free, {} needed", need.memory_bytes)
+            let [free, all, needed] = [free, host.memory_bytes, need.memory_bytes].map(size);
+            format!("has {free} of {all} of memory free, {needed} needed")
         }
     }
+}
+
+fn size(bytes: u64) -> String {
+    let units = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+    let (unit, name) = units.into_iter().find(|(unit, _)| bytes >= *unit).unwrap_or((1, "B"));
+    format!("{} {name}", decimal(bytes, unit, 2))
+}
+
+/// `amount / unit`, without zeros at the end.
+fn decimal(amount: u64, unit: u64, places: u32) -> String {
+    let fraction = amount % unit * 10_u64.pow(places) / unit;
+    let text = format!("{}.{fraction:0width$}", amount / unit, width = places as usize);
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }

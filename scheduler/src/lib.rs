@@ -8,6 +8,7 @@
 //! The plan is a proposal: apply asks every predicate again against the newest state. Stated absences: no clock, no
 //! randomness, no I/O, no hash maps; the same view and time give the same plan.
 
+mod batch;
 mod explain;
 mod filter;
 mod patience;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use stratavore_model::queue::PRIORITY_STEP_MS;
 use stratavore_model::{HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, misfit};
 
 use crate::plan::{Planner, shape};
@@ -13,7 +14,7 @@ use crate::queue::Queue;
 use crate::score::{lacking, size};
 
 /// Most have found room by themselves until then.
-const PATIENCE_MS: u64 = 5 * 60_000;
+pub(crate) const PATIENCE_MS: u64 = 5 * 60_000;
 
 /// Of the queue, in its order.
 const LOOKED_AT: usize = 1000;
@@ -38,10 +39,23 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
         return preferred;
     }
     let mut queue = Queue::of(state, now);
+    let mut highest = i32::MIN;
     for _ in 0..LOOKED_AT {
         let Some(next) = queue.next() else { break };
         let (runner, need) = (next.runner, Need::of(next.runner));
-        let waits = has_waited(runner) && planner.view.may_start(runner, now) && shapes.insert(shape(&need));
+        if runner.spec.priority > highest
+            && planner.view.may_start(runner, now)
+            && !planner.fits_nowhere(&need)
+        {
+            highest = runner.spec.priority;
+        }
+        // Size overtakes a higher priority only after the wait that this is worth.
+        let steps = u64::try_from(highest.saturating_sub(runner.spec.priority)).unwrap_or(0);
+        let waits = has_waited(runner)
+            && now.since(runner.created_at) >= steps * PRIORITY_STEP_MS
+            && runner.batch().is_none()
+            && planner.view.may_start(runner, now)
+            && shapes.insert(shape(&need));
         let given = if waits { give(planner, runner, &need) } else { None };
         let mut placed = false;
         match given {

@@ -9,6 +9,7 @@ use stratavore_model::{
     fits_nowhere, misfit, session,
 };
 
+use crate::batch;
 use crate::filter::{Reason, reasons};
 use crate::patience::{Preferred, prefer};
 use crate::queue::Queue;
@@ -50,7 +51,8 @@ pub fn plan(view: &View<'_>, now: Millis) -> Plan {
     let has_room = free_slots > 0 && !view.history_is_full;
     let preferred = if has_room { prefer(&mut planner, now) } else { Preferred::default() };
     free_slots = free_slots.saturating_sub(preferred.slots);
-    let placed: BTreeSet<_> = preferred.placed.iter().map(|(runner, _)| *runner).collect();
+    let mut batches = BTreeSet::new();
+    let mut placed: BTreeSet<_> = preferred.placed.iter().map(|(runner, _)| *runner).collect();
     let mut plan = Plan { assign: preferred.placed, kept: preferred.kept, ..Plan::default() };
     let mut queue = Queue::of(view.state, now);
     while let Some(next) = queue.next() {
@@ -59,16 +61,26 @@ pub fn plan(view: &View<'_>, now: Millis) -> Plan {
             plan.full = true;
             break;
         }
-        if plan.assign.len() == PLACEMENTS_MAX {
+        let is_first_of_batch = runner.batch().is_some_and(|batch| batches.insert(batch));
+        let batch = if is_first_of_batch { view.state.batch_of(runner).collect() } else { Vec::new() };
+        if plan.assign.len() + batch.len().max(1) > PLACEMENTS_MAX {
             plan.more = true;
             break;
+        }
+        for (member, host) in batch::place(&mut planner, &batch, now) {
+            free_slots = free_slots.saturating_sub(runner.spec.slots.into());
+            plan.assign.push((member, host));
+            placed.insert(member);
         }
         if placed.contains(&runner.id) {
             queue.done(&next, true);
             continue;
         }
-        let found =
-            if view.may_start(runner, now) { planner.place_again(runner) } else { Err(Arc::from([])) };
+        let found = if view.may_start(runner, now) && runner.batch().is_none() {
+            planner.place_again(runner)
+        } else {
+            Err(Arc::from([]))
+        };
         queue.done(&next, found.is_ok());
         match found {
             Ok(host) => {
@@ -100,7 +112,7 @@ fn lend(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis) {
     }
     for (project, mut places) in lenders {
         let waiting = state.waiting(project).take(WAITING_LOOKED_AT).filter_map(|id| state.runner(id));
-        for runner in waiting.filter(|runner| view.may_start(runner, now)) {
+        for runner in waiting.filter(|runner| view.may_start(runner, now) && runner.batch().is_none()) {
             if places == 0 || plan.assign.len() == PLACEMENTS_MAX {
                 break;
             }
@@ -208,7 +220,7 @@ impl<'v, 'a> Planner<'v, 'a> {
         Ok(self.view.hosts[at].0.id)
     }
 
-    fn fits_nowhere(&mut self, need: &Need<'a>) -> bool {
+    pub(crate) fn fits_nowhere(&mut self, need: &Need<'a>) -> bool {
         let hosts = self.view.hosts.iter().map(|(host, _)| *host);
         *self.nowhere.entry(shape(need)).or_insert_with(|| fits_nowhere(hosts, need))
     }

@@ -1,4 +1,4 @@
-//! Large runners among small ones: both get their turn.
+//! Everybody gets a turn: large runners among small ones, batches, low priorities, light projects.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -8,8 +8,8 @@ mod lab;
 use std::collections::VecDeque;
 
 use lab::Lab;
-use stratavore_model::command::{Assign, Placement};
-use stratavore_model::{Command, Exit, HostId, RunnerId, RunnerState};
+use stratavore_model::command::{Assign, Placement, UpdateProject};
+use stratavore_model::{Command, Exit, HostId, RunnerId, RunnerSpec, RunnerState};
 use stratavore_scheduler::{View, explain, plan};
 
 const MINUTE: u64 = 60_000;
@@ -38,6 +38,19 @@ impl Farm {
         let runner = launch.ids[0];
         self.lab.user(Command::Launch(launch)).unwrap();
         runner
+    }
+
+    fn launch_with(
+        &mut self,
+        project: &str,
+        count: usize,
+        change: impl FnOnce(&mut RunnerSpec),
+    ) -> Vec<RunnerId> {
+        let mut launch = self.lab.launch_command(project, count);
+        change(&mut launch.spec);
+        let runners = launch.ids.clone();
+        self.lab.user(Command::Launch(launch)).unwrap();
+        runners
     }
 
     fn launch_many(&mut self, count: usize, project: &str, slots: u32) {
@@ -147,4 +160,105 @@ fn who_waits_is_told_about_kept_room() {
     assert!(farm.why(small).contains(&keeps), "{}", farm.why(small));
     farm.end_one();
     assert_eq!(farm.place(), [large]);
+}
+
+#[test]
+fn a_low_priority_waits_as_long_as_the_manual_says_and_no_longer() {
+    // In its own project one step is worth an hour; another project has a start every half hour.
+    for (project, minutes) in [("small", 59..=61), ("large", 29..=31)] {
+        let mut farm = Farm::new(1, 1);
+        let low = farm.launch_with(project, 1, |spec| spec.priority = -1)[0];
+        let usual = farm.launch("small", 1);
+        assert_eq!(farm.place(), [usual]);
+        let (waited, _) = outlasts_the_small(&mut farm, "small", low);
+        assert!(minutes.contains(&waited), "{project}: {waited} minutes");
+    }
+}
+
+#[test]
+fn a_batch_starts_whole_and_outlasts_single_runners() {
+    let mut farm = Farm::new(2, 4);
+    farm.launch_many(6, "small", 1);
+    farm.place();
+    let batch = farm.launch_with("large", 6, |spec| spec.together = true);
+    assert!(farm.place().is_empty());
+    assert!(
+        farm.why(batch[3]).contains("6 start together, and there is room for 2"),
+        "{}",
+        farm.why(batch[3])
+    );
+    // A plan from before the hosts were so full.
+    let hosts: Vec<_> = farm.lab.state.hosts().map(|host| host.id).collect();
+    let placements =
+        batch.iter().zip(hosts.iter().cycle()).map(|(&runner, &host)| Placement { runner, host }).collect();
+    farm.lab.system(Command::Assign(Assign { placements })).unwrap();
+    assert!(!farm.is_placed(batch[0]));
+    let (minutes, _) = outlasts_the_small(&mut farm, "small", batch[0]);
+    assert!(minutes <= 12 && batch.iter().all(|runner| farm.is_placed(*runner)), "{minutes} minutes");
+}
+
+#[test]
+fn a_batch_that_never_fits_keeps_no_room_and_two_do_not_split_a_quota() {
+    let mut farm = Farm::new(1, 8);
+    let huge = farm.launch_with("large", 9, |spec| spec.together = true)[0];
+    farm.lab.pass(60 * MINUTE);
+    assert!(farm.why(huge).contains("would take only 8"));
+    farm.lab.create_project("narrow", 3).unwrap();
+    farm.launch("narrow", 1);
+    assert_eq!(farm.place().len(), 1);
+    let first = farm.launch_with("narrow", 3, |spec| spec.together = true);
+    farm.launch_with("narrow", 3, |spec| (spec.together, spec.priority) = (true, 5));
+    assert!(farm.place().is_empty());
+    farm.end_one();
+    assert_eq!(farm.place(), first);
+}
+
+#[test]
+fn five_projects_share_three_unequal_hosts_by_their_weights() {
+    let mut farm = Farm::new(0, 0);
+    farm.lab.checked = false;
+    for (name, slots) in [("a", 40), ("b", 70), ("c", 130)] {
+        farm.lab.host(name, slots);
+    }
+    let weights = [1_u32, 2, 2, 3, 4];
+    let projects: Vec<_> = (0..5).map(|at| format!("p{at}")).collect();
+    for (at, (project, weight)) in (0..).zip(projects.iter().zip(weights)) {
+        farm.lab.create_project(project, 10_000).unwrap();
+        let update = UpdateProject {
+            project: project.parse().unwrap(),
+            path: None,
+            sets_command: false,
+            command: Vec::new(),
+            agent: String::new(),
+            weight: Some(weight),
+        };
+        farm.lab.user(Command::UpdateProject(update)).unwrap();
+        // Each has more than it will get; some have larger runners than others.
+        (0..100 * weight).for_each(|number| _ = farm.launch(project, 1 + number % (1 + at % 3)));
+    }
+    let (mut started, mut slot_minutes) = (0, [0_u128; 5]);
+    while started < 500 {
+        started += farm.place().len();
+        slot_minutes
+            .iter_mut()
+            .zip(farm.lab.state.queues())
+            .for_each(|(sum, (_, placed, _))| *sum += placed[0]);
+        farm.running.rotate_left(37);
+        farm.end_one();
+    }
+    let all: u128 = slot_minutes.iter().sum();
+    let percent: Vec<_> =
+        slot_minutes.iter().zip(weights).map(|(got, weight)| got * 1200 / all / u128::from(weight)).collect();
+    println!("percent of the fair share: {percent:?}");
+    assert!(percent.iter().all(|percent| (90..110).contains(percent)), "{percent:?}");
+}
+
+#[test]
+fn the_resource_that_a_project_takes_most_of_is_its_share() {
+    let mut farm = Farm::new(1, 12);
+    let quarter = farm.lab.state.hosts().next().unwrap().memory_bytes / 4;
+    let heavy = farm.launch_with("large", 12, |spec| spec.memory_bytes = quarter);
+    farm.launch_many(12, "small", 1);
+    // Three quarters of the memory against three quarters of the slots.
+    assert_eq!(farm.place().iter().filter(|runner| heavy.contains(runner)).count(), 3);
 }

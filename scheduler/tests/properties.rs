@@ -276,7 +276,7 @@ fn long_waiting_beats_a_small_share() {
     let plan = planned(&lab, Policy::Spread);
     commit(&mut lab, &plan);
     let patient = lab.launch("p0", 1)[0];
-    lab.pass(10 * 60_000);
+    lab.pass(30 * 60_000);
     lab.launch("p1", 2);
     assert_eq!(planned(&lab, Policy::Spread).assign[0].0, patient);
 }

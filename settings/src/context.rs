@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{file, write};
+use crate::{SECTIONS, file, tilde, tree, write, yaml};
 
 /// What can be wrong with contexts.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +26,8 @@ pub enum ContextError {
     TooLarge { path: PathBuf },
     #[error("{}:{line}:{column}: {message}", path.display())]
     Malformed { path: PathBuf, line: u64, column: u64, message: String },
+    #[error("{} configures stratavored and stratavore-agent; the command line reads contexts only", path.display())]
+    Configuration { path: PathBuf },
     #[error("cannot write a context file: {0}")]
     Shape(String),
     #[error("context name {name:?} is not valid: 1 to 63 of a-z, 0-9 and '-', not starting with '-'")]
@@ -101,25 +103,28 @@ impl Contexts {
             }
             Err(source) => return Err(ContextError::Io { action: "read", path: path.to_owned(), source }),
         };
+
+        let text = file::read(path)
+            .map_err(|source| ContextError::Io { action: "read", path: path.to_owned(), source })?
+            .ok_or_else(|| ContextError::TooLarge { path: path.to_owned() })?;
+        let parsed = Self::parse(&text, path);
+        let is_setting = |leaf: &yaml::Leaf| SECTIONS.contains(&tree::section_of(&leaf.path));
+        if parsed.is_err() && yaml::leaves(&text).is_ok_and(|leaves| leaves.iter().any(is_setting)) {
+            return Err(ContextError::Configuration { path: path.to_owned() });
+        }
         let mode = metadata.mode() & 0o777;
         if metadata.is_file() && mode & 0o077 != 0 {
             return Err(ContextError::Exposed { path: path.to_owned(), mode });
         }
-        let text = file::read(path)
-            .map_err(|source| ContextError::Io { action: "read", path: path.to_owned(), source })?
-            .ok_or_else(|| ContextError::TooLarge { path: path.to_owned() })?;
-        Self::parse(&text, path)
+        parsed
     }
 
     fn parse(text: &str, path: &Path) -> Result<Self, ContextError> {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        // Without snippets: they would show lines of private keys.
-        let options = serde_saphyr::options! { with_snippet: false };
-        serde_saphyr::from_str_with_options(text, options).map_err(|error| {
-            let (line, column) = error.location().map_or((1, 1), |at| (at.line(), at.column()));
-            let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+        serde_saphyr::from_str_with_options(text, yaml::options()).map_err(|error| {
+            let ((line, column), message) = yaml::explain(&error, text);
             ContextError::Malformed { path: path.to_owned(), line, column, message }
         })
     }
@@ -229,13 +234,16 @@ pub struct Resolved {
     pub path: PathBuf,
 }
 
-/// What `--context` means: a file if `wanted` holds `/` or ends in `.yaml`, else a name in `contexts_file`; without it
+/// What `--context` means: a file if `wanted` holds `/` or ends in `.yaml` or `.yml`, else a name in `contexts_file`; without it
 /// the current context there.
 ///
 /// # Errors
 /// As [`Contexts::load`] and [`Contexts::get`]; [`ContextError::MissingFile`] for a named file only.
 pub fn resolve(wanted: Option<&str>, contexts_file: &Path) -> Result<Resolved, ContextError> {
-    let is_file = wanted.is_some_and(|wanted| wanted.contains('/') || wanted.ends_with(".yaml"));
+    let wanted = wanted.map(|wanted| tilde::expand(wanted, tilde::home().as_deref()));
+    let wanted = wanted.as_deref();
+    let is_file = wanted
+        .is_some_and(|wanted| wanted.contains('/') || wanted.ends_with(".yaml") || wanted.ends_with(".yml"));
     let (path, contexts, name) = match wanted {
         Some(file) if is_file => (Path::new(file), Contexts::load_existing(Path::new(file))?, None),
         name => (contexts_file, Contexts::load(contexts_file)?, name),

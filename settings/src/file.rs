@@ -23,8 +23,8 @@ pub fn read(path: &Path) -> io::Result<Option<String>> {
 /// [`io::ErrorKind::InvalidData`].
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = match bytes {
-        [0xff, 0xfe, ..] | [(1..), 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, (1..), ..] => utf16(bytes, u16::from_be_bytes),
+        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
         // A guessed code page would give another password without a word.
         _ => str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
             let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();

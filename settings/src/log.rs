@@ -2,7 +2,7 @@
 //! whoever reads it, but for errors and [`finish`], which wait a moment.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::panic::PanicHookInfo;
 use std::str::FromStr;
 
@@ -33,7 +33,7 @@ impl FromStr for LogFormat {
     type Err = LogError;
 
     fn from_str(text: &str) -> Result<Self, LogError> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "auto" => Ok(Self::Auto),
             "human" => Ok(Self::Human),
             "json" => Ok(Self::Json),
@@ -99,11 +99,11 @@ impl LogOptions {
 
     /// Libraries speak of every step of theirs at `info`: an election alone is twenty lines.
     fn directives(&self) -> String {
-        match self.level.trim() {
+        match self.level.trim().to_ascii_lowercase().as_str() {
             "" => "warn,stratavore=info".to_owned(),
             "warning" => "warn".to_owned(),
             level @ ("info" | "debug" | "trace") => format!("warn,stratavore={level}"),
-            directives => directives.to_owned(),
+            _ => self.level.trim().replace("warning", "warn"),
         }
     }
 
@@ -131,9 +131,11 @@ pub fn init(options: &LogOptions) -> Result<(), LogError> {
 /// The process ends: writes `last` behind what was logged, and waits a moment for all of it to leave. Works without
 /// [`init`] too.
 pub fn finish(last: &str) {
-    // Without a thread nobody can write without waiting.
     if QUEUE.start(std::io::stderr(), |_| ()).is_ok() {
         QUEUE.finish(last.as_bytes());
+    } else {
+        // With a full process table, waiting for the reader is better than ending without a word.
+        std::io::stderr().write_all(last.as_bytes()).ok();
     }
 }
 

@@ -1,7 +1,7 @@
 //! Where values come from.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::Serialize;
 use serde_json::Value;
@@ -40,14 +40,6 @@ impl Sources {
         self.flags.extend(value.map(|value| Flag::new(name, path, value)));
         self
     }
-
-    /// Files to read, the weakest first.
-    pub(crate) fn files(&self) -> Vec<(&Path, bool)> {
-        match &self.config {
-            Some(path) => vec![(path, true)],
-            None => self.search.iter().rev().map(|path| (path.as_path(), false)).collect(),
-        }
-    }
 }
 
 /// A value given on the command line.
@@ -71,8 +63,12 @@ impl Flag {
 #[derive(Clone, Default)]
 pub struct Environment(BTreeMap<String, String>);
 
-/// Flat names of older releases and the key that each one sets.
-const LEGACY: [(&str, &str); 1] = [("STRATAVORE_LOG_LEVEL", "log.level")];
+/// Short names, and the key that each one sets.
+const SHORT: [(&str, &str); 3] = [
+    ("STRATAVORE_LOG_LEVEL", "log.level"),
+    ("STRATAVORE_DB_PASSWORD", "database.postgresql.password"),
+    ("STRATAVORE_RABBITMQ_PASSWORD", "messaging.rabbitmq.password"),
+];
 
 const PREFIX: &str = "STRATAVORE_";
 
@@ -96,22 +92,25 @@ impl Environment {
         self.0.iter()
     }
 
-    /// Variables that set a key: those with `__` between section and key, and the [`LEGACY`] ones. Every other
-    /// `STRATAVORE_` variable is for `${NAME}` or for the command line, so it is no error here.
+    /// An empty variable is not set: compose files and units hand unset ones on that way.
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    /// The variable that sets the key at `path`.
+    pub(crate) fn name_of(path: &str) -> String {
+        format!("{PREFIX}{}", path.to_ascii_uppercase().replace('.', "__"))
+    }
+
+    /// Variables that set a key, the weakest first: the [`SHORT`] ones, and those with `__` between section and key. Every
+    /// other `STRATAVORE_` variable is for `${NAME}` or for the command line, so it is no error here.
     pub(crate) fn overrides(&self) -> impl Iterator<Item = (&str, String, &str)> {
-        self.0.iter().filter_map(|(name, value)| {
-            let path = match LEGACY.iter().find(|(legacy, _)| legacy == name) {
-                Some((_, path)) => (*path).to_owned(),
-                None => {
-                    let rest = name.strip_prefix(PREFIX)?;
-                    if !rest.contains("__") {
-                        return None;
-                    }
-                    rest.to_ascii_lowercase().replace("__", ".")
-                }
-            };
-            Some((name.as_str(), path, value.as_str()))
-        })
+        let short = SHORT.into_iter().map(|(name, path)| (name, path.to_owned()));
+        let long = self.0.keys().filter_map(|name| {
+            let rest = name.strip_prefix(PREFIX).filter(|rest| rest.contains("__"))?;
+            Some((name.as_str(), rest.to_ascii_lowercase().replace("__", ".")))
+        });
+        short.chain(long).filter_map(|(name, path)| Some((name, path, self.get(name)?)))
     }
 }
 
@@ -136,7 +135,11 @@ mod tests {
             ("OTHER__KEY", "2"),
         ]);
         let found: Vec<_> = environment.overrides().map(|(_, path, value)| (path, value)).collect();
-        assert_eq!(found, [("daemon.grpc_port".to_owned(), "1"), ("log.level".to_owned(), "debug")]);
+        assert_eq!(
+            found,
+            [("log.level", "debug"), ("database.postgresql.password", "secret"), ("daemon.grpc_port", "1")]
+                .map(|(path, value)| (path.to_owned(), value))
+        );
         assert!(!format!("{environment:?}").contains("secret\""));
     }
 }

@@ -45,6 +45,19 @@ pub(crate) fn section_of(path: &str) -> &str {
     path.split('.').next().unwrap_or(path)
 }
 
+/// Replaces every string, at any depth.
+pub(crate) fn map_strings<E>(
+    value: &mut Value,
+    change: &mut impl FnMut(&str) -> Result<String, E>,
+) -> Result<(), E> {
+    match value {
+        Value::String(text) => change(text).map(|changed| *text = changed),
+        Value::Array(items) => items.iter_mut().try_for_each(|item| map_strings(item, change)),
+        Value::Object(map) => map.values_mut().try_for_each(|item| map_strings(item, change)),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -1,100 +1,127 @@
-//! One configuration file: read twice, once into the caller's type (which knows what is right and where it is wrong)
-//! and once as a tree (which knows what was written and what is only a default).
+//! A YAML file as a flat list of keys, each with its place and its text as it was written. The key decides later what that
+//! text is: `007` is a number for a port and three characters for a password.
 
-use std::collections::{BTreeSet, HashMap};
-use std::path::Path;
+use std::fmt;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
-use serde_saphyr::{Options, PropertySyntax};
+use serde_saphyr::{Location, Options, Spanned};
 
-use crate::error::ConfigError;
-use crate::file;
-use crate::sections;
-use crate::sources::Environment;
-use crate::tree;
+/// Line and column, both from 1.
+pub(crate) type Place = (u64, u64);
 
-/// What one file says.
-pub(crate) struct Layer<T> {
-    /// With defaults where the file is silent.
-    pub(crate) value: T,
-    /// Only what is written, without the sections of other programs.
-    pub(crate) written: Value,
+/// A key that has no keys below it.
+pub(crate) struct Leaf {
+    /// Dotted.
+    pub(crate) path: String,
+    /// Of each part of the path.
+    pub(crate) keys_at: Vec<Place>,
+    pub(crate) value_at: Place,
+    /// A string, a list, or null for a key without a value.
+    pub(crate) value: Value,
 }
 
-/// Reads `path`.
-pub(crate) fn read<T: DeserializeOwned + Default>(
-    path: &Path,
-    own: &BTreeSet<String>,
-    environment: &Environment,
-) -> Result<Layer<T>, ConfigError> {
-    let text = file::read(path)
-        .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?
-        .ok_or_else(|| ConfigError::TooLarge { path: path.to_owned(), limit: file::FILE_BYTES_MAX })?;
-    parse(&text, own, environment).map_err(|wrong| located(path, &wrong))
-}
-
-/// Why a file cannot be used, and which key is to blame where that is known.
-struct Wrong {
-    error: Box<serde_saphyr::Error>,
-    key: Option<String>,
-}
-
-impl From<serde_saphyr::Error> for Wrong {
-    fn from(error: serde_saphyr::Error) -> Self {
-        Self { error: Box::new(error), key: None }
-    }
-}
-
-fn parse<T: DeserializeOwned + Default>(
-    text: &str,
-    own: &BTreeSet<String>,
-    environment: &Environment,
-) -> Result<Layer<T>, Wrong> {
-    let text = sections::own_part(text, own)?;
-    let written: Value = serde_saphyr::from_str_with_options(&text, options(environment))?;
-    if written.is_null() {
-        return Ok(Layer { value: T::default(), written });
-    }
-    match serde_saphyr::from_str_with_options(&text, options(environment)) {
-        Ok(value) => Ok(Layer { value, written }),
-        Err(error) => Err(Wrong { error: Box::new(error), key: misfit::<T>(&written) }),
-    }
-}
-
-/// The key that is no part of a `T`, if it is exactly one: the parser names only its place.
-fn misfit<T: DeserializeOwned>(written: &Value) -> Option<String> {
+/// # Errors
+/// Where the text is no YAML, and why.
+pub(crate) fn leaves(text: &str) -> Result<Vec<Leaf>, (Place, String)> {
+    let wrong = |error| explain(&error, text);
+    // The parser gives the text of a scalar only to a caller who knows beforehand that one comes.
+    let shape: Value = serde_saphyr::from_str_with_options(text, options()).map_err(wrong)?;
     let mut found = Vec::new();
-    tree::leaves(written, "", &mut |path, value| {
-        let mut alone = Value::Object(serde_json::Map::new());
-        tree::set(&mut alone, path, value.clone());
-        if serde_json::from_value::<T>(alone).is_err() {
-            found.push(path.to_owned());
+    match shape {
+        Value::Null => {}
+        Value::Object(_) => {
+            let top =
+                Section { shape: &shape, prefix: String::new(), keys_at: Vec::new(), found: &mut found };
+            serde_saphyr::with_deserializer_from_str_with_options(text, options(), |reader| {
+                top.deserialize(reader)
+            })
+            .map_err(wrong)?;
         }
-    });
-    found.pop().filter(|_| found.is_empty())
+        _ => return Err(((1, 1), "sections are expected, as in `log: {level: info}`".into())),
+    }
+    Ok(found)
 }
 
-fn options(environment: &Environment) -> Options {
-    let properties: HashMap<_, _> =
-        environment.variables().map(|(name, value)| (name.clone(), value.clone())).collect();
-    // Also inside of quotes, where the default syntax would leave `${NAME}` as it is.
-    serde_saphyr::options! { property_syntax: PropertySyntax::DockerCompose, with_snippet: false }
-        .with_properties(properties)
+/// Without snippets: they would show passwords and keys.
+pub(crate) fn options() -> Options {
+    serde_saphyr::options! { with_snippet: false }
 }
 
-fn located(path: &Path, wrong: &Wrong) -> ConfigError {
-    let error = &wrong.error;
-    let (line, column) = error.location().map_or((1, 1), |at| (at.line(), at.column()));
-    let text = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
-    let message = match &wrong.key {
-        Some(key) => format!("{key}: {text}"),
-        None => text,
-    };
-    ConfigError::File { path: path.to_owned(), line, column, message }
+/// Where the parser gave up on `text`, and why.
+pub(crate) fn explain(error: &serde_saphyr::Error, text: &str) -> (Place, String) {
+    let (line, column) = error.location().map_or((1, 1), place);
+    let is_tabbed = |line: &str| line.trim_start_matches(' ').starts_with('\t') && !line.trim().is_empty();
+    // A tab may be noticed at the end of the line before it.
+    if let Some((number, _)) =
+        (1..).zip(text.lines()).find(|(at, text)| (line..=line + 1).contains(at) && is_tabbed(text))
+    {
+        return ((number, 1), "this line is indented with a tab; YAML takes only spaces there".into());
+    }
+    // Copied from a web page. It looks like a space, and is noticed a line later.
+    let has_odd_space =
+        |line: &str| line.chars().take_while(|c| *c != '#').any(|c| c.is_whitespace() && !c.is_ascii());
+    if let Some((number, _)) =
+        (1..=line).zip(text.lines()).find(|(at, text)| at + 1 >= line && has_odd_space(text))
+    {
+        return ((number, 1), "this line has a no-break or wide space; type its spaces again".into());
+    }
+    let said = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+    ((line, column), said.replace(&format!(" at line {line}, column {column}"), ""))
 }
 
-/// `text` of an environment variable as a value that is not a string, if it can be one.
+fn place(at: Location) -> Place {
+    (at.line(), at.column())
+}
+
+struct Section<'a> {
+    shape: &'a Value,
+    prefix: String,
+    keys_at: Vec<Place>,
+    found: &'a mut Vec<Leaf>,
+}
+
+impl<'de> DeserializeSeed<'de> for Section<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Section<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("keys with values")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        while let Some(key) = map.next_key::<Spanned<String>>()? {
+            let (path, key_at) = (format!("{}{}", self.prefix, key.value), place(key.referenced));
+            let keys_at = [&self.keys_at[..], &[key_at]].concat();
+            let shape = &self.shape[&key.value];
+            let (value, value_at) = match shape {
+                Value::Object(keys) if !keys.is_empty() => {
+                    map.next_value_seed(Section { shape, prefix: path + ".", keys_at, found: self.found })?;
+                    continue;
+                }
+                Value::Object(_) | Value::Null | Value::Array(_) => {
+                    map.next_value::<IgnoredAny>()?;
+                    (if shape.is_array() { shape.clone() } else { Value::Null }, key_at)
+                }
+                _ => {
+                    let text = map.next_value::<Spanned<String>>()?;
+                    (text.value.into(), place(text.referenced))
+                }
+            };
+            self.found.push(Leaf { path, keys_at, value_at, value });
+        }
+        Ok(())
+    }
+}
+
+/// The number, truth value or list that `text` spells.
 pub(crate) fn scalar(text: &str) -> Option<Value> {
-    serde_saphyr::from_str(text).ok()
+    serde_saphyr::from_str(text).ok().filter(|value: &Value| !value.is_string())
 }

@@ -199,7 +199,6 @@ fn wrong_environment_values_name_the_variable() {
     assert!(refused("STRATAVORE_DAEMON__GRPC_PROT", "1").contains("grpc_port"));
     assert!(refused("STRATAVORE_DEAMON__NAME", "1").contains("daemon"));
     refused("STRATAVORE_DAEMON__GRPC_PORT", "many");
-    refused("STRATAVORE_DAEMON__GRPC_PORT", "");
 }
 
 #[test]
@@ -222,4 +221,71 @@ fn show_has_every_value_its_source_and_no_secret() {
     );
     assert!(shown.lines().any(|line| line.starts_with("daemon.name = \"x\"") && line.contains("# file /")));
     assert_eq!(loaded.show(false).lines().count(), loaded.rows().len());
+}
+
+#[test]
+fn a_password_is_read_as_it_is_written() {
+    let environment = || Environment::of([("word", "x"), ("_", "/bin/sh"), ("PW", "a$b")]);
+    let read =
+        |written: &str| of_text(&format!("daemon:\n  admin_password: {written}\n"), environment()).unwrap();
+    for same in
+        ["pa$word", "$ecret", "pa$$word", "$", "a$_", "007", "0x1F", "1e3", "No", "~/a", "é$ü", "a\\b$\"c"]
+    {
+        assert_eq!(read(same).value.daemon.admin_password, same);
+    }
+    for (written, meant) in
+        [("$PW", "a$b"), ("$${PW}", "${PW}"), ("${NO:-c$d}", "c$d"), ("${NO:-${PW}}", "a$b")]
+    {
+        assert_eq!(read(written).value.daemon.admin_password, meant);
+    }
+    for (written, warnings) in [("pa$word", 0), ("${PW}", 0), ("$PW", 1), ("pa$$word", 1), ("${NO}", 1)] {
+        assert_eq!(read(written).warnings.len(), warnings, "{written}");
+    }
+}
+
+#[test]
+fn no_refusal_repeats_a_password() {
+    for text in [
+        "daemon:\n  admin_password:hunter2\n",
+        "daemon: {admin_password:hunter2}",
+        "daemon: {admin_pasword: hunter2}",
+        "daemon: {admin_password: [hunter2]}",
+        "daemon: {admin_password: {hunter2}}",
+        "daemon: {admin_password: 'a${hunter2'}",
+        "daemon: {admin_password: *hunter2}",
+        "daemon: {grpc_port: 'pg://a:hunter2@b'}",
+        "daemon: pg://a:hunter2@b",
+    ] {
+        let said = of_text(text, Environment::default()).unwrap_err().to_string();
+        assert!(!said.contains("hunter2"), "{text}: {said}");
+    }
+}
+
+#[test]
+fn an_empty_variable_is_not_set() {
+    let environment =
+        Environment::of([("STRATAVORE_DAEMON__GRPC_PORT", ""), ("STRATAVORE_LOG_LEVEL", ""), ("A", "")]);
+    let loaded =
+        of_text("daemon:\n  grpc_port: 7\n  advertise: ${A:-}\n  name: ${A:-}\n", environment).unwrap();
+    assert_eq!(loaded.value.daemon, Daemon { grpc_port: 7, ..Daemon::default() });
+    assert!(loaded.show(false).contains("admin_password = \"\"\n") && loaded.warnings.is_empty());
+}
+
+#[test]
+fn a_typing_error_behind_a_variable_is_named() {
+    let message = refused("daemon:\n  name: ${A:-}\n  grpc_prot: 2\n", Environment::default(), 3, 3);
+    assert!(message.contains("`grpc_prot`"), "{message}");
+}
+
+#[test]
+fn a_variable_with_one_underscore_is_named_unless_the_file_uses_it() {
+    let environment = || Environment::of([("STRATAVORE_DAEMON_GRPC_PORT", "7")]);
+    let warnings = of_text("", environment()).unwrap().warnings;
+    assert!(warnings.first().unwrap().contains("STRATAVORE_DAEMON__GRPC_PORT"));
+    assert!(
+        of_text("daemon:\n  grpc_port: ${STRATAVORE_DAEMON_GRPC_PORT}", environment())
+            .unwrap()
+            .warnings
+            .is_empty()
+    );
 }

@@ -178,7 +178,10 @@ fn doubt(start: &Start, program: &str) -> io::Result<Option<String>> {
 /// What a command prints, if it succeeds in time.
 pub(crate) fn output(command: &mut Command) -> io::Result<Option<String>> {
     // Unlike a pipe, a file needs no reader meanwhile, and no child of the command can hold it up.
+    #[cfg(target_os = "linux")]
     let mut file = std::fs::File::from(rustix::fs::memfd_create("output", rustix::fs::MemfdFlags::CLOEXEC)?);
+    #[cfg(not(target_os = "linux"))]
+    let mut file = tempfile::tempfile()?;
     let mut child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(Stdio::null()).spawn()?;
     let began = Instant::now();
     while child.try_wait()?.is_none() && began.elapsed() < PATIENCE && file.metadata()?.len() < 1 << 20 {

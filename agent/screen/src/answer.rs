@@ -10,7 +10,7 @@ const DEVICE_ATTRIBUTES: &str = "\x1b[?62;22c";
 /// Secondary device attributes: xterm's type, a patch level from which programs use SGR mouse reports.
 const SECONDARY_ATTRIBUTES: &str = "\x1b[>41;354;0c";
 
-/// Foreground, background and cursor colours that are told: light on black, as most terminals are set up.
+/// Foreground, background and cursor colours that are told without a driver: light on black, as most terminals are set up.
 const COLOURS: [(&str, &str); 3] =
     [("10", "rgb:c0c0/c0c0/c0c0"), ("11", "rgb:0000/0000/0000"), ("12", "rgb:c0c0/c0c0/c0c0")];
 
@@ -24,10 +24,20 @@ pub enum Reply {
     Answer(String),
     /// Only a real terminal can answer this query: pixels, images, palette, clipboard.
     Relay(Vec<u8>),
+    /// A real terminal knows better: its colours. Without one the program gets this answer.
+    RelayOr(Vec<u8>, String),
 }
 
 fn relayed(parts: [&[u8]; 3]) -> Option<Reply> {
     Some(parts.concat()).filter(|query| query.len() <= RELAYED_BYTES_MAX).map(Reply::Relay)
+}
+
+/// Programs choose their theme by these answers.
+pub(crate) fn about_colours(query: [&[u8]; 3], answer: String) -> Reply {
+    match relayed(query) {
+        Some(Reply::Relay(query)) => Reply::RelayOr(query, answer),
+        _ => Reply::Answer(answer),
+    }
 }
 
 /// Sizes in pixels, and the bounds of sixel images.

@@ -23,8 +23,11 @@ impl Screen {
             Token::Csi(body) => Csi::parse(body).iter().for_each(|csi| self.csi(csi)),
             Token::Osc(body, bel) => {
                 self.osc(body);
+                let query: [&[u8]; 3] = [b"\x1b]", body, if bel { b"\x07" } else { b"\x1b\\" }];
                 self.reply(
-                    answer::osc(body, bel).map(Reply::Answer).or_else(|| answer::relayed_osc(body, bel)),
+                    answer::osc(body, bel)
+                        .map(|answer| answer::about_colours(query, answer))
+                        .or_else(|| answer::relayed_osc(body, bel)),
                 );
             }
             Token::Dcs(body) => self.reply(answer::dcs(body, &self.modes, self.facts()).map(Reply::Answer)),
@@ -115,6 +118,10 @@ impl Screen {
             (0, 0, b'r') => self.scroll_region(csi),
             (0, 0, b's') => self.save(),
             (0, 0, b'u') => self.restore(),
+            (b'?', 0, b'n') if csi.param(0) == 996 => {
+                let answer = answer::csi(csi, &self.modes, self.facts());
+                self.reply(answer.map(|answer| answer::about_colours([b"\x1b[?", b"996", b"n"], answer)));
+            }
             _ => {
                 let answer = answer::csi(csi, &self.modes, self.facts());
                 self.reply(answer.map(Reply::Answer).or_else(|| answer::relayed_csi(csi)));

@@ -92,7 +92,7 @@ pub(super) enum DialError {
     ByNode { code: String, message: String },
     #[error("not followed: {0}")]
     NotFollowed(String),
-    #[error("not followed while nodes of the present incarnation may be there (P1): {0}")]
+    #[error("not followed while nodes of the present incarnation may be there: {0}")]
     Later(String),
     #[error("the agent cannot make its hello now")]
     NoHello,
@@ -391,7 +391,8 @@ fn transport(gso: bool) -> TransportConfig {
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(mtu))
         .enable_segmentation_offload(gso)
-        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX as u32))
+        // quinn gives closed streams back to the peer only by the eighth.
+        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX as u32 * 5 / 4))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(window::STREAM_BYTES))
         .receive_window(VarInt::from_u32(window::of_connection(window::AGENT_STREAMS_MAX)))

@@ -104,7 +104,7 @@ impl Link {
         loop {
             let step = if self.current.is_some() { self.keep().await } else { self.establish().await };
             if matches!(step, Err(Revoked)) {
-                error!("this host's key was removed from the cluster (P18); every runner is stopped");
+                error!("this host's key was removed from the cluster; every runner is stopped");
                 let _ended = self.parts.inputs.send(Input::Revoked).await;
                 return;
             }

@@ -55,6 +55,10 @@ impl Base {
     /// The whole environment of one command, sorted by name; later sources replace earlier ones.
     pub(super) fn compose(&self, start: &v1::RunnerStart, runner: &str, epoch: Epoch) -> Vec<v1::EnvVar> {
         let mut all = self.variables();
+        // Whoever names another terminal says what colours that has.
+        if start.env.iter().any(|var| var.name == "TERM") {
+            all.remove("COLORTERM");
+        }
         all.extend(start.env.iter().map(|var| (var.name.clone(), var.value.clone())));
         all.insert("STRATAVORE_RUNNER_ID".into(), runner.into());
         all.insert("STRATAVORE_EPOCH".into(), epoch.to_string());
@@ -73,6 +77,7 @@ impl Base {
         ];
         all.extend(base.map(|(name, value)| (name.to_owned(), value.clone())));
         all.insert("TERM".into(), TERM.into());
+        all.insert("COLORTERM".into(), "truecolor".into());
         all
     }
 

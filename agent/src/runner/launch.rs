@@ -202,6 +202,7 @@ impl Launcher {
             tty: spec.start.tty,
             rows: spec.start.rows,
             cols: spec.start.cols,
+            no_stdin: spec.start.no_stdin,
             kill_grace_ms: u64::try_from(spec.kill_grace.as_millis()).unwrap_or(u64::MAX),
             boot_id: shared.boot_id.clone(),
             fence: Some(self.host().order(&key.to_string(), &spec.start, spec.fence)),
@@ -255,10 +256,13 @@ impl Launcher {
 }
 
 async fn fork(mut zygote: UnixStream, order: &Order) -> io::Result<Readiness> {
-    zygote.write_all(&order.encode_to_vec()).await?;
-    zygote.shutdown().await?;
+    let sent = zygote.write_all(&order.encode_to_vec()).await.and(zygote.shutdown().await);
     let mut bytes = Vec::new();
-    zygote.read_to_end(&mut bytes).await?;
+    let read = zygote.read_to_end(&mut bytes).await;
+    // One that cannot fork says why and hangs up on the unread order, which breaks the connection.
+    if bytes.is_empty() {
+        sent.and(read)?;
+    }
     Readiness::decode(bytes.as_slice()).map_err(io::Error::other)
 }
 

@@ -204,10 +204,13 @@ fn newlines_between(
 /// Where the output begins that was written at `since` (milliseconds since the Unix epoch) or later.
 fn since_offset(log_dir: &Path, since: u64) -> io::Result<u64> {
     let mut reader = LogReader::new(log_dir, 0);
+    // Behind the last older piece, not at the first newer one: what is missing between them may be wanted, and is named.
+    let mut older_end = 0;
     while let Some(piece) = reader.read(CHUNK_BYTES_MAX)? {
         if piece.wall_ms >= since {
-            return Ok(piece.offset);
+            return Ok(older_end);
         }
+        older_end = reader.next_offset();
     }
     Ok(reader.next_offset())
 }
@@ -274,5 +277,15 @@ mod tests {
         let log_dir = log::dir(dir.path());
         assert_eq!(since_offset(&log_dir, u64::MAX).unwrap(), 4);
         assert_eq!(since_offset(&log_dir, 1).unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn what_was_rotated_away_since_that_time_is_named() {
+        let dir = written(&"line\n".repeat(100));
+        let log_dir = log::dir(dir.path());
+        std::fs::remove_file(log::segment_path(&log_dir, 0)).unwrap();
+        let request = v1::ReadLogsRequest { since_unix_ms: Some(1), ..Default::default() };
+        let first = read_logs(dir.path(), request, None).recv().await.unwrap().unwrap();
+        assert!(first.offset > 0 && first.dropped_bytes == first.offset, "{first:?}");
     }
 }

@@ -18,7 +18,7 @@ use crate::epoch::RunnerKey;
 use crate::registry::Registry;
 use crate::runner::{self, Client, ClientError, FencePreference, Launcher, StartError, StartSpec};
 use crate::sessions::Sessions;
-use crate::shim::wire;
+use crate::shim::{diagnosis, wire};
 use crate::supervisor::{Deadline, RunnerEvent};
 
 /// Pause before a directory that could not be read, or a shim that did not take an order, is tried again.
@@ -123,7 +123,13 @@ fn cause_of(error: &StartError) -> String {
         StartError::Shim(text) => text.contains("os error 28"),
         _ => false,
     };
-    if no_space { format!("disk_full: {}", chain(error)) } else { chain(error) }
+    if no_space {
+        format!("disk_full: {}", chain(error))
+    } else if let StartError::Spawn(error) = error {
+        diagnosis::system(error)
+    } else {
+        chain(error)
+    }
 }
 
 /// Relays every change of a living shim that is in the registry.

@@ -18,7 +18,7 @@ pub const EXIT_BYTES: usize = 4096;
 pub const LEFTOVERS_MAX: usize = 32;
 
 /// Bytes of a message kept in a record, for the same reason.
-const MESSAGE_BYTES_MAX: usize = 512;
+pub(super) const MESSAGE_BYTES_MAX: usize = 512;
 
 const MAGIC: &[u8; 8] = b"SVEXIT1\n";
 const HEADER: usize = 16;

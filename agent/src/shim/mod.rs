@@ -9,6 +9,7 @@ pub mod blank;
 mod clients;
 pub(crate) mod countdown;
 pub mod deadline;
+pub(crate) mod diagnosis;
 pub(crate) mod doors;
 pub(crate) mod ended;
 pub mod exit;
@@ -81,7 +82,7 @@ fn run(origin: Origin) -> ! {
     let code = match begin(origin) {
         Ok(()) => 0,
         Err(error) => {
-            say(&Readiness { error: error.to_string(), ..Default::default() });
+            say(&Readiness { error: diagnosis::system(&error), ..Default::default() });
             1
         }
     };

@@ -15,6 +15,7 @@ use rustix::pty::OpenptFlags;
 use rustix::termios::{InputModes, OptionalActions, Winsize, tcgetattr, tcsetattr};
 use stratavore_screen::Size;
 
+use super::diagnosis;
 use super::failure::{self, Step};
 use super::fence::{Fence, Kind};
 use super::fork::child::{Child, Namespaces};
@@ -76,7 +77,7 @@ impl StartFailure {
 
 impl From<io::Error> for StartFailure {
     fn from(error: io::Error) -> Self {
-        Self::new("start_failed", error.to_string())
+        Self::new("start_failed", diagnosis::system(&error))
     }
 }
 
@@ -131,7 +132,12 @@ impl Program {
         let ends = ends.with_slave(slave);
         ends.make_nonblocking()?;
         let init_report = (namespaces != Namespaces::Shared).then_some(init_report);
-        Ok(Self { waited, command, kind, ends, input: VecDeque::new(), close_input: false, init_report })
+        let mut program =
+            Self { waited, command, kind, ends, input: VecDeque::new(), close_input: false, init_report };
+        if order.no_stdin {
+            program.close_input();
+        }
+        Ok(program)
     }
 
     /// Whether it has a terminal.
@@ -381,10 +387,10 @@ fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), StartF
     // The child is on its way out; the caller's tree must be empty when it reports the failure.
     rustix::process::waitpid(Some(waited), rustix::process::WaitOptions::empty()).ok();
     let error = io::Error::from_raw_os_error(errno);
-    let program = order.command.first().map_or("", String::as_str);
+    let diagnosed = |(reason, message)| StartFailure::new(reason, message);
     Err(match step {
-        Step::Workdir => StartFailure::new("workdir_missing", format!("{}: {error}", order.workdir)),
-        Step::Program => StartFailure::new("program_missing", format!("{program}: {error}")),
+        Step::Workdir => diagnosed(diagnosis::workdir(order, &error)),
+        Step::Program => diagnosed(diagnosis::program(order, &error)),
         Step::Terminal => StartFailure::new("start_failed", format!("terminal: {error}")),
         Step::Namespace => StartFailure {
             namespace: true,
@@ -398,19 +404,11 @@ fn child_of(init: Pid) -> i32 {
     super::fence::descend::descendants(init.as_raw_pid()).first().copied().unwrap_or(init.as_raw_pid())
 }
 
-/// Where the program may lie: as given with a slash in it, else along the PATH the command will have.
 fn search(order: &Order) -> Result<Vec<CString>, StartFailure> {
-    let Some(program) = order.command.first().filter(|program| !program.is_empty()) else {
+    if order.command.first().is_none_or(String::is_empty) {
         return Err(StartFailure::new("program_missing", "the command is empty".into()));
-    };
-    if program.contains('/') {
-        return Ok(vec![string(program.as_bytes())?]);
     }
-    let path = order.env.iter().rev().find(|var| var.name == "PATH").map_or("", |var| var.value.as_str());
-    let dirs = path.split(':').map(|dir| if dir.is_empty() { "." } else { dir });
-    Ok(dirs
-        .map(|dir| string(Path::new(dir).join(program).as_os_str().as_bytes()))
-        .collect::<io::Result<_>>()?)
+    Ok(strings(diagnosis::candidates(order).iter().map(|path| path.as_os_str().as_bytes()))?)
 }
 
 fn environment(order: &Order) -> io::Result<Vec<CString>> {

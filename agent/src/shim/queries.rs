@@ -73,11 +73,13 @@ impl Queries {
             let held = matches!(
                 (self.waiting.front()?, self.awaited),
                 (Reply::Answer(_), Some((Driver::Terminal(_), _)))
-                    | (Reply::Relay(_), Some((Driver::Nobody, _)))
+                    | (Reply::Relay(_) | Reply::RelayOr(..), Some((Driver::Nobody, _)))
             );
             match (self.waiting.pop_front_if(|_| !held)?, driver) {
-                (Reply::Answer(answer), _) => return Some(Step::Type(answer)),
-                (Reply::Relay(query), Driver::Terminal(_)) => {
+                (Reply::Answer(answer), _) | (Reply::RelayOr(_, answer), Driver::Nobody | Driver::Mute) => {
+                    return Some(Step::Type(answer));
+                }
+                (Reply::Relay(query) | Reply::RelayOr(query, _), Driver::Terminal(_)) => {
                     self.asked += 1;
                     self.awaited = (self.slow != Some(driver)).then_some((driver, now_ms + PATIENCE_MS));
                     return Some(Step::Ask(AttachQuery { id: self.asked, data: query.into() }));

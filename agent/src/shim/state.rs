@@ -62,8 +62,10 @@ impl State {
 
     /// The command never ran.
     pub fn failed(&mut self, reason: &str, message: String, wall_ms: u64) {
+        // As long as the record on disk has room for.
+        let detail = message[..message.floor_char_boundary(super::exit::MESSAGE_BYTES_MAX)].to_owned();
         self.record.message = message;
-        let exit = v1::Exit { reason: reason.to_owned(), ..Default::default() };
+        let exit = v1::Exit { reason: reason.to_owned(), detail, ..Default::default() };
         self.end(v1::RunnerState::Failed, exit, 0, wall_ms);
     }
 
@@ -91,6 +93,7 @@ impl State {
             system_cpu_ms: usage.map_or(0, |ended| ended.system_us / 1000),
             max_rss_bytes: usage.map_or(0, |ended| ended.max_rss_bytes),
             leftovers: outcome.leftovers,
+            detail: String::new(),
         };
         self.end(state, exit, log_end, wall_ms);
     }

@@ -18,7 +18,7 @@ pub const FRAME_BYTES_MAX: usize = 64 * 1024 + 64;
 /// Longest frame from the shim: a snapshot of the largest screen with every cell styled stays below this.
 pub const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Longest start order: argv and environment are bounded to 48 KiB (P23), the rest is small.
+/// Longest start order: argv and environment are bounded to 512 KiB (P23), the rest is small.
 pub const ORDER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Output bytes in one frame; the shim reads at most this much from the program at once.
@@ -127,6 +127,8 @@ pub struct Order {
     /// Absent: no deadline.
     #[prost(message, optional, tag = "16")]
     pub lease: Option<Lease>,
+    #[prost(bool, tag = "17")]
+    pub no_stdin: bool,
 }
 
 /// How long a runner may live without contact (P5, P9, P11).

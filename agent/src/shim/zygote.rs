@@ -134,7 +134,7 @@ fn become_shim(stream: UnixStream, title: Option<Title>) -> ! {
 
 /// Too many processes: the agent tries again later.
 fn refuse(mut stream: &UnixStream, error: &io::Error) {
-    let said = Readiness { error: error.to_string(), ..Default::default() };
+    let said = Readiness { error: super::diagnosis::system(error), ..Default::default() };
     // An agent that has gone meanwhile needs no answer.
     drop(stream.write_all(&said.encode_to_vec()));
 }

@@ -24,7 +24,7 @@ use crate::registry::Registry;
 use crate::runner::{self, Client, ClientError};
 use crate::sessions::Sessions;
 
-/// Streams served at once on one link: the transport's own bound on open streams is the same.
+/// Streams served at once on one link.
 pub(crate) const STREAMS_MAX: usize = 256;
 
 /// The gateway writes the header with the opening; one that does not come is not waited for.
@@ -42,15 +42,27 @@ pub(crate) async fn accept(connection: quinn::Connection, sessions: Arc<Sessions
     let slots = Arc::new(Semaphore::new(STREAMS_MAX));
     while let Ok((send, recv)) = connection.accept_bi().await {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
-        let sessions = Arc::clone(&sessions);
+        let (sessions, open) = (Arc::clone(&sessions), STREAMS_MAX - slots.available_permits());
         tokio::spawn(async move {
-            serve(send, recv, &sessions).await;
+            serve(send, recv, &sessions, open).await;
             drop(slot);
         });
     }
 }
 
-async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>) {
+/// How many streams may be open together with one of this kind. Those who only watch leave room for those who type, and
+/// those for short requests and for the refusals themselves.
+fn limit(request: Option<&Request>) -> usize {
+    match request {
+        Some(Request::Logs(logs)) if logs.read.as_ref().is_some_and(|read| read.follow) => 192,
+        Some(Request::Attach(attach)) if attach.open.as_ref().is_some_and(|open| open.observe) => 208,
+        Some(Request::Logs(_) | Request::Tunnel(_)) => 224,
+        Some(Request::Attach(_)) => 240,
+        _ => STREAMS_MAX,
+    }
+}
+
+async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, open: usize) {
     let registry = &*sessions.registry;
     let mut reader = FrameReader::new(recv);
     let header = tokio::time::timeout(HEADER_TIMEOUT, reader.next::<v1::StreamHeader>()).await;
@@ -61,7 +73,12 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>) {
         Err(_) => return warn!("a stream of the gateway sent no header in time"),
     };
     let mut writer = Writer::new(send);
+    let limit = limit(request.as_ref());
     let served = match request {
+        _ if open > limit => Err(StreamFailure::refused(
+            "too_many",
+            &format!("its host has {limit} streams open, the limit for this kind"),
+        )),
         Some(Request::Attach(attach)) => attach::serve(attach, &mut writer, reader, registry).await,
         Some(Request::Logs(logs)) => serve_logs(logs, &mut writer, registry).await,
         Some(Request::Screen(screen)) => serve_screen(screen, &mut writer, registry).await,

@@ -138,7 +138,7 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out)
         }
         Message::Grant(grant) => lease::on_grant(core, &grant, now_ns, out),
         Message::Removed(removed) => {
-            warn!(reason = removed.reason, "the cluster removed this host; every runner is stopped (P18)");
+            warn!(reason = removed.reason, "the cluster removed this host; every runner is stopped");
             on_halt(core, Finish::Removed, Finish::Removed.reason(), out);
         }
         // Of a newer connection of this host: the link moves there already.

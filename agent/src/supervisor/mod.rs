@@ -274,6 +274,7 @@ fn shorten(report: &mut v1::Observation) {
     cut(&mut report.reason, CODE_CHARS_MAX);
     if let Some(exit) = &mut report.exit {
         cut(&mut exit.reason, CODE_CHARS_MAX);
+        exit.detail.clear();
         exit.leftovers.truncate(1);
         exit.leftovers.iter_mut().for_each(|name| cut(name, CODE_CHARS_MAX));
     }

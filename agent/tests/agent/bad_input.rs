@@ -18,7 +18,7 @@ async fn an_unknown_key_of_the_configuration_is_named_with_its_place() {
     let arguments = ["run", "--data-dir", data.to_str().unwrap(), "--config", config.to_str().unwrap()];
     let (code, said) = run(&arguments).await;
     assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("kill_grace") && said.contains("line 2") && said.contains("next: "), "{said}");
+    assert!(said.contains("kill_grace") && said.contains("yaml:2:3") && said.contains("next: "), "{said}");
 }
 
 #[tokio::test]

@@ -67,7 +67,7 @@ async fn signals_are_told_apart_from_codes() {
 async fn what_is_missing_is_named_and_durable() {
     let missing = [
         (command(&["no-such-program-here"], true), "program_missing"),
-        (command(&["/etc/passwd"], true), "program_missing"),
+        (command(&["/etc/passwd"], true), "start_failed"),
         (v1::RunnerStart { workdir: "/no/such/dir".into(), ..command(&["true"], true) }, "workdir_missing"),
     ];
     for (start, reason) in missing {
@@ -96,6 +96,7 @@ async fn the_environment_is_the_base_and_what_was_asked_for() {
     let names: Vec<&str> = text.lines().filter_map(|line| line.split('=').next()).collect();
     let expected = [
         "ASKED",
+        "COLORTERM",
         "HOME",
         "LANG",
         "PATH",

@@ -81,11 +81,18 @@ impl Promises {
         for (kind, lines) in &self.0 {
             let now = today.0.get(kind).unwrap_or(&none);
             let fields = now.iter().filter_map(|line| line.rsplit_once(": ")).collect();
-            let kept = |line: &String| now.contains(line) || (kind == OUTPUT && is_kept(line, &fields));
+            let kept =
+                |line: &String| now.contains(&corrected(line)) || (kind == OUTPUT && is_kept(line, &fields));
             broken.extend(lines.iter().filter(|line| !kept(line)).map(|line| format!("{kind}: {line}")));
         }
         broken
     }
+}
+
+/// A recorded line as it should have been: the first release showed its empty passwords as if they were set.
+#[must_use]
+pub fn corrected(line: &str) -> String {
+    line.replace(r#".password = "...""#, r#".password = """#)
 }
 
 fn commands(farm: &LocalFarm) -> BTreeSet<String> {

@@ -186,8 +186,7 @@ impl Machine {
         eventually("the node answers", 2 * SOON, || self.cli("status"));
         self.cli("token create --role host >/run/token").expect("a token");
         let join = format!(
-            "grep -o svt1[^[:space:]]* /run/token | head -n 1 >/run/first && stratavore-agent join --data-dir /var/lib/stratavore-agent \
-             --server {address}:50054 --token-file /run/first"
+            "stratavore-agent join --data-dir /var/lib/stratavore-agent --server {address} --token-file /run/token"
         );
         self.ok(&join);
         self.ok("systemctl start stratavore-agent");
@@ -311,4 +310,62 @@ fn a_node_whose_address_comes_late_serves_when_it_is_there() {
     machine.ok(&address_comes);
     eventually("the node answers", SOON, || machine.cli("status"));
     eventually("its host is back", SOON, || machine.cli("hosts -o json | grep '\"state\": *\"ready\"'"));
+}
+
+#[test]
+fn what_root_does_by_hand_leaves_the_services_working() {
+    let Some(mut machine) = Machine::new() else { return };
+    machine.boot();
+    // As Debian names a machine; and a name whose first address is another machine's.
+    machine.ok("printf '127.0.1.1 debian\n10.99.0.9 twice\n10.99.0.1 twice\n' >/etc/hosts; echo 'multi on' >/etc/host.conf");
+    machine.ok(&format!("echo 'hosts: files' >>/etc/nsswitch.conf; ip address add {LATE_ADDRESS}/32 dev lo"));
+    let said = machine.ok("stratavored init --data-dir /run/other --advertise debian 2>&1");
+    assert!(said.contains("no other machine will reach") && said.contains("daemon.listen"), "{said}");
+    machine.found_cluster("twice");
+    machine.ok("stratavored init --data-dir /run/second --advertise twice");
+    let said = machine.ask("stratavored run --data-dir /run/second").unwrap_err();
+    assert!(said.contains("is taken by another process"), "{said}");
+
+    machine.cli("launch demo --name first -- sleep 100000").expect("a launch");
+    let pid = machine.runner("first", "it runs", running)["pid"].clone();
+    // What sudo and rootless containers need.
+    machine
+        .ok(&format!("grep 'NoNewPrivs:.0' /proc/{pid}/status && ! grep 'CapBnd:.0*$' /proc/{pid}/status"));
+
+    machine.ok("systemctl stop stratavored && rm -r /var/lib/stratavore/state");
+    machine.ok(
+        "stratavored recover --accept-loss --data-dir /var/lib/stratavore && systemctl start stratavored",
+    );
+    machine.runner("first", "the node serves again", running);
+    machine.ok("stratavore-agent stop --data-dir /var/lib/stratavore-agent --runners");
+    assert_eq!(machine.ok("find /var/lib/stratavore/ /var/lib/stratavore-agent -user root"), "");
+    machine.ok(&format!("! test -e /proc/{pid} && systemctl restart stratavore-agent stratavored"));
+    machine.runner("first", "its end is told", |runner| runner["reason"] == "host_stopped");
+}
+
+#[test]
+fn an_ordinary_user_is_warned_of_the_logout_and_the_advice_keeps_the_cluster() {
+    let Some(mut machine) = Machine::new() else { return };
+    fs::write(machine.path("users/person.conf"), "u person 1234 - /var/lib/person /bin/sh\n")
+        .expect("a user");
+    machine.boot();
+    machine.ok("install -d -o person /var/lib/person; mkdir -p /etc/pam.d; printf '[Login]\nUserStopDelaySec=0\n' >/etc/systemd/logind.conf");
+    machine.ok("printf '%s required pam_%s.so\n' auth permit account permit session systemd | tee /etc/pam.d/login >/etc/pam.d/systemd-user");
+    machine.ok("systemctl start dbus && systemctl restart systemd-logind");
+    // A login, a desktop's terminal in it, and the logout.
+    let login = |line: &str| {
+        let session = "systemd-run --quiet --wait --pipe --setenv=PATH --property=PAMName=login --uid=person";
+        machine.ok(&format!("{session} systemd-run --quiet --user --scope sh -c '{line}' 2>&1"))
+    };
+    let said = login("stratavore up && stratavore doctor");
+    assert_eq!(said.matches("loginctl enable-linger").count(), 2, "{said}");
+    eventually("the logout to end it, as was said", SOON, || machine.ask("! pgrep -au person"));
+
+    machine.ok("loginctl enable-linger person");
+    let said = login(
+        "stratavore up && stratavore new web && stratavore web -- cat && stratavore wait web-1 --for running",
+    );
+    assert!(!said.contains("linger"), "{said}");
+    eventually("the logout", SOON, || machine.ask("loginctl show-user person | grep State=lingering"));
+    login("stratavore send web-1 here && stratavore down --purge");
 }

@@ -7,14 +7,17 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use stratavore_chaos::binaries::{Binaries, DIRECTORY_VARIABLE};
-use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::survival::{self, ROUNDS_VARIABLE};
 
 /// An ordinary user that every system has.
 const USER: &str = "nobody";
 /// What differs: the fence around a runner's processes, and with it how they are found, ended and adopted.
-const DIFFERENT: [&str; 6] = [
+const DIFFERENT: [&str; 7] = [
+    "first_week::local::",
     "kill_tree::",
     "survive_agent_kill::an_exit_while_no_agent_runs",
     "survive_agent_kill::a_long_outage",
@@ -98,4 +101,25 @@ fn doctor_names_what_this_host_cannot_do() {
     if weak {
         assert!(said.contains("next:"), "doctor does not say how to get a stronger fence: {ran}");
     }
+}
+
+#[test]
+fn a_start_names_a_full_process_table_and_goes_on_when_there_is_room() {
+    if is_root() {
+        return eprintln!("root has no such limit: this runs again as {USER}");
+    }
+    let farm = LocalFarm::start();
+    farm.project("demo");
+    farm.running("demo", &[], &["cat"]);
+    let processes = farm.processes();
+    let zygote = processes.iter().find(|process| process.arguments.iter().any(|word| word == "zygote"));
+    let (zygote, usual) = (Pid::from_raw(zygote.unwrap().pid), rustix::process::getrlimit(Resource::Nproc));
+    prlimit(zygote, Resource::Nproc, Rlimit { current: Some(1), ..usual }).unwrap();
+    let runner = text(&farm.launch("demo", &[], &["cat"]), "id");
+    eventually("the cause to be shown", SOON, || {
+        let reason = farm.runner(&runner)["reason"].to_string();
+        if reason.contains("limit of processes") { Ok(()) } else { Err(reason) }
+    });
+    prlimit(zygote, Resource::Nproc, usual).unwrap();
+    farm.await_runner(&runner, "running");
 }

@@ -78,3 +78,19 @@ fn p4_a_persons_machine_days_off_learns_the_time_and_goes_on() {
     }
     assert!(events_ahead_ms(&farm).abs() < 60_000);
 }
+
+#[test]
+fn a_wrong_clock_is_not_taken_for_another_cluster_at_a_login() {
+    let farm = LocalFarm::start();
+    for (name, ahead) in [("behind", -DAYS_3_S), ("ahead", 400 * 86_400)] {
+        let mut login = farm.bare_command(&[
+            "login",
+            "--name",
+            name,
+            "--server",
+            &farm.nodes[0].join_server(),
+            "--token-file",
+        ]);
+        run(login.arg(farm.token("user", &[])).envs(wall_clock::ahead_by(ahead, farm.root()))).ok();
+    }
+}

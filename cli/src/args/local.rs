@@ -63,3 +63,10 @@ pub(crate) struct SuperviseArgs {
     #[arg(long)]
     pub(crate) state: PathBuf,
 }
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DownArgs {
+    /// Remove its data and its context too.
+    #[arg(long)]
+    pub(crate) purge: bool,
+}

@@ -6,5 +6,5 @@ mod state;
 pub(crate) mod value;
 
 pub(crate) use globals::{Globals, Output};
-pub(crate) use local::{PortArgs, SuperviseArgs, UpArgs};
+pub(crate) use local::{DownArgs, PortArgs, SuperviseArgs, UpArgs};
 pub(crate) use state::State;

@@ -1,5 +1,6 @@
 //! Values as people type them: durations, sizes, shares of a CPU, pairs, points in time.
 
+use std::env::VarError;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -67,7 +68,10 @@ pub(crate) fn env_var(text: &str) -> Result<(String, String), String> {
     }
     match std::env::var(text) {
         Ok(value) => Ok((text.to_owned(), value)),
-        Err(_) => Err(format!("{text} is not set here; write {text}=VALUE")),
+        Err(VarError::NotUnicode(_)) => {
+            Err(format!("the value of {text} is not UTF-8, and only text can be handed on"))
+        }
+        Err(VarError::NotPresent) => Err(format!("{text} is not set here; write {text}=VALUE")),
     }
 }
 
@@ -139,6 +143,11 @@ pub(crate) fn event_position(text: &str) -> Result<EventPosition, String> {
 pub(crate) fn agent() -> impl TypedValueParser<Value = Kind> {
     PossibleValuesParser::new(Kind::ALL.map(Kind::name))
         .map(|name| Kind::parse(&name).unwrap_or(Kind::Command))
+}
+
+/// The variable that an option may come from, unless it is empty: compose files and units hand unset ones on that way.
+pub(crate) fn variable(name: &'static str) -> Option<&'static str> {
+    std::env::var_os(name).is_none_or(|value| !value.is_empty()).then_some(name)
 }
 
 #[cfg(test)]

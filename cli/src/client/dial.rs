@@ -113,13 +113,21 @@ impl Dialer {
         // A literal address needs no resolver (and no thread for one).
         let stream = match endpoint.parse::<SocketAddr>() {
             Ok(address) => TcpStream::connect(address).await?,
-            Err(_) => TcpStream::connect(endpoint).await?,
+            Err(_) => TcpStream::connect(resolve(endpoint).await?.as_slice()).await?,
         };
         stream.set_nodelay(true)?;
         let stream = BufReader::with_capacity(READ_BYTES, stream);
         // The certificate names an identity of the cluster, not a host: the verifier looks at that.
         TlsConnector::from(Arc::clone(&self.tls)).connect(tls::server_name(), stream).await
     }
+}
+
+/// Tokio's resolver panics when the process table is full, which is when `kill` is needed most.
+async fn resolve(endpoint: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    use std::net::ToSocketAddrs;
+    let (name, (answer, answered)) = (endpoint.to_owned(), tokio::sync::oneshot::channel());
+    std::thread::Builder::new().spawn(move || answer.send(name.to_socket_addrs())).ok();
+    answered.await.unwrap_or_else(|_| endpoint.to_socket_addrs())
 }
 
 /// An I/O error for people: without "os error" and without the library's name.

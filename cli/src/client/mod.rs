@@ -24,10 +24,12 @@ use stratavore_proto::v1::history_service_client::HistoryServiceClient;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
+use stratavore_proto::v1::schedule_service_client::ScheduleServiceClient;
 use stratavore_proto::v1::secret_service_client::SecretServiceClient;
 use stratavore_proto::v1::session_service_client::SessionServiceClient;
 use stratavore_proto::v1::terminal_service_client::TerminalServiceClient;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
+use stratavore_proto::v1::user_service_client::UserServiceClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status, Streaming};
 use uuid::Uuid;
@@ -380,6 +382,8 @@ services! {
     cluster: ClusterServiceClient,
     events: EventServiceClient,
     tokens: TokenServiceClient,
+    users: UserServiceClient,
+    schedules: ScheduleServiceClient,
     history: HistoryServiceClient,
     audit: AuditServiceClient,
     sessions: SessionServiceClient,

@@ -21,7 +21,7 @@ pub(crate) enum Shell {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CompletionArgs {
-    #[arg(value_enum)]
+    #[arg(value_enum, ignore_case = true)]
     pub(crate) shell: Shell,
 }
 

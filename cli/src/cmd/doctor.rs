@@ -13,7 +13,7 @@ use crate::check::{Check, Verdict};
 use crate::client::{Client, Dialer};
 use crate::context::Target;
 use crate::errors::{Exit, Result};
-use crate::local::machine;
+
 use crate::read;
 use crate::view;
 use crate::view::json::{self, List};
@@ -31,7 +31,9 @@ const CERTIFICATE_DAYS_MIN: u64 = 14;
 /// # Errors
 /// When stdout is closed.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
-    let mut checks = machine::checks();
+    let mut checks = Vec::new();
+    #[cfg(target_os = "linux")]
+    checks.extend(crate::local::machine::checks());
     match app.target() {
         Err(failure) => {
             let why = failure.render().lines().nth(1).unwrap_or_default().replace("cause: ", "");
@@ -53,7 +55,7 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
 }
 
 fn table(checks: &[Check]) -> String {
-    let mut table = Table::new(&["", "CHECK", "FOUND"]);
+    let mut table = Table::new(&["", "CHECK", "FOUND"]).wrapping();
     for check in checks {
         let mark = match check.verdict {
             Verdict::Ok => Cell::styled(GOOD, "ok"),

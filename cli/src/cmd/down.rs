@@ -2,21 +2,13 @@
 
 use std::process::ExitCode;
 
-use clap::Args;
-
 use super::OK;
 use crate::app::App;
+use crate::args::DownArgs;
 use crate::errors::Result;
 use crate::local::record::Record;
 use crate::local::{Layout, stop};
 use crate::view;
-
-#[derive(Debug, Clone, Args)]
-pub(crate) struct DownArgs {
-    /// Remove its data and its context too.
-    #[arg(long)]
-    pub(crate) purge: bool,
-}
 
 /// Stops, and with `--purge` forgets.
 ///

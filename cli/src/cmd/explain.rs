@@ -87,7 +87,8 @@ fn explanation(answer: &ExplainRunnerResponse) -> ExplanationJson {
 fn text(answer: &ExplainRunnerResponse) -> String {
     let runner = answer.runner.clone().unwrap_or_default();
     let state = view::runner::state_word(runner.state());
-    let mut text = format!("{} ({}) is {state}: {}", runner.name, runner.id, answer.summary);
+    let mut text =
+        format!("{} ({}) is {state}: {}", runner.name, runner.id, crate::program::hinted(&answer.summary));
     if answer.queue_position > 0 {
         text.push_str(&format!(" (number {} in the queue)", answer.queue_position));
     }
@@ -95,7 +96,7 @@ fn text(answer: &ExplainRunnerResponse) -> String {
     if answer.hosts.is_empty() {
         return text;
     }
-    let mut table = Table::new(&["HOST", "FITS", "SCORE", "BECAUSE"]);
+    let mut table = Table::new(&["HOST", "FITS", "SCORE", "BECAUSE"]).wrapping();
     for verdict in &answer.hosts {
         let fits = if verdict.feasible { Cell::styled(GOOD, "yes") } else { Cell::styled(BAD, "no") };
         let score = if verdict.feasible { verdict.score.to_string() } else { "-".to_owned() };

@@ -78,6 +78,9 @@ impl Targets {
 /// Exit 8 when a tree is not gone in time; else the cluster's refusal.
 pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     let targets = Targets::of(&args)?;
+    if targets == Targets::All {
+        refuse_ambiguous_all(app).await?;
+    }
     confirm(app, &args, &targets)?;
     let deadline = tokio::time::Instant::now() + app.globals.timeout.unwrap_or(TIMEOUT);
     let doing = format!("kill {}", targets.words());
@@ -106,6 +109,19 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     waiting.verdict(&doing)?;
     view::runner::print(app.output(), &waiting.runners(), false)?;
     OK
+}
+
+/// The first release let a runner be called `all`.
+async fn refuse_ambiguous_all(app: &App) -> Result<()> {
+    let filter = RunnerFilter { runners: vec!["all".into()], ..Default::default() };
+    let (named, _) = crate::read::runners(app, &filter, true).await.or_else(|failure| {
+        if failure.exit() == Exit::NotFound { Ok(Default::default()) } else { Err(failure) }
+    })?;
+    named.iter().find(|runner| !view::runner::is_ended(runner)).map_or(Ok(()), |runner| {
+        Err(Failure::new(Exit::Conflict, "\"all\" is ambiguous")
+            .cause("a live runner has that name")
+            .next(format!("name that one by its id, {}; others by their names, or by --project", runner.id)))
+    })
 }
 
 fn was_lost(runner: &Runner) -> bool {

@@ -1,6 +1,7 @@
 //! `launch`: starts runners, and attaches when a person is there to look.
 
 use std::io::IsTerminal;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -8,13 +9,13 @@ use clap::{ArgAction, Args, ValueEnum};
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
-use super::{OK, attach, explain, new, outfit};
+use super::{OK, attach, explain, launch_file, new, outfit, schedules};
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
 use crate::complete;
 use crate::errors::{Failure, Result};
-use crate::term::raw;
+use crate::term::{kind, raw};
 use crate::view;
 
 /// More runners than this are not launched by one command: one log entry holds them all.
@@ -25,6 +26,13 @@ const COUNT_MAX: i64 = 1000;
 pub(crate) enum OnDisconnect {
     Keep,
     Stop,
+}
+
+/// The input of a command without a terminal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Stdin {
+    Open,
+    None,
 }
 
 /// What happens when the command itself ends.
@@ -38,7 +46,7 @@ pub(crate) enum Restart {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LaunchArgs {
     /// The project (stratavore projects); with --from by default the directory's name.
-    #[arg(value_name = "PROJECT", required_unless_present = "from", add = complete::projects())]
+    #[arg(value_name = "PROJECT", required_unless_present_any = ["from", "file"], add = complete::projects())]
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) project: String,
     #[command(flatten)]
@@ -73,21 +81,38 @@ pub(crate) struct LaunchArgs {
     /// Pipes instead of a terminal; stdout and stderr stay apart.
     #[arg(long)]
     pub(crate) no_tty: bool,
+    /// `none`: the command finds the end of its input at once, as with </dev/null. Implies --no-tty.
+    #[arg(long, value_enum, ignore_case = true, conflicts_with = "chat")]
+    pub(crate) stdin: Option<Stdin>,
     /// Do not attach.
     #[arg(short = 'd', long)]
     pub(crate) detach: bool,
     /// When its host loses contact: keep it (plain commands), or stop it there and go on elsewhere (agents).
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     pub(crate) on_disconnect: Option<OnDisconnect>,
     /// How long a `stop` runner may live without contact.
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
     pub(crate) hold: Option<Duration>,
     /// What happens when its command ends; on-failure and always imply --on-disconnect stop.
-    #[arg(long, value_enum, default_value_t = Restart::Never)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Restart::Never)]
     pub(crate) restart: Restart,
     /// Refuse (exit 6) instead of queueing when quota or capacity is missing.
     #[arg(long)]
     pub(crate) no_queue: bool,
+    /// From -9 to 9: higher ones start first when room is short. Above 0 it takes an operator.
+    #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
+    pub(crate) priority: i32,
+    /// Start all of --count at once, instead of each as it fits.
+    #[arg(long)]
+    pub(crate) together: bool,
+    /// Stop it after so long.
+    #[arg(long, value_name = "DURATION", value_parser = value::duration)]
+    pub(crate) max_runtime: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) when: schedules::WhenArgs,
+    /// A YAML or JSON list with one entry a runner: these options' names as keys, and project, command and task.
+    #[arg(short = 'f', long, value_name = "FILE", conflicts_with_all = ["together", "at", "cron"])]
+    pub(crate) file: Option<PathBuf>,
     /// Idempotency key: the same one twice launches once.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
@@ -96,13 +121,32 @@ pub(crate) struct LaunchArgs {
     pub(crate) command: Vec<String>,
 }
 
+impl LaunchArgs {
+    /// With `--from` the directory gives the project its name.
+    pub(super) fn name_project(&mut self) -> Result<()> {
+        if let Some(from) = self.session.from.as_deref().filter(|_| self.project.is_empty()) {
+            self.project = new::name_of(&crate::session::tree::source(from)?)?;
+        }
+        Ok(())
+    }
+
+    fn has_terminal(&self) -> bool {
+        !self.no_tty && self.stdin != Some(Stdin::None)
+    }
+}
+
 /// Launches; returns when the launch is committed, or after the attached session.
 ///
 /// # Errors
 /// The cluster's refusal, or the session's failure.
 pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
-    if let Some(from) = args.session.from.as_deref().filter(|_| args.project.is_empty()) {
-        args.project = new::name_of(&crate::session::tree::source(from)?)?;
+    if let Some(file) = &args.file {
+        return Box::pin(launch_file::run(app, &args, file)).await;
+    }
+    args.name_project()?;
+    if args.when.is_later() {
+        return Box::pin(schedules::create(app, &args.when, args.request_id, request(app, &args).await?))
+            .await;
     }
     let attached = attaches(app, &args);
     let answer = commit(app, &args).await?;
@@ -111,7 +155,7 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
 
 /// Whether the launch ends in an attach.
 pub(crate) fn attaches(app: &App, args: &LaunchArgs) -> bool {
-    !args.detach && args.count == 1 && is_watched(app)
+    !args.detach && !args.when.is_later() && args.count == 1 && is_watched(app)
 }
 
 /// Whether there is a person at both ends, who wants no JSON.
@@ -124,21 +168,28 @@ pub(crate) fn is_watched(app: &App) -> bool {
 /// # Errors
 /// The cluster's refusal.
 pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersResponse> {
-    let window = raw::window_size().filter(|_| attaches(app, args) && !args.no_tty);
+    send(app, &format!("launch in {}", args.project), args.request_id, &request(app, args).await?).await
+}
+
+async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
+    let window = raw::window_size().filter(|_| attaches(app, args) && args.has_terminal());
     let mut spec = spec(args, window.unwrap_or_default())?;
+    // A request that is repeated from another terminal must stay the same request.
+    if window.is_some() && args.request_id.is_none() {
+        spec.env.splice(..0, kind::variables(crate::session::variable));
+    }
     let kind = Box::pin(outfit::complete(app, &args.project, args.count, &args.session, &mut spec)).await?;
     if kind != stratavore_adapter::Kind::Command && args.on_disconnect.is_none() {
         spec.set_on_disconnect(v1::OnDisconnect::Stop);
     }
-    let request = LaunchRunnersRequest {
+    Ok(LaunchRunnersRequest {
         request_id: String::new(),
         project: args.project.clone(),
         count: args.count,
         name: args.name.clone().unwrap_or_default(),
         spec: Some(spec),
         no_queue: args.no_queue,
-    };
-    send(app, &format!("launch in {}", args.project), args.request_id, &request).await
+    })
 }
 
 /// Commits a request.
@@ -182,7 +233,7 @@ pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: b
     OK
 }
 
-fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
+pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
     let restart = match args.restart {
         Restart::Never => v1::RestartPolicy::Never,
         Restart::OnFailure => v1::RestartPolicy::OnFailure,
@@ -209,7 +260,8 @@ fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
             .map(|(name, value)| v1::EnvVar { name: name.clone(), value: value.clone() })
             .collect(),
         workdir: args.workdir.clone().unwrap_or_default(),
-        tty: !args.no_tty,
+        tty: args.has_terminal(),
+        no_stdin: args.stdin == Some(Stdin::None),
         rows: window.rows,
         cols: window.cols,
         slots: args.slots,
@@ -220,6 +272,11 @@ fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
         on_disconnect: on_disconnect.into(),
         hold_ms: args.hold.map_or(0, |hold| u64::try_from(hold.as_millis()).unwrap_or(u64::MAX)),
         restart: restart.into(),
+        priority: args.priority,
+        together: args.together,
+        max_runtime_ms: args
+            .max_runtime
+            .map_or(0, |most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),
         session: None,
     })
 }

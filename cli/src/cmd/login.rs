@@ -25,7 +25,7 @@ const NAME_CHARS_MAX: usize = 63;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LoginArgs {
-    /// Join address of any node.
+    /// Join address of any node; the port is 50054 by default.
     #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
     /// File with the token; `-` reads standard input. Without it: $STRATAVORE_TOKEN.
@@ -46,9 +46,12 @@ pub(crate) struct LoginArgs {
 ///
 /// # Errors
 /// A wrong token, a context of that name, or the cluster's refusal.
-pub(crate) async fn run(app: &App, args: LoginArgs) -> Result<ExitCode> {
-    for server in &args.server {
-        check_endpoint(server)?;
+pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
+    for server in &mut args.server {
+        *server = stratavore_join::with_port(server, stratavore_join::PORT);
+        check_endpoint(server).map_err(|failure| {
+            failure.cause("a server is HOST or HOST:PORT").next("give --server HOST:50054")
+        })?;
     }
     let token = read_token(&args)?;
     let file = contexts_file(&app.globals)?;
@@ -84,8 +87,8 @@ pub(crate) async fn run(app: &App, args: LoginArgs) -> Result<ExitCode> {
 fn read_token(args: &LoginArgs) -> Result<JoinToken> {
     let token = match (&args.token_file, std::env::var(TOKEN_VARIABLE)) {
         (Some(file), _) => JoinToken::read(file).map_err(|error| chain(&error)),
-        (None, Ok(text)) => JoinToken::parse(&text).map_err(|error| error.to_string()),
-        (None, Err(_)) => Err(format!("neither --token-file nor {TOKEN_VARIABLE} is given")),
+        (None, Ok(text)) if !text.is_empty() => JoinToken::find(&text).map_err(|error| error.to_string()),
+        (None, _) => Err(format!("neither --token-file nor {TOKEN_VARIABLE} is given")),
     };
     let token = token.map_err(|why| {
         Failure::usage("there is no token to log in with").cause(why).next(

@@ -10,6 +10,7 @@ mod context;
 mod cp;
 mod describe;
 mod doctor;
+#[cfg(target_os = "linux")]
 mod down;
 mod events;
 mod exec;
@@ -22,6 +23,7 @@ mod history;
 mod hosts;
 mod kill;
 mod launch;
+mod launch_file;
 mod limits;
 mod login;
 mod logs;
@@ -38,6 +40,7 @@ mod resume;
 mod rewind;
 mod runners;
 mod salvage;
+mod schedules;
 mod screen;
 mod secrets;
 mod send;
@@ -47,7 +50,9 @@ mod snapshot;
 mod status;
 mod token;
 mod tokens;
+#[cfg(target_os = "linux")]
 mod up;
+mod users;
 mod version;
 mod wait;
 mod watch;
@@ -60,9 +65,9 @@ use stratavore_proto::v1::{Epoch, ReadInfo};
 
 use self::describe::RunnerArg;
 use crate::app::App;
-use crate::args::{SuperviseArgs, UpArgs};
+use crate::args::{DownArgs, SuperviseArgs, UpArgs};
 use crate::errors::{Exit, Failure, Result};
-use crate::{local, term};
+use crate::term;
 
 /// Every command.
 // Only the grammar of the one on the line is built: forty take longer than all else that a command does before it dials.
@@ -72,16 +77,18 @@ pub(crate) enum Command {
     /// Start a cluster on this machine (again).
     Up(UpArgs),
     /// Stop the cluster of this machine and everything it runs.
-    Down(down::DownArgs),
+    Down(DownArgs),
     /// Register a project: a directory on the hosts and a command to run in it.
     New(new::NewArgs),
-    /// Show the projects.
+    /// Show, change or remove projects.
     #[command(visible_alias = "project")]
     Projects(projects::ProjectsArgs),
     /// Show or change quotas.
     Quotas(quotas::QuotasArgs),
     /// Start runners of a project.
-    Launch(launch::LaunchArgs),
+    Launch(Box<launch::LaunchArgs>),
+    /// Launches that happen later (launch --at, --cron).
+    Schedules(schedules::SchedulesArgs),
     /// Show runners.
     #[command(visible_alias = "ps", args_conflicts_with_subcommands = true)]
     Runners(runners::RunnersArgs),
@@ -155,6 +162,8 @@ pub(crate) enum Command {
     Test(health::TestArgs),
     /// Tokens with which nodes, hosts and people join.
     Token(token::TokenArgs),
+    /// People and their roles.
+    Users(users::UsersArgs),
     /// Join a cluster as a person, with a token.
     Login(login::LoginArgs),
     /// Check what could be wrong, from here.
@@ -176,10 +185,11 @@ pub(crate) enum Command {
 
 /// What to do.
 #[derive(Debug, Clone)]
+#[allow(clippy::large_enum_variant, reason = "there is one in a process")]
 pub(crate) enum Action {
     Command(Command),
     /// Bare `stratavore PROJECT …`.
-    Smart(smart::SmartArgs),
+    Smart(Box<smart::SmartArgs>),
 }
 
 /// Runs what was asked for. The large ones are boxed, or every command would carry the largest one's state on its stack,
@@ -190,7 +200,7 @@ pub(crate) enum Action {
 pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
     if app.globals.god {
         return Err(Failure::usage("--god is not available in this release")
-            .cause("overriding quotas and budgets needs permissions, which arrive with a later release")
+            .cause("overriding quotas and budgets arrives with a later release")
             .next("stratavore quotas set PROJECT max-runners N"));
     }
     if app.globals.wants_csv() && !matches!(action, Action::Command(Command::Tokens(_))) {
@@ -199,7 +209,7 @@ pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
             .next("use -o json"));
     }
     let result = match action {
-        Action::Smart(smart) => Box::pin(smart::run(app, smart)).await,
+        Action::Smart(smart) => Box::pin(smart::run(app, *smart)).await,
         Action::Command(command) => one(app, command).await,
     };
     renew::if_due(app).await;
@@ -208,7 +218,8 @@ pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
 
 async fn one(app: &App, command: Command) -> Result<ExitCode> {
     match command {
-        Command::Launch(args) => Box::pin(launch::run(app, args)).await,
+        Command::Launch(args) => Box::pin(launch::run(app, *args)).await,
+        Command::Schedules(args) => Box::pin(schedules::run(app, args)).await,
         Command::Runners(args) => runners::run(app, args).await,
         Command::Attach(args) => Box::pin(attach::run(app, args)).await,
         Command::Sessions(args) => Box::pin(sessions::run(app, args)).await,
@@ -242,20 +253,30 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Test(args) => health::test(app, args).await,
         Command::Watch(args) => Box::pin(watch::run(app, args)).await,
         Command::New(args) => new::run(app, args).await,
-        Command::Projects(args) => projects::run(app, args).await,
+        Command::Projects(args) => Box::pin(projects::run(app, args)).await,
         Command::Quotas(args) => quotas::run(app, args).await,
         Command::Hosts(args) => hosts::run(app, args).await,
         Command::Cluster(args) => cluster::run(app, args).await,
         Command::Token(args) => token::run(app, args).await,
+        Command::Users(args) => Box::pin(users::run(app, args)).await,
         Command::Login(args) => Box::pin(login::run(app, args)).await,
         Command::Doctor => doctor::run(app).await,
         Command::Context(args) => context::run(app, args),
         Command::Completion(args) => completion::run(&args),
         Command::Version => version::run(app).await,
         Command::Help(args) => help::run(&args),
+        #[cfg(target_os = "linux")]
         Command::Up(args) => Box::pin(up::run(app, args)).await,
+        #[cfg(target_os = "linux")]
         Command::Down(args) => Box::pin(down::run(app, args)).await,
-        Command::Supervise(args) => local::supervisor::run(&args.state).await,
+        #[cfg(target_os = "linux")]
+        Command::Supervise(args) => crate::local::supervisor::run(&args.state).await,
+        #[cfg(not(target_os = "linux"))]
+        Command::Up(_) | Command::Down(_) | Command::Supervise(_) => {
+            Err(Failure::usage("a local cluster needs Linux")
+                .cause("nodes and hosts run on Linux only")
+                .next("stratavore login, with a token of a cluster elsewhere"))
+        }
         // The parser has turned it into Action::Smart.
         Command::Smart(_) => Err(Failure::new(Exit::Usage, "no command")),
     }

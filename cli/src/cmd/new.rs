@@ -47,10 +47,21 @@ pub(crate) struct NewArgs {
 /// A reserved or bad name, a name taken, or the cluster's refusal.
 pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
     let project = create(app, &args).await?;
-    let name = project.name.clone();
+    let (name, is_here) = (project.name.clone(), Path::new(&project.path).is_dir());
     view::project::print(app.output(), &[project], false)?;
     if app.output() == Output::Table {
-        view::tell(&format!("next: {}", usage::reached_by(&name)));
+        if !is_here {
+            view::tell(&format!(
+                "this machine has no such directory; if the hosts lack it too: stratavore projects set {name} --path DIR"
+            ));
+        }
+        let next = usage::reached_by(&name);
+        if next.contains(" launch ") {
+            view::tell(&format!(
+                "warning: {name} is also the name of a command, so this project needs the word launch"
+            ));
+        }
+        view::tell(&format!("next: {next}"));
     }
     OK
 }
@@ -120,7 +131,7 @@ pub(crate) fn name_of(dir: &Path) -> Result<String> {
 }
 
 /// The directory as the host will see it: absolute; a relative one is meant from here.
-fn host_path(typed: Option<&str>) -> Result<String> {
+pub(super) fn host_path(typed: Option<&str>) -> Result<String> {
     let path = std::path::absolute(typed.unwrap_or(".")).map_err(|error| {
         Failure::usage("cannot tell which directory is meant").cause(error.to_string()).next("give --path")
     })?;

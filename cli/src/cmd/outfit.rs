@@ -34,7 +34,7 @@ pub(crate) struct SessionArgs {
     #[arg(long)]
     pub(crate) chat: bool,
     /// The directory itself, a clone on its own branch, or an empty one; by default the first unless a session works there.
-    #[arg(long, value_enum, conflicts_with = "from")]
+    #[arg(long, value_enum, ignore_case = true, conflicts_with = "from")]
     pub(crate) workspace: Option<Workspace>,
     /// Take this directory along, uncommitted work included; the project is made if it is missing.
     #[arg(long, value_name = "DIR")]

@@ -2,10 +2,15 @@
 
 use std::process::ExitCode;
 
-use clap::Args;
+use clap::{Args, Subcommand};
+use stratavore_adapter::Kind;
+use stratavore_proto::v1::{RemoveProjectRequest, UpdateProjectRequest};
+use uuid::Uuid;
 
-use super::OK;
+use super::{OK, new, sure};
 use crate::app::App;
+use crate::args::value;
+use crate::client;
 use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::read;
@@ -13,24 +18,79 @@ use crate::view;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ProjectsArgs {
+    #[command(subcommand)]
+    command: Option<ProjectsCommand>,
     /// Only this one.
     #[arg(add = complete::projects())]
     pub(crate) name: Option<String>,
     /// Answer from the node's own state, without asking the leader.
-    #[arg(long)]
+    #[arg(long, global = true)]
     pub(crate) stale: bool,
     /// Further columns.
-    #[arg(long)]
+    #[arg(long, global = true)]
     pub(crate) verbose: bool,
 }
 
-/// Prints the projects.
+#[derive(Debug, Clone, Subcommand)]
+enum ProjectsCommand {
+    /// Change the directory or the command of later launches, or the weight.
+    Set(SetArgs),
+    /// Remove a project, with its ended runners and its secrets. Its directory and its history stay.
+    Remove {
+        #[arg(add = complete::projects())]
+        project: Option<String>,
+        /// Do not ask.
+        #[arg(short = 'y', long)]
+        yes: bool,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+}
+
+#[derive(Debug, Clone, Args)]
+struct SetArgs {
+    #[arg(add = complete::projects())]
+    project: Option<String>,
+    /// Directory on the host in which its runners start.
+    #[arg(long, value_name = "DIR-ON-HOST")]
+    path: Option<String>,
+    /// Its part of a full farm, against that of other projects: 1 (the default) to 1000.
+    #[arg(long, value_name = "N")]
+    weight: Option<u32>,
+    /// The adapter, and without COMMAND that agent's program; `command` alone is the host's $SHELL.
+    #[arg(long, value_parser = value::agent())]
+    agent: Option<Kind>,
+    /// Idempotency key.
+    #[arg(long, value_name = "UUID")]
+    request_id: Option<Uuid>,
+    /// The command of its runners.
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+/// Prints the projects, or changes one.
 ///
 /// # Errors
 /// An unknown name, or the cluster's refusal.
 pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
-    let name = args.name.unwrap_or_default();
-    let projects = read::projects(app, &name, args.stale).await?;
+    let name = match &args.command {
+        Some(ProjectsCommand::Set(change @ SetArgs { project: Some(project), .. })) => {
+            return set(app, project, change).await;
+        }
+        Some(ProjectsCommand::Remove { project: Some(project), yes, request_id }) => {
+            sure(app, *yes, &format!("Remove project {project}, its ended runners and its secrets? [y/N] "))?;
+            return remove(app, project, *request_id).await;
+        }
+        // A project may be called like these.
+        Some(ProjectsCommand::Set(_)) => "set",
+        Some(ProjectsCommand::Remove { .. }) => "remove",
+        None => args.name.as_deref().unwrap_or_default(),
+    };
+    let projects = read::projects(app, name, args.stale).await?;
+    if projects.is_empty() && args.command.is_some() {
+        return Err(Failure::usage("no project is named").next(format!("stratavore projects {name} PROJECT")));
+    }
     if projects.is_empty() && !name.is_empty() {
         return Err(Failure::new(Exit::NotFound, format!("cannot show project {name}"))
             .cause(format!("there is no project \"{name}\""))
@@ -40,5 +100,42 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     if projects.is_empty() && app.output() == crate::args::Output::Table {
         view::tell("no projects yet; next: stratavore new NAME");
     }
+    OK
+}
+
+async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
+    let request = UpdateProjectRequest {
+        request_id: String::new(),
+        weight: args.weight,
+        project: project.into(),
+        path: args.path.as_deref().map(|path| new::host_path(Some(path))).transpose()?,
+        sets_command: args.agent.is_some() || !args.command.is_empty(),
+        command: args
+            .agent
+            .filter(|_| args.command.is_empty())
+            .map_or_else(|| args.command.clone(), Kind::default_command),
+        agent: args.agent.map(|kind| kind.name().into()).unwrap_or_default(),
+    };
+    if request.path.is_none() && request.weight.is_none() && !request.sets_command {
+        return Err(Failure::usage("nothing is to be changed")
+            .cause("neither --path, --weight, --agent nor a command is given")
+            .next("stratavore projects set --help"));
+    }
+    let call = async |channel, request_id| {
+        client::projects(channel).update_project(UpdateProjectRequest { request_id, ..request.clone() }).await
+    };
+    let answer = app.client()?.mutate(&format!("change project {project}"), args.request_id, call).await?;
+    view::project::print(app.output(), answer.project.as_slice(), args.weight.is_some())?;
+    OK
+}
+
+async fn remove(app: &App, project: &str, request_id: Option<Uuid>) -> Result<ExitCode> {
+    let call = async |channel, request_id| {
+        client::projects(channel)
+            .remove_project(RemoveProjectRequest { request_id, project: project.into() })
+            .await
+    };
+    app.client()?.mutate(&format!("remove project {project}"), request_id, call).await?;
+    view::tell(&format!("project {project} is removed"));
     OK
 }

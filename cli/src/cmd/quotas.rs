@@ -29,7 +29,7 @@ pub(crate) enum QuotasCommand {
         #[arg(add = complete::projects())]
         project: String,
         /// How many of its runners may live at once.
-        #[arg(value_enum)]
+        #[arg(value_enum, ignore_case = true)]
         quota: Quota,
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         value: u32,

@@ -149,6 +149,8 @@ async fn start(app: &App, session: &Session, mut wanted: SessionSpec, how: &GoOn
     if let Some(window) = raw::window_size().filter(|_| attaches(app, how)) {
         (spec.rows, spec.cols) = (window.rows, window.cols);
     }
+    // Whoever goes on with it need not be an operator.
+    spec.priority = spec.priority.min(0);
     spec.session = Some(wanted);
     let (project, name) = (session.project.clone(), how.name.clone().unwrap_or_default());
     let request = LaunchRunnersRequest { project, name, spec: Some(spec), ..Default::default() };

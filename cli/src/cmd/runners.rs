@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use stratavore_proto::v1::{AdoptRunnerRequest, DeclareRunnerDeadRequest, Epoch, Runner, RunnerFilter};
+use stratavore_proto::v1::{
+    AdoptRunnerRequest, DeclareRunnerDeadRequest, Epoch, Runner, RunnerFilter, RunnerState,
+};
 use uuid::Uuid;
 
 use super::{OK, describe, seen, sure};
@@ -65,8 +67,8 @@ pub(crate) struct RunnersListArgs {
     /// Ended ones too.
     #[arg(short = 'a', long)]
     pub(crate) all: bool,
-    /// Only those in these states.
-    #[arg(long, visible_alias = "status", value_enum, value_delimiter = ',')]
+    /// Only those in these states; `failed` also finds commands that ended with an error.
+    #[arg(long, visible_alias = "status", value_enum, ignore_case = true, value_delimiter = ',')]
     pub(crate) state: Vec<State>,
     /// Answer from the node's own state, without asking the leader.
     #[arg(long)]
@@ -136,14 +138,14 @@ async fn show(app: &App, args: RunnersListArgs) -> Result<ExitCode> {
     runners.sort_by(|a, b| (a.created_at_unix_ms, &a.name).cmp(&(b.created_at_unix_ms, &b.name)));
     view::runner::print(app.output(), &runners, args.verbose)?;
     if runners.is_empty() && app.output() == Output::Table {
-        view::tell(
-            "no such runners; ended ones are shown with --all, new ones start with stratavore PROJECT",
-        );
+        let ended = if args.all || !args.state.is_empty() { "" } else { "ended ones are shown with --all, " };
+        view::tell(&format!("no such runners; {ended}new ones start with stratavore PROJECT"));
     }
     OK
 }
 
-/// The live runners of a project that can be attached to, newest first.
+/// The live runners of a project that can be attached to: those that run before those that wait or are lost, and the
+/// newest first.
 ///
 /// # Errors
 /// The cluster's refusal.
@@ -151,7 +153,12 @@ pub(crate) async fn live_of(app: &App, project: &str) -> Result<Vec<Runner>> {
     let filter = RunnerFilter { project: project.to_owned(), ..Default::default() };
     let mut runners = list(app, filter, false).await?;
     runners.retain(|runner| !view::runner::is_ended(runner));
-    runners.sort_by_key(|runner| std::cmp::Reverse(runner.created_at_unix_ms));
+    runners.sort_by_key(|runner| {
+        (
+            !matches!(runner.state(), RunnerState::Running | RunnerState::Starting),
+            std::cmp::Reverse(runner.created_at_unix_ms),
+        )
+    });
     Ok(runners)
 }
 

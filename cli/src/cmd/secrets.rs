@@ -125,15 +125,7 @@ async fn value(name: &str) -> Result<String> {
 
 /// Without what editors and shells put around it.
 fn text(bytes: &[u8]) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes.to_vec()).ok()?,
-    };
-    known(&text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n"))
+    known(&stratavore_settings::file::decode(bytes).ok()?.trim().replace("\r\n", "\n"))
 }
 
 #[cfg(test)]

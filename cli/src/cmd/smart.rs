@@ -34,9 +34,12 @@ impl SmartArgs {
         let ids = ["name", "env", "workdir", "host", "labels", "cpu", "memory", "command", "request_id"];
         let options =
             ["count", "slots", "no_tty", "restart", "on_disconnect", "hold", "no_queue", "detach", "new"];
-        !ids.iter().chain(&options).chain(&["agent", "chat", "workspace", "from"]).any(|id| {
-            typed.value_source(id).is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
-        })
+        !ids.iter()
+            .chain(&options)
+            .chain(&["priority", "together", "max_runtime", "stdin", "agent", "chat", "workspace", "from"])
+            .any(|id| {
+                typed.value_source(id).is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
+            })
     }
 }
 
@@ -46,7 +49,7 @@ impl SmartArgs {
 /// A mistyped command as a usage failure; else the failure of the attach or launch.
 pub(crate) async fn run(app: &App, args: SmartArgs) -> Result<ExitCode> {
     let project = args.launch.project.clone();
-    match attempt(app, args).await {
+    match Box::pin(attempt(app, args)).await {
         Err(failure) if is_unknown(&failure) => Err(usage::mistyped_command(&project).unwrap_or(failure)),
         other => other,
     }
@@ -61,9 +64,16 @@ fn is_unknown(failure: &Failure) -> bool {
 }
 
 async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
+    if args.launch.file.is_some() || args.launch.when.is_later() {
+        return Box::pin(launch::run(app, args.launch)).await;
+    }
     let attached = launch::attaches(app, &args.launch);
     if attached && !args.new {
-        let mut live = runners::live_of(app, &args.launch.project).await?;
+        let mut live = match runners::live_of(app, &args.launch.project).await {
+            // The launch offers to create it.
+            Err(failure) if failure.reason() == "project_not_found" => Vec::new(),
+            live => live?,
+        };
         // What ran when its host rebooted is listed until that is certain, and there is nothing to attach to.
         live.retain(|r| r.state() != v1::RunnerState::Lost || r.reason != "host_rebooted");
         match live.as_slice() {

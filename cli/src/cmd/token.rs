@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
-use stratavore_proto::v1::{ListTokensRequest, RevokeTokenRequest};
+use stratavore_proto::v1::{ListTokensRequest, RevokeTokenRequest, Roles};
 use uuid::Uuid;
 
 use super::OK;
@@ -27,8 +27,14 @@ pub(crate) struct TokenArgs {
 pub(crate) enum TokenCommand {
     /// Make a token for one join, and print it with the line to run on the other side.
     Create {
-        #[arg(long, value_enum)]
+        #[arg(long, value_enum, ignore_case = true)]
         role: TokenRole,
+        /// What a user may do (default developer; admin in a cluster that the first release has made).
+        #[arg(long = "as", value_name = "ROLE", ignore_case = true, value_parser = ["viewer", "developer", "operator", "admin"])]
+        user_role: Option<String>,
+        /// Only in these projects.
+        #[arg(long = "project", value_name = "PROJECT", value_delimiter = ',', add = crate::complete::projects())]
+        projects: Vec<String>,
         /// How long it may be used (default 300s).
         #[arg(long, value_name = "DURATION", value_parser = value::duration)]
         ttl: Option<Duration>,
@@ -57,8 +63,9 @@ pub(crate) enum TokenCommand {
 /// The cluster's refusal.
 pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     match args.command {
-        TokenCommand::Create { role, ttl, labels, request_id } => {
-            print_created(app, Wanted { role, ttl, labels, request_id }).await
+        TokenCommand::Create { role, user_role, projects, ttl, labels, request_id } => {
+            let roles = roles(user_role.map(|role| role.to_lowercase()), projects);
+            print_created(app, Wanted { role, roles, ttl, labels, request_id }).await
         }
         TokenCommand::List => {
             let answer = app
@@ -84,12 +91,30 @@ pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     }
 }
 
+fn roles(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
+    if projects.is_empty() {
+        return role.map(|global| Roles { global, ..Roles::default() });
+    }
+    let role = role.unwrap_or_else(|| "developer".into());
+    Some(Roles {
+        global: String::new(),
+        projects: projects.into_iter().map(|project| (project, role.clone())).collect(),
+    })
+}
+
 async fn print_created(app: &App, wanted: Wanted) -> Result<ExitCode> {
-    let role = wanted.role;
+    let (role, is_default) = (wanted.role, wanted.roles.is_none());
     let (token, answer) = create(app, wanted).await?;
     let text = token.reveal();
     let line = join_line(role, &text, &answer.join_addresses);
     let info = answer.token.unwrap_or_default();
+    if role == TokenRole::User && is_default {
+        let rights = match info.roles.as_ref().filter(|roles| roles.global != "admin") {
+            Some(roles) => format!("the role {} in every project", roles.global),
+            None => "all rights, as always in this cluster".into(),
+        };
+        view::tell(&format!("this token gives {rights}; --as and --project choose otherwise"));
+    }
     if app.output() == Output::Json {
         json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&text, &line)]))?;
         return OK;

@@ -3,11 +3,13 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use stratavore_settings::threads;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::OK;
 use crate::app::App;
 use crate::args::{Output, UpArgs};
+use crate::check::Check;
 use crate::context::LOCAL;
 use crate::errors::{Exit, Failure, Result};
 use crate::local::child::Readers;
@@ -15,9 +17,12 @@ use crate::local::foreground::Tails;
 use crate::local::programs::Programs;
 use crate::local::record::Record;
 use crate::local::supervisor::Supervisor;
-use crate::local::{Layout, servers, start, stop};
+use crate::local::{Layout, logout, servers, start, stop};
 use crate::view;
 use crate::view::json::{self, Object};
+
+/// What the smallest cluster needs.
+const THREADS_MIN: usize = 32;
 
 /// Starts what is missing and waits until it answers.
 ///
@@ -26,6 +31,7 @@ use crate::view::json::{self, Object};
 pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     let layout = Layout::of_user()?;
     start::counts(&args, Record::load(&layout)?.as_ref())?;
+    threads::check_room::<Exit>(THREADS_MIN)?;
     layout.create()?;
     let lock = layout.lock()?;
     let programs = Programs::find()?;
@@ -34,7 +40,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     // Everything below talks to this cluster, whatever context is set elsewhere.
     let local = App::new(app.globals.with_context(LOCAL));
     if args.foreground {
-        app.handles_signals();
+        crate::signals::leave_to_command();
         return foreground(&local, &layout, &programs, record).await;
     }
     start::ensure_supervisor(&layout, &record).await?;
@@ -42,6 +48,9 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     drop(lock);
     let record = Record::load(&layout)?.unwrap_or(record);
     start::say_ready(&record);
+    if let Some(Check { detail, next: Some(next), .. }) = logout::check(&record) {
+        view::tell(&format!("warning: {detail}; to prevent that: {next}"));
+    }
     match app.output() {
         Output::Json => json::print(&Object::new("LocalCluster", &record))?,
         Output::Table => {
@@ -56,7 +65,7 @@ async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Rec
     if record.live_supervisor().is_some() || record.members().any(|member| member.alive().is_some()) {
         return Err(Failure::new(Exit::Conflict, "the local cluster runs already")
             .cause("its logs go to files")
-            .next("stratavore down, then up --foreground"));
+            .next(format!("read them in {}", layout.logs().display())));
     }
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut tails = Tails::new(&record);

@@ -19,7 +19,7 @@ pub(crate) struct WaitArgs {
     #[arg(value_name = "RUNNER", add = complete::runners())]
     pub(crate) runner: String,
     /// Wait for this state; by default for the end.
-    #[arg(long = "for", value_name = "STATE", value_enum)]
+    #[arg(long = "for", value_name = "STATE", value_enum, ignore_case = true)]
     pub(crate) state: Option<State>,
     /// Exit as the runner's command did (128 + signal when one ended it).
     #[arg(long)]
@@ -109,7 +109,7 @@ fn overdue(runner: &Runner, wanted: Option<State>, patience: std::time::Duration
 
 fn never(runner: &Runner, wanted: Option<State>) -> Failure {
     let wanted = wanted.map_or("", |state| view::runner::state_word(state.wire()));
-    let how = runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_text);
+    let how = runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_detail);
     Failure::new(Exit::Conflict, format!("{} will not be {wanted}", runner.name))
         .cause(format!("it is {}: {how}", view::runner::state_word(runner.state())))
         .next(format!("stratavore logs {}", runner.name))

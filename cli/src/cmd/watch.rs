@@ -15,6 +15,7 @@ use crate::args::Output;
 use crate::client::{self, Once};
 use crate::complete;
 use crate::errors::{Failure, Result};
+use crate::term::raw;
 use crate::view::runner::RunnerJson;
 use crate::view::{self, json};
 
@@ -32,6 +33,9 @@ pub(crate) struct WatchArgs {
     /// Only this project's runners.
     #[arg(long, conflicts_with = "only", add = complete::projects())]
     pub(crate) project: Option<String>,
+    /// Begin with the live ones only, as on a terminal; a pipe gets the ended ones too.
+    #[arg(long)]
+    pub(crate) live: bool,
 }
 
 /// Shows the runners until interrupted.
@@ -42,7 +46,11 @@ pub(crate) async fn run(app: &App, args: WatchArgs) -> Result<ExitCode> {
     let project = args.project.or(args.only).unwrap_or_default();
     let filter = RunnerFilter { project, ..Default::default() };
     let mut changes = Changes::new(app, RunnerFilter { include_ended: true, ..filter });
-    if app.output() == Output::Table && std::io::stdout().is_terminal() {
+    let is_table = app.output() == Output::Table && std::io::stdout().is_terminal();
+    if is_table || args.live {
+        changes.ended_after_unix_ms = u64::MAX;
+    }
+    if is_table {
         return redraw(&mut changes).await;
     }
     loop {
@@ -77,20 +85,27 @@ async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
         if !shown.complete {
             continue;
         }
-        let text = view::runner::table(&shown.rows(), false).render(view::table::stdout_columns());
+        let rows = shown.rows();
+        let mut text = view::runner::table(&rows, false).render(view::table::stdout_columns());
+        if rows.len() < shown.runners.len() {
+            writeln!(text, "… {} more", shown.runners.len() - rows.len()).ok();
+        }
         let mut frame = String::new();
         if lines_drawn > 0 {
             // Writing into a String cannot fail.
             write!(frame, "\x1b[{lines_drawn}A").ok();
         }
-        frame.push('\r');
+        // A line that wrapped would spoil the count of lines.
+        frame.push_str("\r\x1b[?7l");
+        let has_colours = anstream::AutoStream::choice(&std::io::stdout()) != anstream::ColorChoice::Never;
+        let text = if has_colours { text } else { anstream::adapter::strip_str(&text).to_string() };
         for row in text.lines() {
-            frame.push_str(row);
-            frame.push_str("\x1b[K\n");
+            writeln!(frame, "\x1b[K{row}").ok();
         }
-        frame.push_str("\x1b[J");
+        frame.push_str("\x1b[J\x1b[?7h");
         lines_drawn = text.lines().count();
-        view::print(&frame)?;
+        // Not by `view::print`, which under NO_COLOR takes out the cursor's moves too.
+        raw::Sink::stdout()?.write(frame.as_bytes())?;
     }
 }
 
@@ -114,13 +129,18 @@ impl Shown {
         self.complete |= change.snapshot_end;
     }
 
-    /// As many as fit a terminal, the newest last.
+    /// As many as fit a terminal, the newest last. Ended ones give way first.
     fn rows(&self) -> Vec<Runner> {
-        let mut rows: Vec<Runner> = self.runners.values().cloned().collect();
-        rows.sort_by_key(|runner| (runner.created_at_unix_ms, runner.id.clone()));
-        let fit =
-            crate::term::raw::window_size().map_or(usize::MAX, |size| (size.rows as usize).saturating_sub(2));
-        rows.split_off(rows.len().saturating_sub(fit.max(1)))
+        let mut rows: Vec<&Runner> = self.runners.values().collect();
+        let fit = raw::window_size().map_or(usize::MAX, |size| (size.rows as usize).saturating_sub(2));
+        if rows.len() > fit {
+            rows.sort_by_key(|runner| {
+                (view::runner::is_ended(runner), std::cmp::Reverse(runner.created_at_unix_ms))
+            });
+            rows.truncate(fit.saturating_sub(1).max(1));
+        }
+        rows.sort_by_key(|runner| (runner.created_at_unix_ms, runner.name.len(), &runner.name));
+        rows.into_iter().cloned().collect()
     }
 }
 
@@ -132,12 +152,13 @@ pub(crate) struct Changes<'a> {
     filter: RunnerFilter,
     stream: Option<Streaming<WatchRunnersResponse>>,
     opened: bool,
+    ended_after_unix_ms: u64,
 }
 
 impl<'a> Changes<'a> {
     /// Nothing is asked before the first [`Self::next`].
     pub(crate) fn new(app: &'a App, filter: RunnerFilter) -> Self {
-        Self { app, filter, stream: None, opened: false }
+        Self { app, filter, stream: None, opened: false, ended_after_unix_ms: 0 }
     }
 
     /// The next change. Cancel-safe, but for a stream that is just being opened.
@@ -149,12 +170,13 @@ impl<'a> Changes<'a> {
             let stream = match &mut self.stream {
                 Some(stream) => stream,
                 None => {
-                    let filter = &self.filter;
+                    let (filter, ended_after_unix_ms) = (&self.filter, self.ended_after_unix_ms);
                     let opened = self
                         .app
                         .client()?
                         .open("watch the runners", self.opened, async |channel| {
-                            let request = WatchRunnersRequest { filter: Some(filter.clone()) };
+                            let request =
+                                WatchRunnersRequest { filter: Some(filter.clone()), ended_after_unix_ms };
                             client::runners(channel).watch_runners(request).await
                         })
                         .await?;
@@ -163,7 +185,12 @@ impl<'a> Changes<'a> {
                 }
             };
             let status = match stream.message().await {
-                Ok(Some(change)) => return Ok(change),
+                Ok(Some(change)) => {
+                    if change.snapshot_end {
+                        self.ended_after_unix_ms = change.ended_after_unix_ms;
+                    }
+                    return Ok(change);
+                }
                 Ok(None) => tonic::Status::unavailable("the node ended the stream"),
                 Err(status) => status,
             };

@@ -57,7 +57,11 @@ pub(crate) fn grammar() -> clap::Command {
 
 /// The grammar that the shell completes from.
 pub(crate) fn for_completion() -> clap::Command {
-    complete::with_projects(grammar().mut_arg("context", |context| context.add(complete::contexts())))
+    let mut grammar =
+        complete::with_projects(grammar().mut_arg("context", |context| context.add(complete::contexts())));
+    // The arguments of commands are not there before.
+    grammar.build();
+    complete::with_paths(grammar)
 }
 
 /// Names and aliases of every visible command.
@@ -84,7 +88,7 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocati
     let later = Globals::from_arg_matches(&typed)?;
     let mut smart = SmartArgs::from_arg_matches(&typed)?;
     smart.new |= !smart.is_bare(&typed);
-    Ok(Invocation { globals: globals.merged(later, &typed), action: Action::Smart(smart) })
+    Ok(Invocation { globals: globals.merged(later, &typed), action: Action::Smart(Box::new(smart)) })
 }
 
 #[cfg(test)]
@@ -101,7 +105,7 @@ mod tests {
     fn smart(line: &[&str]) -> (Globals, SmartArgs) {
         let invocation = parsed(line).unwrap();
         let Action::Smart(smart) = invocation.action else { panic!("not a smart launch: {line:?}") };
-        (invocation.globals, smart)
+        (invocation.globals, *smart)
     }
 
     #[test]

@@ -3,7 +3,6 @@
 
 use std::error::Error as _;
 use std::ffi::OsString;
-use std::fmt::Write as _;
 
 use clap::error::{ContextKind, ErrorKind};
 
@@ -11,22 +10,24 @@ use crate::errors::{Exit, Failure};
 use crate::filter;
 
 /// Commands of the surface that arrive with later releases; no project is meant by them.
-const LATER: [&str; 14] = [
-    "resources",
-    "tokens",
-    "budget",
-    "reconcile",
-    "daemon",
-    "inbox",
-    "top",
-    "chaos",
-    "mcp",
-    "export",
-    "snapshot",
-    "drain",
-    "declare-dead",
-    "config",
+const LATER: &[&str] = &["resources", "reconcile", "daemon", "inbox", "top", "chaos", "mcp"];
+
+/// Words that people take for commands, and where they are.
+const ELSEWHERE: [(&str, &str); 10] = [
+    ("ls", "stratavore runners"),
+    ("list", "stratavore runners"),
+    ("run", "stratavore launch"),
+    ("start", "stratavore launch"),
+    ("stop", "stratavore kill"),
+    ("export", "stratavore cluster export"),
+    ("snapshot", "stratavore cluster snapshot"),
+    ("drain", "stratavore hosts drain"),
+    ("declare-dead", "stratavore runners declare-dead"),
+    ("config", "stratavored config show"),
 ];
+
+/// Never the next step after a guess.
+const DESTRUCTIVE: [&str; 4] = ["down", "kill", "restart", "rewind"];
 
 /// Commands of the first release, with their aliases: no project has such a name. The list stays as it is. Whoever calls a
 /// project like a command that came later goes on with it, and with the script that makes it.
@@ -69,8 +70,8 @@ const RESERVED: [&str; 36] = [
     "help",
 ];
 
-/// How many letters may differ between what was typed and the command that was meant.
-const TYPO_DISTANCE_MAX: usize = 2;
+/// A word of so many letters may have two typing errors. Shorter ones would all look alike: `web` and `new`, `docs` and `down`.
+const LONG_WORD: usize = 5;
 
 /// What clap may know of the right line, and how it is introduced.
 const HINTS: [(ContextKind, &str); 6] = [
@@ -110,9 +111,29 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
             other.as_str()?.to_owned()
         }
     };
-    let hints = HINTS.into_iter().map(|(kind, label)| (label, part(kind)));
+    // Its tip would hand a mistyped option to the runner.
+    let misleads = |kind| kind == ContextKind::Suggested && error.get(ContextKind::SuggestedArg).is_some();
+    let hints =
+        HINTS.into_iter().filter(|(kind, _)| !misleads(*kind)).map(|(kind, label)| (label, part(kind)));
     causes.extend(hints.filter(|(_, text)| !text.is_empty()).map(|(label, text)| format!("{label}: {text}")));
+    if let Some(word) = first_word(line).filter(|word| super::grammar().find_subcommand(word).is_none()) {
+        if let Some(mistyped) = mistyped_command(&word) {
+            return Some(mistyped);
+        }
+        if error.kind() == ErrorKind::UnknownArgument && !argument.starts_with('-') {
+            let next = format!(
+                "if it is a project, a program goes behind two hyphens: stratavore {word} -- {argument}"
+            );
+            return Some(Failure::usage(what).cause(format!("there is no command \"{word}\"")).next(next));
+        }
+    }
     let mut command = command_of(line);
+    if error.kind() == ErrorKind::UnknownArgument
+        && !argument.starts_with('-')
+        && command.get_arguments().any(clap::Arg::is_last_set)
+    {
+        causes.push(format!("a program goes behind two hyphens: -- {argument}"));
+    }
     if causes.is_empty() {
         let usage = error
             .get(ContextKind::Usage)
@@ -121,6 +142,10 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
     }
     let next = format!("{} --help", command.get_bin_name().unwrap_or("stratavore"));
     Some(Failure::usage(what).cause(causes.join("; ")).next(next))
+}
+
+fn first_word(line: &[OsString]) -> Option<String> {
+    super::grammar().ignore_errors(true).try_get_matches_from(line).ok()?.subcommand_name().map(str::to_owned)
 }
 
 /// The innermost command that a wrong line names.
@@ -139,20 +164,31 @@ pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
         let failure = Failure::usage(format!("there is no command \"{name}\" yet"));
         return Some(failure.cause("it arrives with a later release, and there is no project of that name"));
     }
-    let mut near: Vec<(usize, String)> = super::command_names()
-        .into_iter()
-        .map(|command| (strsim::damerau_levenshtein(name, &command), command))
-        .filter(|(distance, command)| *distance <= TYPO_DISTANCE_MAX && *distance < command.len())
-        .collect();
-    near.sort();
-    let (_, first) = near.first()?;
-    let mut cause = format!("a similar command exists: {first}");
-    for (_, other) in near.iter().skip(1).take(2) {
-        // Writing into a String cannot fail.
-        write!(cause, ", {other}").ok();
+    let failure = Failure::usage(format!("unrecognized command or project \"{}\"", filter::one_line(name)));
+    if let Some((_, command)) = ELSEWHERE.iter().find(|(word, _)| *word == name) {
+        return Some(
+            failure.cause(format!("a similar command exists: {command}")).next(format!("{command} --help")),
+        );
     }
-    let error = format!("unrecognized command or project \"{}\"", filter::one_line(name));
-    Some(Failure::usage(error).cause(cause).next(format!("stratavore {first}")))
+    let lower = name.to_lowercase();
+    let distances = super::command_names()
+        .into_iter()
+        .map(|command| (strsim::damerau_levenshtein(&lower, &command), command));
+    let is_near = |(distance, command): &(usize, String)| {
+        *distance <= if name.len() >= LONG_WORD && command.len() > LONG_WORD { 2 } else { 1 }
+    };
+    let (_, nearest) = distances.filter(is_near).min()?;
+    let (similar, create) =
+        (format!("a similar command exists: {nearest}"), format!("stratavore new {lower}"));
+    Some(match (lower == nearest, DESTRUCTIVE.contains(&nearest.as_str())) {
+        (true, _) => {
+            failure.cause("commands are written in lower case").next(format!("stratavore help {nearest}"))
+        }
+        (false, true) => failure.cause(similar).next(format!("{create}, if you mean a project")),
+        (false, false) => failure
+            .cause(format!("{similar}; a project is made with {create}"))
+            .next(format!("stratavore {nearest}")),
+    })
 }
 
 /// Refuses a project name that bare `stratavore NAME` could never reach.

@@ -50,7 +50,7 @@ async fn join(
     member: &Member,
     servers: &str,
 ) -> Result<()> {
-    let wanted = Wanted { role, ttl: None, labels: Vec::new(), request_id: None };
+    let wanted = Wanted { role, roles: None, ttl: None, labels: Vec::new(), request_id: None };
     let (token, _) = token::create(app, wanted).await?;
     command.arg("--data-dir").arg(&member.data_dir).arg("--server").arg(servers).args(["--token-file", "-"]);
     let doing = format!("let {} join", member.name);

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-use super::programs;
+use super::record::Record;
+use super::{Layout, logout, programs};
 use crate::check::Check;
 
 /// A node keeps a few hundred files of its database open, an agent a few per runner.
@@ -12,7 +13,9 @@ const OPEN_FILES_MIN: u64 = 4096;
 
 /// Checks that need no cluster.
 pub(crate) fn checks() -> Vec<Check> {
-    vec![programs_found(), cgroups(), namespaces(), open_files()]
+    let record = Layout::of_user().and_then(|layout| Record::load(&layout)).ok().flatten();
+    let logout = record.as_ref().and_then(logout::check);
+    [programs_found(), cgroups(), namespaces(), open_files()].into_iter().chain(logout).collect()
 }
 
 fn programs_found() -> Check {
@@ -45,11 +48,7 @@ fn cgroups() -> Check {
     let shown = if controllers.is_empty() { "no controllers" } else { &controllers };
     if !writable {
         let detail = format!("{mount} is not ours to write: no limits, and trees are stopped by other means");
-        return Check::warn(
-            "cgroup v2",
-            detail,
-            "run the agent by its systemd unit (Delegate=yes), or as root",
-        );
+        return Check::warn("cgroup v2", detail, "run the agent by the units of `make install`, or as root");
     }
     let limits = |controller: &str| controllers.contains(controller) || v1_controller(&mounts, controller);
     if !(limits("memory") && limits("cpu")) {

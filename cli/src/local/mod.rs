@@ -4,6 +4,7 @@ pub(crate) mod child;
 pub(crate) mod foreground;
 pub(crate) mod join;
 mod log;
+pub(crate) mod logout;
 pub(crate) mod machine;
 pub(crate) mod ports;
 pub(crate) mod process;

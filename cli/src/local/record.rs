@@ -53,6 +53,16 @@ impl Member {
         }
     }
 
+    /// There when the cluster has removed it. A node writes it itself, the supervisor does for an agent.
+    pub(crate) fn removed_mark(&self) -> PathBuf {
+        self.data_dir.join("removed")
+    }
+
+    /// Then it is neither started nor waited for.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed_mark().exists()
+    }
+
     /// Its process, if that lives.
     pub(crate) fn alive(&self) -> Option<Process> {
         self.process.filter(|process| process.is_alive())
@@ -85,7 +95,7 @@ impl Record {
         let failed = |why: String| {
             Failure::new(Exit::Generic, format!("cannot use {}", path.display()))
                 .cause(why)
-                .next("stratavore down --purge removes the local cluster")
+                .next("use the release that wrote it, or put it back from a backup; stratavore down --purge would delete the cluster and all its data")
         };
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
@@ -128,8 +138,17 @@ impl Record {
     pub(crate) fn size(&self) -> String {
         let counted =
             |number: usize, what: &str| format!("{number} {what}{}", if number == 1 { "" } else { "s" });
-        format!("{}, {}", counted(self.nodes.len(), "node"), counted(self.agents.len(), "agent"))
+        format!(
+            "{}, {}",
+            counted(present(&self.nodes).count(), "node"),
+            counted(present(&self.agents).count(), "agent")
+        )
     }
+}
+
+/// Those that the cluster has not removed.
+pub(crate) fn present(members: &[Member]) -> impl Iterator<Item = &Member> {
+    members.iter().filter(|member| !member.is_removed())
 }
 
 #[cfg(test)]

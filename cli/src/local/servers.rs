@@ -129,7 +129,7 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
     if lacks && record.is_some_and(|record| record.nodes.iter().any(|node| node.alive().is_some())) {
         return Err(Failure::new(Exit::Conflict, "the local cluster runs without these servers")
             .cause("its nodes learn of them when they start")
-            .next("stratavore down, then the same again"));
+            .next("when its runners may end: stratavore down, then the same again"));
     }
     if args.with_postgres && servers.postgres.is_none() {
         view::tell("making a Postgres for the history");

@@ -11,7 +11,7 @@ use tokio::process::Command;
 use super::log::{last_words, open_log};
 use super::ports::{self, Ports};
 use super::programs::Programs;
-use super::record::{Member, Record};
+use super::record::{Member, Record, present};
 use super::supervisor::nudge;
 use super::{Layout, join, stop, tool};
 use crate::app::App;
@@ -56,7 +56,7 @@ pub(crate) fn counts(args: &UpArgs, present: Option<&Record>) -> Result<(u32, u3
     {
         return Err(Failure::new(Exit::Conflict, "the local cluster has another size")
             .cause(format!("it has {nodes} node(s) and {agents} agent(s)"))
-            .next("stratavore up without counts for the one that is there; stratavore down --purge first for another"));
+            .next("stratavore up without counts for the one that is there; another size takes stratavore down --purge first, which ends its runners and deletes its data"));
     }
     Ok((nodes, agents))
 }
@@ -120,7 +120,7 @@ fn write_context(globals: &Globals, layout: &Layout, record: &Record) -> Result<
         Err(_) if has_context(globals)? => return Ok(()),
         Err(failure) => return Err(failure),
     };
-    let endpoints = record.nodes.iter().filter_map(|node| node.ports);
+    let endpoints = present(&record.nodes).filter_map(|node| node.ports);
     let endpoints =
         endpoints.map(|ports| std::net::SocketAddr::from((record.listen, ports.grpc)).to_string());
     let context = Context { endpoints: endpoints.collect(), ..admin };
@@ -189,16 +189,17 @@ pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs)
     .await?;
     stop::tell_untold(app, layout, &record).await?;
     join::all(app, layout, programs, &record).await?;
-    let nodes = record.nodes.len();
+
     wait.until("all nodes are voters", async || {
         let status = read::status(app.client()?, true, LOOK_WITHIN).await;
-        Ok(status.is_ok_and(|status| are_there(&status.nodes, nodes)))
+        Ok(status.is_ok_and(|status| are_there(&status.nodes, present(&record.nodes).count())))
     })
     .await?;
     wait.until("the agents are ready", async || {
         let hosts = read::hosts(app, false, true).await.map(|answer| answer.hosts);
-        Ok(hosts
-            .is_ok_and(|hosts| hosts.iter().filter(|host| is_connected(host)).count() >= record.agents.len()))
+        Ok(hosts.is_ok_and(|hosts| {
+            hosts.iter().filter(|host| is_connected(host)).count() >= present(&record.agents).count()
+        }))
     })
     .await
 }
@@ -206,7 +207,8 @@ pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs)
 /// P21: of an even number of nodes the last one stays without vote.
 fn are_there(shown: &[Node], wanted: usize) -> bool {
     let voters = shown.iter().filter(|node| node.voter && node.reachable).count();
-    shown.len() >= wanted && voters >= if wanted.is_multiple_of(2) { wanted - 1 } else { wanted }
+    shown.len() >= wanted
+        && voters >= if wanted.is_multiple_of(2) { wanted.saturating_sub(1) } else { wanted }
 }
 
 /// A host whose agent has just died still counts as ready for a while, but has no gateway.
@@ -267,11 +269,17 @@ impl Deaths {
 
 /// Says what stands, and the next commands.
 pub(crate) fn say_ready(record: &Record) {
-    let ports = record.nodes.iter().filter_map(|node| node.ports).map(|ports| ports.grpc.to_string());
+    for member in record.members().filter(|member| member.is_removed()) {
+        let (name, dir) = (&member.name, member.data_dir.display());
+        view::tell(&format!(
+            "{name} was removed from the cluster; with {dir} moved away, up makes a new one"
+        ));
+    }
+    let ports = present(&record.nodes).filter_map(|node| node.ports).map(|ports| ports.grpc.to_string());
     view::tell(&format!(
         "the local cluster is up: {} ({} {}); context {LOCAL}",
         record.size(),
-        if record.nodes.len() == 1 { "port" } else { "ports" },
+        if present(&record.nodes).count() == 1 { "port" } else { "ports" },
         ports.collect::<Vec<_>>().join(", "),
     ));
 }

@@ -1,5 +1,6 @@
 //! `down`: ends the supervisor, then the agents with everything they run, then the nodes. Works with all nodes dead.
 
+use std::os::unix::fs::FileTypeExt;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -192,6 +193,7 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     keep_sessions(layout)
         .map_err(|error| failed("the data without losing the files of sessions".into(), error.to_string()))?;
     servers::purge(layout);
+    remove_sockets(layout);
     match std::fs::remove_dir_all(layout.root()) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -206,6 +208,19 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
         Ok(())
     })
     .map_err(|error| failed(format!("the context {LOCAL}"), chain(&error)))
+}
+
+/// Each agent has noted where its sockets are, outside of the state directory. Anything else that lies there stays.
+fn remove_sockets(layout: &Layout) {
+    for member in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
+        let Ok(dir) = std::fs::read_to_string(member.path().join("sockets")) else { continue };
+        for entry in std::fs::read_dir(dir.trim_end()).into_iter().flatten().flatten() {
+            if entry.file_name() == "LOCK" || entry.file_type().is_ok_and(|kind| kind.is_socket()) {
+                std::fs::remove_file(entry.path()).ok();
+            }
+        }
+        std::fs::remove_dir(dir.trim_end()).ok();
+    }
 }
 
 /// The store goes with the cluster, so trees and transcripts on its hosts are the last copy of that work.

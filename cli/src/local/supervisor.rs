@@ -32,6 +32,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// Who ran this long has started well; its next death counts as the first.
 const GOOD_RUN: Duration = Duration::from_secs(20);
 
+/// The exit code of an agent whose host was removed.
+const AGENT_REMOVED: i32 = 20;
+
 /// Runs until it is told to end.
 ///
 /// # Errors
@@ -155,7 +158,7 @@ impl Supervisor {
                         name
                     }));
                 }
-                None => watched.start_at = joined.then(TokioInstant::now),
+                None => watched.start_at = (joined && !member.is_removed()).then(TokioInstant::now),
             }
         }
     }
@@ -180,7 +183,7 @@ impl Supervisor {
                 member.process = child.id().and_then(Process::find);
                 member.restarts += u32::from(again);
                 watched.started = Some(Instant::now());
-                self.ends.push(Box::pin(ended(name.to_owned(), child)));
+                self.ends.push(Box::pin(ended(member.clone(), child)));
             }
             Err(error) => {
                 view::tell(&format!("{name} cannot be started: {error}"));
@@ -192,6 +195,9 @@ impl Supervisor {
     fn died(&mut self, name: &str) {
         let Some(watched) = self.watched.get_mut(name) else { return };
         let ran = watched.started.take().map_or(Duration::ZERO, |started| started.elapsed());
+        if self.record.members().any(|member| member.name == name && member.is_removed()) {
+            return view::tell(&format!("{name} was removed from the cluster and is not started again"));
+        }
         let pause = watched.backoff.after(ran);
         watched.start_at = Some(TokioInstant::now() + pause);
         view::tell(&format!("{name} has ended; it is started again in {pause:?}"));
@@ -207,8 +213,11 @@ impl Supervisor {
 }
 
 /// Completes when a child has ended, and reaps it.
-async fn ended(name: String, mut child: Child) -> String {
+async fn ended(member: Member, mut child: Child) -> String {
+    let name = member.name.clone();
     match child.wait().await {
+        Ok(status)
+            if status.code() == Some(AGENT_REMOVED) && std::fs::write(member.removed_mark(), "").is_ok() => {}
         Ok(status) => view::tell(&format!("{name}: {status}")),
         Err(error) => view::tell(&format!("{name} cannot be waited for: {error}")),
     }

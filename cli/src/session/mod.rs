@@ -73,5 +73,5 @@ pub(crate) fn cannot<E: std::fmt::Display>(what: impl std::fmt::Display) -> impl
 
 /// A variable of this process, as the adapters ask for them.
 pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok()
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }

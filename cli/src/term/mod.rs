@@ -4,6 +4,7 @@ pub(crate) mod answers;
 pub(crate) mod detach;
 pub(crate) mod display;
 pub(crate) mod input;
+pub(crate) mod kind;
 pub(crate) mod prompt;
 mod queries;
 pub(crate) mod raw;

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::OnceLock;
 
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use stratavore_proto::v1;
@@ -27,6 +28,16 @@ const TITLE_POP: &[u8] = b"\x1b[23;0t";
 
 /// Each of the two screens has a stack of kitty keyboard flags of its own.
 const KEYBOARD_RESET: &[u8] = b"\x1b[<99u\x1b[=0u";
+
+/// The modes of stdin before it was first lent.
+static FOUND: OnceLock<Termios> = OnceLock::new();
+
+/// For an end without drops, when nothing can be written any more.
+pub(crate) fn restore_line_mode() {
+    if let Some(cooked) = FOUND.get() {
+        tcsetattr(rustix::stdio::stdin(), OptionalActions::Now, cooked).ok();
+    }
+}
 
 /// How a runner's program has left the terminal.
 #[derive(Debug, Clone, Default)]
@@ -56,6 +67,9 @@ impl LentTerminal {
     pub(crate) fn lend() -> io::Result<Self> {
         let input = rustix::stdio::stdin().try_clone_to_owned()?;
         let cooked = if input.is_terminal() { Some(tcgetattr(&input)?) } else { None };
+        if let Some(cooked) = &cooked {
+            FOUND.get_or_init(|| cooked.clone());
+        }
         let terminal = Self { input, cooked, returned: false };
         terminal.raw()?;
         stdout()?.write_all(TITLE_PUSH)?;

@@ -150,7 +150,7 @@ pub(crate) fn print_status(output: Output, status: &GetStatusResponse) -> Result
     } else {
         text.push_str(&host::table(&status.hosts, false).render(stdout_columns()));
     }
-    super::print(&text)
+    super::print(&crate::program::hinted(&text))
 }
 
 /// Prints `cluster status`.
@@ -166,7 +166,7 @@ pub(crate) fn print_nodes(output: Output, status: &GetStatusResponse) -> Result<
     text.push('\n');
     text.push_str(&node_table(&status.nodes).render(stdout_columns()));
     text.push_str(&availability(status));
-    super::print(&text)
+    super::print(&crate::program::hinted(&text))
 }
 
 /// What an administrator changed about the control plane.
@@ -265,11 +265,13 @@ fn headline(status: &GetStatusResponse) -> String {
         format!(", index {}", info.applied_index)
     };
     let (nodes, hosts) = (counted(status.nodes.len(), "node"), counted(status.hosts.len(), "host"));
-    format!(
-        "cluster {}  {health}  {nodes}, {hosts} ({ready} ready){stale}, history {}\n",
-        filter::one_line(&status.cluster_id),
-        filter::one_line(&status.history)
-    )
+    let cluster = format!("cluster {}  {health}", filter::one_line(&status.cluster_id));
+    let rest =
+        format!("{nodes}, {hosts} ({ready} ready){stale}, history {}", filter::one_line(&status.history));
+    let line = format!("{cluster}  {rest}");
+    let fits = stdout_columns()
+        .is_none_or(|columns| anstream::adapter::strip_str(&line).to_string().len() <= columns);
+    if fits { line + "\n" } else { format!("{cluster}\n{rest}\n") }
 }
 
 fn counted(number: usize, noun: &str) -> String {

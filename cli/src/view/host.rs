@@ -71,7 +71,7 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
         heads.extend(["AGE", "AGENT", "FEATURES"]);
     }
     heads.push("LABELS");
-    let mut table = Table::new(&heads);
+    let mut table = Table::new(&heads).complete(verbose);
     for host in hosts {
         let lease = match (host.state(), host.lease_ms_left) {
             (_, Some(ms)) => time::span(ms),

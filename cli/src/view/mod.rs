@@ -9,12 +9,14 @@ pub(crate) mod host;
 pub(crate) mod json;
 pub(crate) mod project;
 pub(crate) mod runner;
+pub(crate) mod schedule;
 pub(crate) mod session;
 pub(crate) mod spending;
 pub(crate) mod style;
 pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod token;
+pub(crate) mod user;
 
 use std::io::Write;
 

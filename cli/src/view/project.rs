@@ -16,6 +16,7 @@ pub(crate) struct ProjectJson {
     path: String,
     command: Vec<String>,
     max_runners: u32,
+    weight: u32,
     runners: u32,
     #[serde(skip_serializing_if = "String::is_empty")]
     agent: String,
@@ -28,6 +29,7 @@ impl From<&v1::Project> for ProjectJson {
             path: project.path.clone(),
             command: project.command.clone(),
             max_runners: project.max_runners,
+            weight: project.weight.max(1),
             runners: project.runners,
             agent: project.agent.clone(),
         }
@@ -62,13 +64,12 @@ pub(crate) fn print_quotas(output: Output, projects: &[v1::Project]) -> Result<(
 fn table(projects: &[v1::Project], verbose: bool) -> Table {
     let mut heads = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
     if verbose {
-        heads.push("AGE");
+        heads.extend(["AGE", "WEIGHT"]);
     }
     heads.push("COMMAND");
-    let mut table = Table::new(&heads);
+    let mut table = Table::new(&heads).complete(verbose);
     for project in projects {
-        let command =
-            if project.command.is_empty() { "$SHELL".to_owned() } else { project.command.join(" ") };
+        let command = super::runner::command_line(&project.command);
         let mut row: Vec<Cell> = vec![
             project.name.as_str().into(),
             used(project),
@@ -77,6 +78,7 @@ fn table(projects: &[v1::Project], verbose: bool) -> Table {
         ];
         if verbose {
             row.push(time::age(project.created_at_unix_ms).into());
+            row.push(project.weight.max(1).to_string().into());
         }
         row.push(command.into());
         table.row(row);
@@ -104,10 +106,11 @@ mod tests {
             runners: 2,
             created_at_unix_ms: 1,
             agent: String::new(),
+            weight: 0,
         };
         assert_eq!(
             compact(&ProjectJson::from(&project)),
-            r#"{"name":"demo","path":"/srv/demo","command":["claude"],"max_runners":5,"runners":2}"#
+            r#"{"name":"demo","path":"/srv/demo","command":["claude"],"max_runners":5,"weight":1,"runners":2}"#
         );
     }
 }

@@ -14,6 +14,7 @@ use super::table::{Cell, Table};
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
+use crate::program::quoted;
 
 /// The JSON shape of a runner; `null` means not known yet.
 #[derive(Debug, Serialize)]
@@ -54,7 +55,12 @@ pub(crate) struct RunnerJson {
 
 impl From<&v1::Exit> for ExitJson {
     fn from(exit: &v1::Exit) -> Self {
-        Self { code: exit.code, signal: exit.signal, reason: known(&exit.reason) }
+        Self {
+            code: exit.code,
+            signal: exit.signal,
+            reason: known(&exit.reason),
+            detail: known(&exit.detail),
+        }
     }
 }
 
@@ -64,6 +70,9 @@ pub(crate) struct ExitJson {
     code: Option<i32>,
     signal: Option<i32>,
     reason: Option<String>,
+    /// Why it did not start, for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<String>,
 }
 
 impl From<&v1::Runner> for RunnerJson {
@@ -122,7 +131,7 @@ pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
         heads.extend(["EPOCH", "PID", "RESTARTS", "BY"]);
     }
     heads.extend(["REASON", "COMMAND"]);
-    let mut table = Table::new(&heads);
+    let mut table = Table::new(&heads).complete(verbose).dispensable(&["ID", "PROJECT"]);
     for runner in runners {
         let state = runner.state();
         let mut row: Vec<Cell> = vec![
@@ -205,19 +214,20 @@ fn last_exit(runner: &v1::Runner) -> Option<&v1::Exit> {
 
 /// The command as one would type it.
 pub(crate) fn command_text(runner: &v1::Runner) -> String {
-    let command = runner.spec.as_ref().map(|spec| spec.command.as_slice()).unwrap_or_default();
+    command_line(runner.spec.as_ref().map(|spec| spec.command.as_slice()).unwrap_or_default())
+}
+
+/// The same of a project's.
+pub(crate) fn command_line(command: &[String]) -> String {
     if command.is_empty() {
         return "$SHELL".to_owned();
     }
     command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
 }
 
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "-_./=:,+@%^".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
+/// As [`exit_text`], with why it did not start.
+pub(crate) fn exit_detail(exit: &v1::Exit) -> String {
+    if exit.detail.is_empty() { exit_text(exit) } else { format!("{}: {}", exit_text(exit), exit.detail) }
 }
 
 /// How a command ended, for people: `exited with 3`, `killed by signal 9 (stop_requested)`.

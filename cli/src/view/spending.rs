@@ -47,7 +47,8 @@ pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
     }
     super::list(output, "BudgetList", budgets.iter().map(budget_json).collect(), || {
         let mut table =
-            Table::new(&["SCOPE", "PERIOD", "AMOUNT", "SPENT", "GRANTED", "ACTION", "RENEWS IN", "ZONE"]);
+            Table::new(&["SCOPE", "PERIOD", "AMOUNT", "SPENT", "GRANTED", "ACTION", "RENEWS IN", "ZONE"])
+                .complete(true);
         for budget in budgets {
             let shown =
                 |n: u64| if budget.unit == "tokens" { n.to_string() } else { format!("${}", dollars(n)) };
@@ -87,7 +88,8 @@ pub(crate) fn explanation(output: Output, answer: &ListBudgetsResponse) -> Resul
     if answer.sessions.is_empty() {
         return super::print("no session holds a grant or waits for one\n");
     }
-    let mut table = Table::new(&["SESSION", "HOST", "GRANTED TOKENS", "GRANTED USD", "WAITS BECAUSE"]);
+    let mut table =
+        Table::new(&["SESSION", "HOST", "GRANTED TOKENS", "GRANTED USD", "WAITS BECAUSE"]).wrapping();
     for BudgetUser { session, host, granted, refusal } in answer.sessions.iter().cloned() {
         let granted = granted.unwrap_or_default();
         table.row(
@@ -138,7 +140,13 @@ pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<
         };
         let rest =
             "BILLING,REQUESTS,INPUT,OUTPUT,CACHE READ,CACHE WRITE,TOKENS,ESTIMATED,UNPRICED,USD".split(',');
-        let mut table = Table::new(&by.iter().map(head).chain(rest).collect::<Vec<_>>());
+        let mut table = Table::new(&by.iter().map(head).chain(rest).collect::<Vec<_>>()).dispensable(&[
+            "REQUESTS",
+            "CACHE WRITE",
+            "CACHE READ",
+            "INPUT",
+            "OUTPUT",
+        ]);
         for part in lines.chunk_by(|one, next| one.subscription == next.subscription) {
             let mut row = |group, figures| {
                 table.row(cells(group, part[0].subscription, figures).into_iter().map(Cell::from).collect())
@@ -205,7 +213,8 @@ pub(crate) fn limits(output: Output, accounts: &[Account]) -> Result<()> {
     };
     let item = |it: &Account| json!({"name": it.name, "sessions": it.sessions, "limits": Value::from_iter(it.limits.iter().map(limit))});
     super::list(output, "AccountList", accounts.iter().map(item).collect(), || {
-        let mut table = Table::new(&["ACCOUNT", "MODEL", "THROTTLED UNTIL", "LEFT", "SEEN", "SESSIONS"]);
+        let mut table =
+            Table::new(&["ACCOUNT", "MODEL", "THROTTLED UNTIL", "LEFT", "SEEN", "SESSIONS"]).complete(true);
         let left = |it: &RateWindow| match it.resets_ms {
             0 => format!("{} {} %", it.name, it.percent_left),
             ms => format!("{} {} % for {}", it.name, it.percent_left, time::until(ms.cast_signed())),

@@ -1,12 +1,16 @@
-//! Plain aligned columns: no borders, two blanks between, the last column cut at the terminal's edge.
+//! Plain aligned columns: no borders, two blanks between, and no line wider than the terminal.
 
 use std::io::IsTerminal;
 
 use anstyle::Style;
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use super::style::{HEAD, PLAIN, paint};
 use crate::filter;
 use crate::term::raw;
+
+/// A column is not cut to less.
+const WIDTH_MIN: usize = 10;
 
 /// One field: its text without any control character, and its colour.
 #[derive(Debug, Clone)]
@@ -33,12 +37,30 @@ impl<T: AsRef<str>> From<T> for Cell {
 pub(crate) struct Table {
     heads: Vec<&'static str>,
     rows: Vec<Vec<Cell>>,
+    dispensable: &'static [&'static str],
+    wraps: bool,
+    is_complete: bool,
 }
 
 impl Table {
     /// An empty table.
     pub(crate) fn new(heads: &[&'static str]) -> Self {
-        Self { heads: heads.to_vec(), rows: Vec::new() }
+        Self { heads: heads.to_vec(), ..Self::default() }
+    }
+
+    /// Columns that a narrow terminal goes without, in this order.
+    pub(crate) fn dispensable(self, dispensable: &'static [&'static str]) -> Self {
+        Self { dispensable, ..self }
+    }
+
+    /// The last column goes on in further lines instead of being cut.
+    pub(crate) fn wrapping(self) -> Self {
+        Self { wraps: true, ..self }
+    }
+
+    /// Nothing is left out: a table that does not fit becomes a block of fields for each row.
+    pub(crate) fn complete(self, is_complete: bool) -> Self {
+        Self { is_complete, ..self }
     }
 
     /// Appends a row; it has as many cells as there are heads.
@@ -47,31 +69,78 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// The table as lines; `columns` cuts the last column (never below ten characters).
+    /// The table as lines of at most `columns` cells, where that can be.
     pub(crate) fn render(&self, columns: Option<usize>) -> String {
         let heads: Vec<Cell> = self.heads.iter().map(|head| Cell::styled(HEAD, head)).collect();
-        let lines: Vec<&Vec<Cell>> = std::iter::once(&heads).chain(&self.rows).collect();
-        let widths: Vec<usize> = (0..self.heads.len())
-            .map(|column| lines.iter().map(|line| width(&line[column].text)).max().unwrap_or(0))
-            .collect();
-        let before_last: usize = widths.iter().rev().skip(1).map(|w| w + 2).sum();
-        let last_max = columns.map_or(usize::MAX, |columns| columns.saturating_sub(before_last).max(10));
+        let lines = || std::iter::once(&heads).chain(&self.rows);
+        let widest = |column: usize| lines().map(|line| width(&line[column].text)).max().unwrap_or(0);
+        let mut shown: Vec<(usize, usize)> =
+            (0..heads.len()).map(|column| (column, widest(column))).collect();
+        match columns.filter(|columns| total(&shown) > *columns) {
+            Some(_) if self.is_complete => return self.blocks(),
+            Some(columns) => self.narrow(&mut shown, columns),
+            None => {}
+        }
+        let Some((&(last, room), before)) = shown.split_last() else { return String::new() };
+        let next_line = format!("\n{}", " ".repeat(total(&shown) - room));
         let mut out = String::new();
-        for line in lines {
-            for (column, cell) in line.iter().enumerate() {
-                if column + 1 == line.len() {
-                    out.push_str(&paint(cell.style, &cut(&cell.text, last_max)));
-                } else {
-                    out.push_str(&paint(cell.style, &cell.text));
-                    let pad = widths[column] + 2 - width(&cell.text);
-                    out.extend(std::iter::repeat_n(' ', pad));
-                }
+        for line in lines() {
+            for &(column, room) in before {
+                let text = cut(&line[column].text, room);
+                out.push_str(&paint(line[column].style, &text));
+                out.push_str(&" ".repeat((room + 2).saturating_sub(width(&text))));
             }
+            let Cell { text, style } = &line[last];
+            out.push_str(&paint(
+                *style,
+                &if self.wraps { wrap(text, room).join(&next_line) } else { cut(text, room) },
+            ));
             out.truncate(out.trim_end_matches(' ').len());
             out.push('\n');
         }
         out
     }
+
+    /// Cuts the last column, then drops dispensable ones, then cuts the widest. The first one, which people copy, stays whole.
+    fn narrow(&self, shown: &mut Vec<(usize, usize)>, columns: usize) {
+        let Some((last, wanted)) = shown.pop() else { return };
+        let room = columns.saturating_sub(wanted.min(WIDTH_MIN) + 2);
+        for head in self.dispensable {
+            if total(shown) > room {
+                shown.retain(|(column, _)| self.heads[*column] != *head);
+            }
+        }
+        for _ in room..total(shown) {
+            match shown.iter_mut().skip(1).max_by_key(|(_, width)| *width) {
+                Some((_, width)) if *width > WIDTH_MIN => *width -= 1,
+                _ => break,
+            }
+        }
+        shown.push((last, columns.saturating_sub(total(shown) + 2).max(WIDTH_MIN)));
+    }
+
+    fn blocks(&self) -> String {
+        let block = |row: &Vec<Cell>| {
+            fields(&self.heads.iter().copied().zip(row.iter().cloned()).collect::<Vec<_>>())
+        };
+        self.rows.iter().map(block).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// The width of these columns together.
+fn total(shown: &[(usize, usize)]) -> usize {
+    shown.iter().map(|(_, width)| width + 2).sum::<usize>().saturating_sub(2)
+}
+
+fn wrap(text: &str, max: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut().filter(|line| width(line) + 1 + width(word) <= max) {
+            Some(line) => line.extend([" ", word]),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 /// Label and value per line, for one thing in detail.
@@ -95,21 +164,21 @@ pub(crate) fn stdout_columns() -> Option<usize> {
     raw::window_size().map(|size| size.cols as usize)
 }
 
-/// Terminal cells, close enough: everything East Asian or pictorial counts as two.
+/// In terminal cells.
 pub(super) fn width(text: &str) -> usize {
-    text.chars().map(|c| if matches!(c as u32, 0x1100..=0x115f | 0x2e80..=0xa4cf | 0xac00..=0xd7a3 | 0xf900..=0xfaff | 0xff00..=0xff60 | 0x1f300..=0x1faff) { 2 } else { 1 }).sum()
+    text.width()
 }
 
 fn cut(text: &str, max: usize) -> String {
     if width(text) <= max {
         return text.to_owned();
     }
-    let mut out: String = text.chars().take(max.saturating_sub(1)).collect();
-    while width(&out) >= max {
-        out.pop();
-    }
-    out.push('…');
-    out
+    let mut used = 0;
+    let fits = |c: &char| {
+        used += c.width().unwrap_or(0);
+        used < max
+    };
+    text.chars().take_while(fits).chain(['…']).collect()
 }
 
 #[cfg(test)]
@@ -150,6 +219,25 @@ mod tests {
         assert_eq!(
             plain(&fields(&[("id", "x".into()), ("host", "".into()), ("name", "y".into())])),
             "id    x\nname  y\n"
+        );
+    }
+
+    #[test]
+    fn decomposed_accents_and_wide_letters_shift_no_column() {
+        let mut table = Table::new(&["NAME", "X"]);
+        table.row(vec!["cafe\u{301}".into(), "1".into()]);
+        table.row(vec!["漢字".into(), "2".into()]);
+        assert_eq!(plain(&table.render(None)), "NAME  X\ncafe\u{301}  1\n漢字  2\n");
+    }
+
+    #[test]
+    fn what_does_not_fit_is_dropped_wrapped_or_listed() {
+        let narrow = |table: Table| plain(&table.render(Some(27)));
+        assert!(narrow(sample().dispensable(&["STATE"])).contains("a-long-name  sleep 1000000\n"));
+        assert!(narrow(sample().wrapping()).contains(&format!("sleep\n{:20}1000000\n", "")));
+        assert!(
+            narrow(sample().complete(true))
+                .ends_with("COMMAND  sleep 1000000\n\nNAME     b\nSTATE    down\n")
         );
     }
 }

@@ -9,6 +9,7 @@ use super::json::known;
 use super::style::{GOOD, QUIET};
 use super::table::{Cell, Table};
 use super::time;
+use super::user::RolesJson;
 use crate::args::Output;
 use crate::errors::Result;
 
@@ -23,6 +24,8 @@ pub(crate) struct TokenJson {
     created_by: Option<String>,
     used_by: Option<String>,
     labels: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    roles: Option<RolesJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -50,6 +53,7 @@ impl From<&v1::TokenInfo> for TokenJson {
             created_by: known(&token.created_by),
             used_by: known(&token.used_by),
             labels: token.labels.clone().into_iter().collect(),
+            roles: token.roles.as_ref().map(RolesJson::from),
             token: None,
             join: None,
         }
@@ -62,7 +66,8 @@ impl From<&v1::TokenInfo> for TokenJson {
 /// When stdout is closed.
 pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
     super::list(output, "TokenList", tokens.iter().map(TokenJson::from).collect(), || {
-        let mut table = Table::new(&["TOKEN", "ROLE", "STATE", "CREATED", "EXPIRES", "BY", "USED BY"]);
+        let mut table = Table::new(&["TOKEN", "ROLE", "STATE", "CREATED", "EXPIRES", "BY", "USED BY"])
+            .dispensable(&["CREATED"]);
         for token in tokens {
             let style = if token.state == "unused" { GOOD } else { QUIET };
             table.row(vec![

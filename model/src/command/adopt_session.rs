@@ -26,7 +26,7 @@ impl Body for AdoptSession {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
-        check_spec(&self.session.spec)?;
+        check_spec(tx.state(), &self.session.spec)?;
         let found = SessionRecord { summary: self.session.summary.bounded(), ..self.session.clone() };
         let epoch = |session: &SessionRecord| session.joint.map(|joint| joint.epoch);
         let session = match tx.state().session(found.id) {

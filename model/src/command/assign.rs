@@ -1,14 +1,18 @@
 //! The planner's placements, checked again against the newest state.
 
+use std::collections::BTreeMap;
+
 use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who};
 use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere, misfit};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
 use crate::lease::{placed_hold, placed_policy};
+use crate::project::ProjectRecord;
 use crate::reply::{Code, RefusedPlacement, Rejected, Reply};
 use crate::restart::RESTART_BACKOFF;
-use crate::runner::{QUOTA_REACHED, RunnerRecord, RunnerState};
+use crate::runner::{Marks, QUOTA_REACHED, RunnerRecord, RunnerState};
 use crate::state::State;
+use crate::time::Millis;
 use crate::tx::Tx;
 
 /// Placements of one entry.
@@ -38,14 +42,48 @@ impl Body for Assign {
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));
         }
         let (mut placed, mut refused) = (Vec::new(), Vec::new());
-        for placement in &self.placements {
+        let mut batches = BTreeMap::new();
+        for (at, placement) in self.placements.iter().enumerate() {
             let Placement { runner, host } = *placement;
-            match place(tx, placement) {
+            let is_whole = tx.state().runner(runner).is_none_or(|runner| {
+                runner.batch().is_none_or(|batch| {
+                    *batches
+                        .entry(batch)
+                        .or_insert_with(|| starts_whole(tx.state(), runner, &self.placements[at..]))
+                })
+            });
+            match if is_whole { place(tx, placement) } else { Err("its batch does not start whole".into()) } {
                 Ok(epoch) => placed.push((runner, epoch)),
                 Err(reason) => refused.push(RefusedPlacement { runner, host, reason }),
             }
         }
         Ok(Success::done(Reply::Assigned { placed, refused }))
+    }
+}
+
+/// Whether `placements` begin with one for each runner of the batch, and all of those fit.
+fn starts_whole(state: &State, first: &RunnerRecord, placements: &[Placement]) -> bool {
+    let (need, mut loads, mut placements) = (Need::of(first), BTreeMap::new(), placements.iter());
+    state.batch_of(first).all(|runner| {
+        let placement =
+            placements.next().filter(|placement| placement.runner == runner.id && runner.admitted);
+        placement.and_then(|placement| state.host(placement.host)).is_some_and(|host| {
+            let load = loads.entry(host.id).or_insert_with(|| state.host_load(host.id));
+            let before = std::mem::replace(load, load.with(&need));
+            misfit(host, &before, &need).is_none()
+        })
+    })
+}
+
+/// To the minute, so that most placements write no row for it.
+fn note_served(tx: &mut Tx<'_>, project: &ProjectName) {
+    let served_at = Millis(tx.now().0 - tx.now().0 % 60_000);
+    if let Some(project) = tx
+        .state()
+        .project(project)
+        .filter(|project| project.served_at != served_at && tx.state().is_at(REVISED_SINCE))
+    {
+        tx.put(ProjectRecord { served_at, ..project.clone() }.into());
     }
 }
 
@@ -85,6 +123,10 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.placed(tx.now())),
         launched_in: Some(epoch.incarnation),
+        marks: Marks {
+            deadline: (runner.spec.max_runtime_ms > 0).then(|| tx.now().plus(runner.spec.max_runtime_ms)),
+            ..runner.marks
+        },
         ..runner.clone()
     };
     if let Some(lender) = lender {
@@ -92,6 +134,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         tx.put_runner(RunnerRecord { admitted: false, reason: QUOTA_REACHED.into(), ..lender });
     }
     tx.runner_event(EventKind::RunnerPlaced, &runner, "");
+    note_served(tx, &runner.project);
     tx.put_runner(runner);
     Ok(epoch)
 }

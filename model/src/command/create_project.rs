@@ -58,7 +58,7 @@ impl Body for CreateProject {
             return Err(Rejected::new(Code::TooMany, message, "use one of them"));
         }
         check_path("path", &self.path)?;
-        check_command("command", &self.command)?;
+        check_command(tx.state(), "command", &self.command)?;
         let max_runners = if self.max_runners == 0 { MAX_RUNNERS_DEFAULT } else { self.max_runners };
         check_quota(max_runners)?;
         let created_at = tx.now();
@@ -69,6 +69,8 @@ impl Body for CreateProject {
             max_runners,
             created_at,
             names_given: 0,
+            weight: 0,
+            served_at: crate::Millis(0),
             // P22: nodes of the first release would not keep it.
             agent: if tx.state().is_at(REVISED_SINCE) { bounded(&self.agent) } else { String::new() },
         }));

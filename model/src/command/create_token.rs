@@ -1,5 +1,7 @@
 //! `stratavore token create`.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 
 use crate::audit::Arguments;
@@ -9,7 +11,9 @@ use crate::host::Labels;
 use crate::id::TokenId;
 use crate::identity::Role;
 use crate::limits::{TOKENS_MAX, check_labels};
+use crate::query::known_project;
 use crate::reply::{Code, Rejected};
+use crate::role::Roles;
 use crate::row::Row;
 use crate::token::{TTL_MS_DEFAULT, TTL_MS_MAX, TokenRecord, TokenState};
 use crate::tx::Tx;
@@ -24,6 +28,9 @@ pub struct CreateToken {
     /// Given to the host that joins with it; only with the role host.
     pub labels: Labels,
     pub secret_sha256: [u8; 32],
+    /// Of the person who joins with it; none = admin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub roles: Option<Arc<Roles>>,
 }
 
 impl Body for CreateToken {
@@ -39,6 +46,7 @@ impl Body for CreateToken {
         audit.add("token", self.id);
         audit.add("role", self.role.as_str());
         audit.add("ttl_ms", self.ttl_ms);
+        audit.words("as", self.roles.as_ref().map(ToString::to_string));
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
@@ -60,6 +68,9 @@ impl Body for CreateToken {
             return Err(Rejected::bad_argument("labels", message, "leave them out"));
         }
         check_labels("labels", &self.labels)?;
+        for project in self.roles.iter().flat_map(|roles| roles.projects.keys()) {
+            known_project(tx.state(), project)?;
+        }
         let created_at = tx.now();
         tx.put(Row::from(TokenRecord {
             id: self.id,
@@ -70,6 +81,7 @@ impl Body for CreateToken {
             expires_at: created_at.plus(ttl_ms),
             created_by: tx.actor.clone(),
             state: TokenState::Unused,
+            roles: self.roles.clone(),
         }));
         tx.event(EventKind::TokenCreated, &format!("token {} for a {}", self.id, self.role.as_str()));
         Ok(Success::token(self.id))

@@ -325,6 +325,8 @@ fn quarantine(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool 
             created_at,
             names_given: 0,
             agent: String::new(),
+            served_at: crate::Millis(0),
+            weight: 0,
         }));
     }
     let runner = RunnerRecord {

@@ -61,6 +61,7 @@ impl Body for InitCluster {
             former_cas: Vec::new(),
             ca_lost_at: 0,
             has_store: false,
+            began_with_roles: self.version >= crate::REVISED_SINCE,
         })));
         tx.put_clock(ClockRecord { now, age: now, dedup_floor: Millis(0) });
         tx.put(Row::from(NodeRecord {
@@ -72,7 +73,13 @@ impl Body for InitCluster {
             joined_at: now,
             removed: false,
         }));
-        tx.put(Row::User(UserRecord { name: self.admin.clone(), created_at: now, removed: false }));
+        tx.put(Row::User(UserRecord {
+            name: self.admin.clone(),
+            created_at: now,
+            removed: false,
+            roles: None,
+            demotions: 0,
+        }));
         register(tx, self.node_spki, Actor::Node(self.node), None)?;
         register(tx, self.admin_spki, Actor::User(self.admin.clone()), None)?;
         tx.event(EventKind::ClusterInitialized, &format!("cluster {}", self.cluster));

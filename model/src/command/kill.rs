@@ -12,6 +12,7 @@ use crate::lifecycle::{After, CLOSED_WHILE_LOST, End, KILLED, ask_to_stop, concl
 use crate::query::{known_project, resolve_runner};
 use crate::reply::{Code, Rejected};
 use crate::restart::Retry;
+use crate::role::{Roles, UserRole};
 use crate::runner::{Marks, RunnerRecord, RunnerState, Want};
 use crate::tx::Tx;
 
@@ -72,7 +73,12 @@ impl Kill {
     fn selected(&self, tx: &Tx<'_>) -> Result<Vec<RunnerRecord>, Rejected> {
         let state = tx.state();
         match &self.selector {
-            Selector::All => Ok(state.runners().filter(|runner| goes_on(runner)).cloned().collect()),
+            Selector::All => {
+                let roles = Roles::of(state, tx.actor);
+                let own =
+                    state.runners().filter(|runner| roles.has(UserRole::Developer, Some(&runner.project)));
+                Ok(own.filter(|runner| goes_on(runner)).cloned().collect())
+            }
             Selector::Project(project) => {
                 known_project(state, project)?;
                 let of_project = state.runners().filter(|runner| runner.project == *project);

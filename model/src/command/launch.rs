@@ -8,9 +8,10 @@ use serde::Serialize;
 use crate::audit::Arguments;
 use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
 use crate::event::EventKind;
-use crate::fit::Need;
+use crate::fit::{Need, fits_nowhere};
 use crate::host::Fence;
 use crate::id::{HostId, NAME_BYTES_MAX, ProjectName, RunnerId, RunnerName};
+use crate::identity::Actor;
 use crate::lifecycle::quota_places;
 use crate::limits::{LAUNCH_BYTES_MAX, RUNNERS_LIVE_MAX, check_hold, check_spec, spec_bytes};
 use crate::project::ProjectRecord;
@@ -89,10 +90,17 @@ impl Body for Launch {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        self.apply_for(tx, tx.actor)
+    }
+}
+
+impl Launch {
+    /// A schedule launches for the person who made it.
+    pub(super) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> Verdict {
         let project = known_project(tx.state(), &self.project)?.clone();
         self.check_ids(tx)?;
         let (spec, pinned) = self.complete_spec(tx, &project)?;
-        crate::spending::check_launch(tx, &self.project, &spec, self.no_queue)?;
+        crate::spending::check_launch(tx, person, &self.project, &spec, self.no_queue)?;
         let names = self.names(tx, project)?;
         let admitted = self.admit(tx)?;
         let queued = self.why_queued(tx, &spec, pinned, admitted)?;
@@ -100,15 +108,13 @@ impl Body for Launch {
         for (at, (id, name)) in self.ids.iter().zip(names).enumerate() {
             let admitted = at < admitted;
             let reason = if admitted { queued.unplaced } else { QUOTA_REACHED };
-            self.create(tx, *id, name, Arc::clone(&spec), pinned, admitted, (at, reason));
+            self.create(tx, *id, name, Arc::clone(&spec), pinned, admitted, (at, reason, person));
         }
         let runners = self.ids.clone();
         let queued = queued.shown(admitted < runners.len()).to_owned();
         Ok(Success::launched(runners, queued))
     }
-}
 
-impl Launch {
     fn check_ids(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         if self.ids.is_empty() || self.ids.len() > LAUNCH_COUNT_MAX {
             let message = format!("{} runners is not between 1 and {LAUNCH_COUNT_MAX}", self.ids.len());
@@ -126,7 +132,7 @@ impl Launch {
     }
 
     /// The spec with the project's defaults, checked.
-    fn complete_spec(
+    pub(super) fn complete_spec(
         &self,
         tx: &Tx<'_>,
         project: &ProjectRecord,
@@ -143,7 +149,8 @@ impl Launch {
         if !tx.state().is_at(REVISED_SINCE) {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
         }
-        check_spec(&spec)?;
+        check_spec(tx.state(), &spec)?;
+        crate::queue::check_batch(project, &spec, self.ids.len())?;
         owner::complete(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(cluster) = tx.state().cluster() {
             check_hold(&spec, cluster)?;
@@ -232,6 +239,11 @@ impl Launch {
         }
         let (code, message) = if unplaced == Code::NoHost.as_str() {
             (Code::NoHost, "no host that is ready takes such a runner".to_owned())
+        } else if fits_nowhere(tx.state().hosts(), &need) {
+            (
+                Code::NoCapacity,
+                format!("no host is large enough: none has the {} for it", scarce(tx.state(), &need)),
+            )
         } else {
             let scarce = scarce(tx.state(), &need);
             (Code::NoCapacity, format!("no host has enough free {scarce} at the moment"))
@@ -248,7 +260,7 @@ impl Launch {
         spec: Arc<RunnerSpec>,
         pinned: Option<HostId>,
         admitted: bool,
-        (at, reason): (usize, &str),
+        (at, reason, person): (usize, &str, &Actor),
     ) {
         let retry = Retry::of(spec.restart);
         let launched_in = tx.state().cluster().map(|cluster| cluster.incarnation.n);
@@ -276,7 +288,7 @@ impl Launch {
             created_at: tx.now(),
             started_at: None,
             ended_at: None,
-            created_by: tx.actor.clone(),
+            created_by: person.clone(),
             request_id: tx.request_id,
             // Bounded by LAUNCH_COUNT_MAX.
             ordinal: at as u32,

@@ -10,6 +10,7 @@ mod charge_usage;
 mod confirm_reboot;
 mod cordon_host;
 mod create_project;
+mod create_schedule;
 mod create_token;
 mod cut_keys;
 mod declare_host_dead;
@@ -20,6 +21,7 @@ mod drop_history;
 mod drop_sessions;
 mod fence_host;
 mod finalize;
+mod fire_schedule;
 mod forgo_list;
 mod host_connect;
 mod host_reachable;
@@ -42,6 +44,9 @@ mod redeem_token;
 mod register_key;
 mod remove_host;
 mod remove_node;
+mod remove_project;
+mod remove_schedule;
+mod remove_user;
 mod renew_budgets;
 mod report;
 mod reserve_node;
@@ -54,9 +59,13 @@ mod set_maintenance;
 mod set_node_address;
 mod set_prices;
 mod set_quota;
+mod set_roles;
 mod set_secret;
+mod stop_overdue;
 mod trim;
 mod trim_spending;
+mod update_project;
+mod use_terminal;
 
 use serde::Serialize;
 
@@ -168,7 +177,9 @@ macro_rules! commands {
                 }
             }
 
-            pub(crate) const fn since(&self) -> u32 {
+            /// The cluster version that it needs.
+            #[must_use]
+            pub const fn since(&self) -> u32 {
                 match self {
                     $(Self::$name(_) => $name::SINCE,)*
                     Self::Batch(_) => FIRST_RELEASE,
@@ -233,6 +244,15 @@ commands! {
     raise_incarnation::RaiseIncarnation,
     create_project::CreateProject,
     set_quota::SetQuota,
+    update_project::UpdateProject,
+    remove_project::RemoveProject,
+    use_terminal::UseTerminal,
+    set_roles::SetRoles,
+    remove_user::RemoveUser,
+    create_schedule::CreateSchedule in Box,
+    fire_schedule::FireSchedule,
+    remove_schedule::RemoveSchedule,
+    stop_overdue::StopOverdue,
     launch::Launch,
     assign::Assign,
     report::Report,

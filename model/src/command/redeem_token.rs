@@ -239,7 +239,13 @@ impl RedeemToken {
             return Err(name_taken("user", name.as_str()));
         }
         let created_at = tx.now();
-        tx.put(Row::User(UserRecord { name: name.clone(), created_at, removed: false }));
+        tx.put(Row::User(UserRecord {
+            name: name.clone(),
+            created_at,
+            removed: false,
+            roles: token.roles.clone(),
+            demotions: 0,
+        }));
         tx.event(EventKind::UserJoined, &format!("user {name}"));
         Ok((Actor::User(name.clone()), name.to_string()))
     }
@@ -283,7 +289,8 @@ fn unusable(code: Code, token: &TokenRecord, what: &str) -> Rejected {
 
 fn name_taken(what: &str, name: &str) -> Rejected {
     let message = format!("there is a {what} called {name}");
-    Rejected::new(Code::NameTaken, message, "choose another name with --name").field("name")
+    let option = if what == "user" { "--user" } else { "--name" };
+    Rejected::new(Code::NameTaken, message, format!("choose another name with {option}")).field("name")
 }
 
 fn check_room(what: &str, present: usize, max: usize) -> Result<(), Rejected> {

@@ -47,7 +47,7 @@ impl Body for RemoveNode {
         };
         if tx.state().nodes().filter(|node| !node.removed).count() == 1 {
             let message = format!("node {} is the last one, without it there is no cluster", self.node);
-            let next = "let another node join first, or end the cluster with `stratavore down`";
+            let next = "let another node join first: `stratavore token create --role node`";
             return Err(Rejected::new(Code::LastNode, message, next).field("node"));
         }
         self.cut(tx);

@@ -113,6 +113,11 @@ pub(super) enum Seen {
 /// Takes one observation in; what is not of the present epoch or not newer changes nothing (P2, P15).
 pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> Seen {
     let revised = tx.state().is_at(REVISED_SINCE);
+    // P22: nodes of the first release would not keep it.
+    if let Some(exit) = observation.exit.as_ref().filter(|exit| !revised && !exit.detail.is_empty()) {
+        let exit = Some(Exit { detail: String::new(), ..exit.clone() });
+        return observe(tx, host, &Observation { exit, ..observation.clone() });
+    }
     let Some(runner) = tx.state().runner(observation.runner).cloned() else {
         return if observation.state.is_ended() { Seen::Known } else { Seen::Stranger };
     };
@@ -302,7 +307,7 @@ const LEFTOVERS_KEPT: usize = 32;
 
 fn bounded_exit(exit: &Exit) -> Exit {
     let leftovers = exit.leftovers.iter().take(LEFTOVERS_KEPT).map(|text| bounded(text)).collect();
-    Exit { reason: bounded(&exit.reason), leftovers, ..exit.clone() }
+    Exit { reason: bounded(&exit.reason), detail: bounded(&exit.detail), leftovers, ..exit.clone() }
 }
 
 #[cfg(test)]

@@ -127,7 +127,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
     let now = tx.now();
     let (created_by, created_at, joint, summary) = match before {
         Some(before) => (before.created_by, before.created_at, before.joint, before.summary),
-        None => (tx.actor.clone(), now, None, Summary::default()),
+        None => (runner.created_by.clone(), now, None, Summary::default()),
     };
     let session = SessionRecord {
         id,

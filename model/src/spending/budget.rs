@@ -185,6 +185,16 @@ pub fn scopes(project: &str, person: &Actor, session: Uuid) -> [String; 4] {
     scopes_of(project, &name_of(person), session)
 }
 
+/// The project that a scope lies within.
+#[must_use]
+pub fn project_of(state: &State, scope: &str) -> Option<ProjectName> {
+    match scope.split_once(':')? {
+        ("project", name) => name.parse().ok(),
+        ("session", id) => state.session(id.parse().ok()?).map(|session| session.project.clone()),
+        _ => None,
+    }
+}
+
 fn scopes_of(project: &str, person: &str, session: Uuid) -> [String; 4] {
     [GLOBAL.into(), format!("project:{project}"), format!("user:{person}"), format!("session:{session}")]
 }
@@ -232,6 +242,7 @@ impl Meter {
 /// Refuses an agent whose first request would fail, or with `no_queue` wait.
 pub(crate) fn check_launch(
     tx: &Tx<'_>,
+    person: &Actor,
     project: &ProjectName,
     spec: &RunnerSpec,
     no_queue: bool,
@@ -240,7 +251,7 @@ pub(crate) fn check_launch(
         return Ok(());
     };
     let may_be_covered = || {
-        let secrets = secret::variables(tx.state(), tx.actor, project);
+        let secrets = secret::variables(tx.state(), person, project);
         secrets.keys().any(|name| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN"))
     };
     let refuses = |budget: &&Budget| {
@@ -249,7 +260,7 @@ pub(crate) fn check_launch(
             && budget.window.contains(tx.now())
             && (budget.unit == Unit::Tokens || !may_be_covered())
     };
-    let scopes = scopes(project.as_str(), tx.actor, session.id);
+    let scopes = scopes(project.as_str(), person, session.id);
     scopes.iter().flat_map(|scope| budgets(tx.state(), Some(scope))).find(refuses).map_or(Ok(()), |budget| {
         let next = "`stratavore budget status` shows when it renews, `stratavore budget set` raises it";
         Err(Rejected::new(Code::BudgetExhausted, format!("{budget} is spent"), next))

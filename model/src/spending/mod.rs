@@ -12,7 +12,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 pub(crate) use self::budget::check_launch;
-pub use self::budget::{Action, Allowance, Budget, GLOBAL, Period, Unit, Window, scopes};
+pub use self::budget::{Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of, scopes};
 pub(crate) use self::settle::settle;
 pub use self::settle::{Ask, Total, UsageReport};
 use crate::id::{Epoch, HostId, RunnerId};

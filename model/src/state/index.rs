@@ -10,7 +10,8 @@ use crate::event::SegmentRecord;
 use crate::host::{HostLoad, HostRecord, HostState};
 use crate::id::{HostId, HostName, ProjectName, RunnerId, RunnerName};
 use crate::identity::{Actor, KeyRecord, SpkiHash};
-use crate::runner::{QueuePlace, RunnerRecord, RunnerState, ShownState};
+use crate::queue::Lanes;
+use crate::runner::{QueuePlace, RunnerRecord, RunnerState, ShownState, Want};
 use crate::time::Millis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -24,6 +25,8 @@ pub(super) struct Index {
     pub(super) queued_slots: u64,
     /// Those of the queue that are not to be placed before a time.
     pub(super) backing_off: BTreeSet<(Millis, RunnerId)>,
+    /// Of placed runners that nobody has asked to stop.
+    pub(super) deadlines: BTreeSet<(Millis, RunnerId)>,
     pub(super) runners_by_request: BTreeMap<Uuid, BTreeSet<(u32, RunnerId)>>,
     pub(super) ended: usize,
     pub(super) ended_settled: BTreeSet<(Millis, RunnerId)>,
@@ -44,9 +47,11 @@ pub(super) struct ProjectUse {
     pub(super) admitted: u32,
     pub(super) live: BTreeSet<RunnerId>,
     /// Pending without a quota place.
-    pub(super) waiting: BTreeSet<(QueuePlace, RunnerId)>,
+    pub(super) waiting: Lanes,
     /// Pending with one.
-    pub(super) queued: BTreeSet<(QueuePlace, RunnerId)>,
+    pub(super) queued: Lanes,
+    /// Slots, milli CPU and bytes of the placed ones; wide, so that no sum is cut.
+    pub(super) placed: [u128; 3],
 }
 
 /// Adds to or takes from a set in a map; an empty set leaves, so that equal rows give equal indexes.
@@ -138,6 +143,15 @@ impl Index {
             }
             self.back_off(runner, enter);
         }
+        if let Some(deadline) =
+            runner.marks.deadline.filter(|_| runner.state.is_placed() && runner.want == Want::Run)
+        {
+            if enter {
+                self.deadlines.insert((deadline, runner.id))
+            } else {
+                self.deadlines.remove(&(deadline, runner.id))
+            };
+        }
         if let (true, true, Some(ended_at)) = (runner.state.is_ended(), runner.settled, runner.ended_at) {
             let place = (ended_at, runner.id);
             if enter {
@@ -161,26 +175,28 @@ impl Index {
         if !runner.is_live() {
             return;
         }
-        let place = (runner.queued, runner.id);
         let pending = runner.state == RunnerState::Pending;
+        let takes = if pending { [0; 3] } else { runner.spec.resources() };
         if enter {
             let uses = self.projects.entry(runner.project.clone()).or_default();
             uses.live.insert(runner.id);
+            uses.placed = std::array::from_fn(|at| uses.placed[at] + takes[at]);
             if runner.admitted {
                 uses.admitted += 1;
                 if pending {
-                    uses.queued.insert(place);
+                    uses.queued.insert(runner);
                 }
             } else {
-                uses.waiting.insert(place);
+                uses.waiting.insert(runner);
             }
         } else if let Some(uses) = self.projects.get_mut(&runner.project) {
             uses.live.remove(&runner.id);
+            uses.placed = std::array::from_fn(|at| uses.placed[at] - takes[at]);
             if runner.admitted {
                 uses.admitted -= 1;
-                uses.queued.remove(&place);
+                uses.queued.remove(runner);
             } else {
-                uses.waiting.remove(&place);
+                uses.waiting.remove(runner);
             }
             if uses.live.is_empty() {
                 self.projects.remove(&runner.project);

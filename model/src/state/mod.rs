@@ -3,6 +3,7 @@
 mod digest;
 mod event_log;
 mod index;
+mod queues;
 mod write;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use crate::project::ProjectRecord;
 use crate::restart::BACKOFF_MAX_MS;
 use crate::row::Row;
 use crate::runner::{RunnerRecord, ShownState};
+use crate::schedule::ScheduleRecord;
 use crate::secret::SecretRecord;
 use crate::session::SessionRecord;
 use crate::spending::Spending;
@@ -49,6 +51,7 @@ pub struct State {
     history: Option<Arc<HistoryRecord>>,
     sessions: BTreeMap<Uuid, Arc<SessionRecord>>,
     secrets: BTreeMap<(String, String), Arc<SecretRecord>>,
+    schedules: BTreeMap<String, Arc<ScheduleRecord>>,
     spending: BTreeMap<String, Arc<Spending>>,
     index: Index,
     following: Following,
@@ -88,6 +91,7 @@ impl State {
             .chain(self.history.iter().map(|row| Row::History(row.clone())))
             .chain(self.sessions.values().map(|row| Row::Session(row.clone())))
             .chain(self.secrets.values().map(|row| Row::Secret(row.clone())))
+            .chain(self.schedules.values().map(|row| Row::Schedule(row.clone())))
             .chain(self.spending.values().map(|row| Row::Spending(row.clone())))
     }
 
@@ -333,21 +337,6 @@ impl State {
             self.index.backing_off.range((now.plus(1), RunnerId::from_random([0; RunnerId::LENGTH]))..);
         let bound = now.plus(BACKOFF_MAX_MS);
         later.take_while(move |(until, _)| *until <= bound).copied()
-    }
-
-    /// Per project with a queue: its placed runners, and its queue, oldest first.
-    pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, u32, impl Iterator<Item = RunnerId>)> {
-        self.index.projects.iter().filter(|(_, uses)| !uses.queued.is_empty()).map(|(name, uses)| {
-            // Whoever is admitted is queued or placed.
-            let placed = uses.admitted.saturating_sub(uses.queued.len() as u32);
-            (name, placed, uses.queued.iter().map(|(_, id)| *id))
-        })
-    }
-
-    /// Pending runners of a project that wait for quota, oldest first.
-    pub fn waiting<'a>(&'a self, project: &ProjectName) -> impl Iterator<Item = RunnerId> + use<'a> {
-        let waiting = self.index.projects.get(project).into_iter().flat_map(|project| &project.waiting);
-        waiting.map(|(_, id)| *id)
     }
 
     /// Runners launched, stopped or restarted under a request id, in the order of the launch.

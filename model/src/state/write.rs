@@ -19,6 +19,7 @@ impl State {
             }
             Row::Key(row) => self.keys.insert(row.spki, row).map(Row::Key),
             Row::Token(row) => self.tokens.insert(row.id, row).map(Row::Token),
+            Row::Schedule(row) => self.schedules.insert(row.id.clone(), row).map(Row::Schedule),
             Row::Project(row) => self.projects.insert(row.name.clone(), row).map(Row::Project),
             Row::Runner(row) => self.runners.insert(row.id, row).map(Row::Runner),
             Row::Dedup(row) => self.dedup.insert((row.request_id, row.actor.clone()), row).map(Row::Dedup),
@@ -47,6 +48,7 @@ impl State {
             }
             RowKey::Key(spki) => self.keys.remove(spki).map(Row::Key),
             RowKey::Token(id) => self.tokens.remove(id).map(Row::Token),
+            RowKey::Schedule(id) => self.schedules.remove(id).map(Row::Schedule),
             RowKey::Project(name) => self.projects.remove(name).map(Row::Project),
             RowKey::Runner(id) => self.runners.remove(id).map(Row::Runner),
             RowKey::Dedup(id, actor) => self.dedup.remove(&(*id, actor.clone())).map(Row::Dedup),
@@ -73,6 +75,7 @@ impl State {
             RowKey::Host(id) => self.hosts.get(id).cloned().map(Row::Host),
             RowKey::Key(spki) => self.keys.get(spki).cloned().map(Row::Key),
             RowKey::Token(id) => self.tokens.get(id).cloned().map(Row::Token),
+            RowKey::Schedule(id) => self.schedules.get(id).cloned().map(Row::Schedule),
             RowKey::Project(name) => self.projects.get(name).cloned().map(Row::Project),
             RowKey::Runner(id) => self.runners.get(id).cloned().map(Row::Runner),
             RowKey::Dedup(id, actor) => self.dedup.get(&(*id, actor.clone())).cloned().map(Row::Dedup),
@@ -118,6 +121,7 @@ impl State {
             | Row::User(_)
             | Row::Host(_)
             | Row::Token(_)
+            | Row::Schedule(_)
             | Row::Project(_)
             | Row::Session(_)
             | Row::Secret(_)

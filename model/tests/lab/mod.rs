@@ -429,7 +429,14 @@ impl Lab {
 impl Lab {
     pub(crate) fn token_command(&mut self, role: Role) -> CreateToken {
         let id: TokenId = self.fresh_id().parse().unwrap();
-        CreateToken { id, role, ttl_ms: 0, labels: Default::default(), secret_sha256: secret_of(id) }
+        CreateToken {
+            id,
+            role,
+            ttl_ms: 0,
+            labels: Default::default(),
+            secret_sha256: secret_of(id),
+            roles: None,
+        }
     }
 
     pub(crate) fn token(&mut self, role: Role) -> TokenId {

@@ -1,11 +1,13 @@
 //! The life of a session, with every command about sessions and secrets.
 
 use stratavore_model::command::{
-    AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePrograms, NoteSessions,
-    OpenStore, SessionNote, SetSecret,
+    AdoptSession, CreateSchedule, DeleteSession, DropSessions, FireSchedule, JoinSession, Joiner,
+    MoveSession, NotePrograms, NoteSessions, OpenStore, RemoveProject, RemoveSchedule, RemoveUser,
+    SessionNote, SetRoles, SetSecret, StopOverdue, UpdateProject, UseTerminal,
 };
+use stratavore_model::role::UserRole;
 use stratavore_model::session::{Point, Summary};
-use stratavore_model::{Actor, Command, SecretBytes, SessionRecord, SessionSpec};
+use stratavore_model::{Actor, Command, Role, SecretBytes, SessionRecord, SessionSpec};
 
 use super::Lab;
 
@@ -47,7 +49,9 @@ pub(super) fn life(lab: &mut Lab) {
         Command::NoteSessions(NoteSessions { host, notes: vec![SessionNote { session, epoch, summary }] }),
     )
     .unwrap();
+    lab.user(Command::UseTerminal(UseTerminal { runner, how: "send".into() })).unwrap();
     super::spending::life(lab, host, session, epoch);
+    projects(lab);
     lab.user(Command::MoveSession(MoveSession { session, host: "south".into() })).unwrap();
     let id = uuid::Uuid::max();
     lab.user(Command::AdoptSession(Box::new(AdoptSession {
@@ -56,4 +60,68 @@ pub(super) fn life(lab: &mut Lab) {
     .unwrap();
     lab.user(Command::DeleteSession(DeleteSession { session: id })).unwrap();
     lab.system(Command::DropSessions(DropSessions { deleted: vec![id], rested: vec![session] })).unwrap();
+}
+
+fn projects(lab: &mut Lab) {
+    lab.create_project("brief", 5).unwrap();
+    lab.user(Command::UpdateProject(UpdateProject {
+        project: "brief".parse().unwrap(),
+        path: Some("/other".into()),
+        sets_command: true,
+        command: vec!["a".into(); 300],
+        agent: "acp".into(),
+        weight: Some(3),
+    }))
+    .unwrap();
+    people(lab);
+    schedules(lab);
+    let remove = |name: &str| Command::RemoveProject(RemoveProject { project: name.parse().unwrap() });
+    lab.user(remove("brief")).unwrap();
+    lab.user(remove("talks")).unwrap_err();
+}
+
+fn people(lab: &mut Lab) {
+    for name in ["stays", "leaves"] {
+        let (token, user) = (lab.token(Role::User), name.parse().unwrap());
+        let redeem = lab.redeem_command(token, Joiner::User { name: name.parse().ok() });
+        lab.system(Command::RedeemToken(redeem)).unwrap();
+        let projects = vec!["brief".parse().unwrap(), "talks".parse().unwrap()];
+        lab.user(Command::SetRoles(SetRoles {
+            user,
+            role: Some(UserRole::Operator),
+            projects,
+            keeps_others: false,
+        }))
+        .unwrap();
+    }
+    let remove = Command::RemoveUser(RemoveUser { user: "leaves".parse().unwrap() });
+    lab.apply(Actor::User("stays".parse().unwrap()), None, remove.clone()).reply.into_result().unwrap_err();
+    lab.user(remove).unwrap();
+}
+
+fn schedules(lab: &mut Lab) {
+    let (mut launch, id, due_at) = (lab.launch_command("talks", 1), "nightly".to_owned(), lab.now);
+    (launch.spec.priority, launch.spec.together, launch.spec.max_runtime_ms) = (-1, true, 5);
+    let (runners, host) = (launch.ids.clone(), lab.state.host_named(&"north".parse().unwrap()).unwrap().id);
+    let create = CreateSchedule {
+        id: id.clone(),
+        launch,
+        cron: "@daily".into(),
+        time_zone: "UTC".into(),
+        first_at: due_at,
+    };
+    lab.user(Command::CreateSchedule(Box::new(create))).unwrap();
+    let fire = Command::FireSchedule(FireSchedule {
+        id: id.clone(),
+        due_at,
+        next_at: Some(due_at.plus(9)),
+        runners: runners.clone(),
+    });
+    lab.system(fire.clone()).unwrap();
+    lab.system(fire).expect_err("a second leader fires it for the same time");
+    lab.assign(runners[0], host).unwrap();
+    lab.pass(5);
+    lab.system(Command::StopOverdue(StopOverdue {})).unwrap();
+    assert!(lab.state.runner(runners[0]).unwrap().marks.overdue);
+    lab.user(Command::RemoveSchedule(RemoveSchedule { id })).unwrap();
 }

@@ -86,13 +86,15 @@ pub(crate) struct Binds {
 /// # Errors
 /// An address does not come, or is none.
 pub(crate) async fn binds(config: &Config, host: &str, ports: Ports) -> Result<Binds, Failure> {
-    let host = config.daemon.listen.as_deref().unwrap_or(host);
     let prometheus = &config.metrics.prometheus;
     if prometheus.listen.parse::<IpAddr>().is_err() {
         let message = format!("metrics.prometheus.listen: {:?} is no address", prometheus.listen);
         return Err(Failure::saying(Code::Usage, message, ""));
     }
-    let at = listen::own_address(host).await?;
+    let at = listen::own_address(config.daemon.listen.as_deref().unwrap_or(host)).await?;
+    if at.is_loopback() {
+        reachable::warn_of_loopback(config, host);
+    }
     let metrics = if prometheus.enabled {
         Some(SocketAddr::new(listen::own_address(&prometheus.listen).await?, ports.metrics))
     } else {

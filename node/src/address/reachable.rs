@@ -1,8 +1,10 @@
 //! P21: a node that advertises loopback is reached by nobody on another machine, so such nodes do not mix with others.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, ToSocketAddrs};
 
 use stratavore_model::{NodeAddresses, Rejected, State};
+
+use crate::config::Config;
 
 /// Whether `address` (`HOST:PORT`) leads back to the machine that dials it.
 fn is_loopback(address: &str) -> bool {
@@ -38,6 +40,20 @@ pub(crate) fn check(state: &State, joiner: &NodeAddresses, from: Option<IpAddr>)
             "restart that node with `stratavored run --advertise HOST` first, then join again",
         )
     })
+}
+
+/// Debian and Ubuntu give a machine's own name the address 127.0.1.1. No refusal: a cluster on one machine works that way.
+pub(crate) fn warn_of_loopback(config: &Config, host: &str) {
+    if config.daemon.listen.is_some() || is_loopback(&format!("{host}:0")) {
+        return;
+    }
+    let found: Vec<_> = (host, 0).to_socket_addrs().into_iter().flatten().map(|at| at.ip()).collect();
+    if let Some(address) = found.first().filter(|_| found.iter().all(IpAddr::is_loopback)) {
+        tracing::warn!(
+            "{host} is {address} on this machine, so no other machine will reach this node; run it with \
+             --listen 0.0.0.0 (daemon.listen), or advertise its network address"
+        );
+    }
 }
 
 #[cfg(test)]

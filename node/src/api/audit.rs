@@ -19,7 +19,7 @@ use crate::server::tasks::TaskKind;
 impl Api {
     pub(crate) async fn list_audit(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: ListAuditRequest,
     ) -> Result<ListAuditResponse, ApiError> {
         if let Some(unknown) = request.verbs.iter().find(|verb| !Command::NAMES.contains(&verb.as_str())) {
@@ -36,7 +36,7 @@ impl Api {
             after: request.after.map(id::event_id_of),
             limit: page_size(request.page_size),
             actor: request.actor,
-            project: request.project,
+            project: self.project_to_search(&who, request.project)?,
             verbs: request.verbs,
             since_ms: request.since_unix_ms,
             until_ms: request.until_unix_ms,
@@ -54,10 +54,11 @@ impl Api {
 
     pub(crate) async fn verify_audit(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: VerifyAuditRequest,
     ) -> Result<Answers<VerifyAuditResponse>, ApiError> {
         self.confirmed().await?;
+        self.raft.read(|state| who.require(state, None))?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let verification = Verification {
             history: self.history.clone(),

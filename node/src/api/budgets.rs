@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use stratavore_model::command::{ResetBudget, SetBudget, SetPrices};
 use stratavore_model::spending::{self, Action, Budget, GLOBAL, Meter, Period, Unit};
-use stratavore_model::{Command, Rejected, State, session};
+use stratavore_model::{Actor, Command, Rejected, State, session};
 use stratavore_proto::v1::{self, ListBudgetsResponse, PriceList};
 
 use crate::api::Api;
-use crate::api::caller::{Administer, Authorized, Read};
+use crate::api::caller::{Administer, Authorized, Manage, Read};
 use crate::api::error::ApiError;
 use crate::convert;
 use crate::spending::{bill, calendar, prices};
@@ -16,7 +16,7 @@ use crate::spending::{bill, calendar, prices};
 impl Api {
     pub(crate) async fn set_budget(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Manage>,
         request: v1::SetBudgetRequest,
     ) -> Result<ListBudgetsResponse, ApiError> {
         self.fresh(None).await?;
@@ -51,7 +51,7 @@ impl Api {
 
     pub(crate) async fn reset_budget(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Manage>,
         request: v1::ResetBudgetRequest,
     ) -> Result<ListBudgetsResponse, ApiError> {
         self.fresh(None).await?;
@@ -67,19 +67,22 @@ impl Api {
 
     pub(crate) async fn list_budgets(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: v1::ListBudgetsRequest,
     ) -> Result<ListBudgetsResponse, ApiError> {
         self.fresh(None).await?;
         self.raft.read(|state| {
             let scopes = scopes(state, &request.scope)?;
-            let found: Vec<_> = match (request.scope.is_empty(), request.explain) {
+            require_sight(&who, state, &scopes[0])?;
+            let mut found: Vec<_> = match (request.scope.is_empty(), request.explain) {
                 (true, _) => spending::budgets(state, None).collect(),
                 (false, true) => budgets(state, &scopes),
                 (false, false) => budgets(state, &scopes[..1]),
             };
+            found.retain(|budget| require_sight(&who, state, &budget.scope).is_ok());
             let by_key: BTreeMap<_, _> = found.iter().map(|budget| (budget.key(), *budget)).collect();
             let meters = spending::meters(state, None).take_while(|_| request.explain);
+            let meters = meters.filter(|meter| who.may_in(state, &meter.project));
             let sessions = meters.filter_map(|meter| user(state, meter, &by_key, &scopes[0])).collect();
             Ok(ListBudgetsResponse {
                 budgets: found.into_iter().map(convert::spending::budget).collect(),
@@ -90,11 +93,11 @@ impl Api {
 
     pub(crate) async fn get_bill(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: v1::GetBillRequest,
     ) -> Result<v1::GetBillResponse, ApiError> {
         self.fresh(None).await?;
-        Ok(self.raft.read(|state| bill::of(state, &request))?)
+        Ok(self.raft.read(|state| bill::of(state, &request, |project| who.may_in(state, project)))?)
     }
 
     pub(crate) async fn set_prices(
@@ -118,7 +121,7 @@ impl Api {
 
     pub(crate) async fn list_limits(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         _: v1::ListLimitsRequest,
     ) -> Result<v1::ListLimitsResponse, ApiError> {
         self.fresh(None).await?;
@@ -127,13 +130,25 @@ impl Api {
             for limit in spending::limits(state, None) {
                 accounts.entry(&limit.account).or_default().limits.push(convert::spending::limit(limit, now));
             }
-            for meter in spending::meters(state, None).filter(|meter| meter.is_live(state)) {
+            for meter in spending::meters(state, None)
+                .filter(|meter| meter.is_live(state) && who.may_in(state, &meter.project))
+            {
                 accounts.entry(&meter.account).or_default().sessions.push(name(state, meter));
             }
             accounts.into_iter().map(|(name, account)| v1::Account { name: name.into(), ..account }).collect()
         });
         Ok(v1::ListLimitsResponse { accounts })
     }
+}
+
+/// Everybody sees the budgets that bind all their sessions.
+fn require_sight(who: &Authorized<Read>, state: &State, scope: &str) -> Result<(), Rejected> {
+    let is_own =
+        matches!(who.actor(), Actor::User(name) if scope.strip_prefix("user:") == Some(name.as_str()));
+    if scope == GLOBAL || is_own {
+        return Ok(());
+    }
+    who.require(state, spending::project_of(state, scope).as_ref())
 }
 
 fn word<T>(field: &str, text: &str, parse: fn(&str) -> Option<T>) -> Result<Option<T>, Rejected> {

@@ -3,8 +3,11 @@
 
 use std::marker::PhantomData;
 
-use stratavore_model::{Actor, SpkiHash};
+use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::{Actor, ProjectName, Rejected, RunnerRecord, SpkiHash, State, query};
+use stratavore_proto::v1;
 
+use crate::api::Api;
 use crate::api::error::ApiError;
 use crate::identity::admission::Peer as Caller;
 
@@ -13,14 +16,38 @@ use crate::identity::admission::Peer as Caller;
 pub(crate) enum Permission {
     /// Health and reflection.
     Probe,
+    /// Ask who is there, and keep one's own certificate.
+    Know,
     /// Look at anything that is not a secret.
     Read,
-    /// Change projects and runners, use terminals.
+    /// Start and end runners, use terminals and sessions.
     Operate,
-    /// Change hosts, tokens and quotas.
+    /// Change a project and its limits.
+    Manage,
+    /// Say who belongs to a project, or remove it.
+    Own,
+    /// Look after hosts.
+    Maintain,
+    /// Change who and what belongs to the cluster.
     Administer,
     /// What nodes do for each other.
     Peer,
+}
+
+impl Permission {
+    /// The table of roles: the lowest that has it, and whether one in a project will do. Then the handler asks about the project,
+    /// or apply does for a command. `docs/roles.md` has it by request, and a test walks that.
+    const fn role(self) -> Option<(UserRole, bool)> {
+        match self {
+            Self::Probe | Self::Know | Self::Peer => None,
+            Self::Read => Some((UserRole::Viewer, true)),
+            Self::Operate => Some((UserRole::Developer, true)),
+            Self::Manage => Some((UserRole::Operator, true)),
+            Self::Own => Some((UserRole::Admin, true)),
+            Self::Maintain => Some((UserRole::Operator, false)),
+            Self::Administer => Some((UserRole::Admin, false)),
+        }
+    }
 }
 
 /// A permission as a type, so that a handler says in its signature what it needs.
@@ -40,9 +67,9 @@ macro_rules! needs {
     };
 }
 
-needs!(Read, Operate, Administer, Peer);
+needs!(Know, Read, Operate, Manage, Own, Maintain, Administer, Peer);
 
-/// The table of identities. All users have full rights in this release.
+/// The table of identities.
 const fn allowed(actor: &Actor, permission: Permission) -> bool {
     match (actor, permission) {
         (Actor::User(_), Permission::Peer) => false,
@@ -50,8 +77,7 @@ const fn allowed(actor: &Actor, permission: Permission) -> bool {
             true
         }
         // Hosts speak QUIC, and nobody authenticates as the system.
-        (Actor::Node(_), Permission::Operate | Permission::Administer)
-        | (Actor::Host(_) | Actor::System, _) => false,
+        (Actor::Node(_) | Actor::Host(_) | Actor::System, _) => false,
     }
 }
 
@@ -75,17 +101,119 @@ impl<P> Authorized<P> {
     }
 }
 
+impl<P: Needs> Authorized<P> {
+    pub(crate) fn roles<'a>(&self, state: &'a State) -> &'a Roles {
+        Roles::of(state, &self.actor)
+    }
+
+    /// Whether the caller may do it in this project; without one, in all.
+    pub(crate) fn may(&self, state: &State, project: Option<&ProjectName>) -> bool {
+        P::PERMISSION.role().is_none_or(|(role, _)| self.roles(state).has(role, project))
+    }
+
+    /// As [`Self::may`], for a name as rows of the past have it.
+    pub(crate) fn may_in(&self, state: &State, project: &str) -> bool {
+        self.may(state, None) || self.may(state, project.parse().ok().as_ref())
+    }
+
+    /// # Errors
+    /// `not_allowed`, unless [`Self::may`].
+    pub(crate) fn require(&self, state: &State, project: Option<&ProjectName>) -> Result<(), Rejected> {
+        P::PERMISSION.role().map_or(Ok(()), |(role, _)| self.roles(state).require(role, project))
+    }
+
+    /// The runner that `text` means, if the caller may do it there.
+    pub(crate) fn runner<'a>(&self, state: &'a State, text: &str) -> Result<&'a RunnerRecord, Rejected> {
+        let runner = query::resolve_runner(state, text)?;
+        self.require(state, Some(&runner.project)).map(|()| runner)
+    }
+
+    /// Takes out what a viewer must not see: variables, and what is said in a session.
+    pub(crate) fn redact<'a>(&self, state: &State, runners: impl IntoIterator<Item = &'a mut v1::Runner>) {
+        let roles = self.roles(state);
+        let is_viewer = |runner: &&mut v1::Runner| {
+            !roles.has(UserRole::Developer, None)
+                && !roles.has(UserRole::Developer, runner.project.parse().ok().as_ref())
+        };
+        for runner in runners.into_iter().filter(is_viewer) {
+            runner.activity_detail.clear();
+            let Some(spec) = &mut runner.spec else { continue };
+            spec.env.clear();
+            spec.session
+                .iter_mut()
+                .for_each(|session| (session.message, session.origin) = Default::default());
+        }
+    }
+}
+
+impl Api {
+    /// Refuses a filter that names a project of others, where an empty answer would mislead.
+    pub(super) fn require_named<P: Needs>(&self, who: &Authorized<P>, project: &str) -> Result<(), Rejected> {
+        project.parse().map_or(Ok(()), |project| self.raft.read(|state| who.require(state, Some(&project))))
+    }
+
+    /// The project to search the past of. A search covers one or all, so whoever may not see all has to mean one.
+    pub(super) fn project_to_search(
+        &self,
+        who: &Authorized<Read>,
+        project: String,
+    ) -> Result<String, Rejected> {
+        self.raft.read(|state| {
+            let own = &who.roles(state).projects;
+            match who.require(state, project.parse().ok().as_ref()) {
+                Err(refusal) if project.is_empty() => match own.keys().next() {
+                    Some(only) if own.len() == 1 => Ok(only.to_string()),
+                    _ => Err(Rejected::new(
+                        refusal.code,
+                        "your roles cover only some projects",
+                        "name one with --project",
+                    )),
+                },
+                answer => answer.map(|()| project),
+            }
+        })
+    }
+
+    /// The caller, if its kind and its roles allow what `P` stands for anywhere.
+    pub(crate) async fn authorize<P: Needs>(
+        &self,
+        caller: &Caller,
+        what: &str,
+    ) -> Result<Authorized<P>, ApiError> {
+        let who = caller.authorized::<P>(what)?;
+        let check = |state: &State| match (P::PERMISSION.role(), Roles::of(state, &caller.actor)) {
+            (Some((role, true)), roles) if !roles.has_somewhere(role) => Err(roles.refusal(role, "")),
+            (Some((role, false)), roles) => roles.require(role, None),
+            _ => Ok(()),
+        };
+        if self.raft.read(check).is_err() {
+            // The role may have been given through another node a moment ago.
+            Box::pin(self.confirmed()).await.ok();
+            self.raft
+                .read(check)
+                .inspect_err(|_| tracing::info!(actor = %caller.actor, what, "refused for want of a role"))?;
+        }
+        Ok(who)
+    }
+}
+
 impl Caller {
     /// This caller, if it may do what `P` stands for. `what` is told to whoever may not.
     ///
     /// # Errors
     /// That it may not.
-    pub(crate) fn authorized<P: Needs>(&self, what: &str) -> Result<Authorized<P>, ApiError> {
+    fn authorized<P: Needs>(&self, what: &str) -> Result<Authorized<P>, ApiError> {
         let Self { actor, spki } = self.clone();
         if !allowed(&actor, P::PERMISSION) {
             return Err(ApiError::Denied(format!("{actor} may not call {what}")));
         }
         Ok(Authorized { actor, spki, permission: PhantomData })
+    }
+
+    /// # Errors
+    /// That it is no node.
+    pub(crate) fn as_peer(&self) -> Result<Authorized<Peer>, ApiError> {
+        self.authorized("what nodes do for each other")
     }
 
     /// Whether it may look whether anybody is there.

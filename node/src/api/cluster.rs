@@ -17,7 +17,7 @@ use stratavore_proto::v1::{
 };
 use stratavore_raft::RaftMetrics;
 
-use crate::api::caller::{Administer, Authorized, Peer, Read};
+use crate::api::caller::{Administer, Authorized, Know, Maintain, Peer, Read};
 use crate::api::error::ApiError;
 use crate::api::survey::{self, Survey, self_stop_ms};
 use crate::api::{Answers, Api, STATUS_READ_TIMEOUT, clock_reset};
@@ -44,7 +44,7 @@ impl Api {
 
     pub(crate) async fn renew_certificate(
         &self,
-        who: Authorized<Read>,
+        who: Authorized<Know>,
         request: RenewCertificateRequest,
     ) -> Result<RenewCertificateResponse, ApiError> {
         self.renew_user(who.actor(), who.spki(), &request.csr_der).await
@@ -142,7 +142,7 @@ impl Api {
 
     pub(crate) async fn set_maintenance(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Maintain>,
         SetMaintenanceRequest { request_id, for_ms }: SetMaintenanceRequest,
     ) -> Result<SetMaintenanceResponse, ApiError> {
         let show = |state: &State, reply: &Reply| {

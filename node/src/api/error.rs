@@ -240,6 +240,8 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::RunnerNotFound
         | Reason::HostNotFound
         | Reason::NodeNotFound
+        | Reason::UserNotFound
+        | Reason::ScheduleNotFound
         | Reason::SessionNotFound
         | Reason::SecretNotFound
         | Reason::BudgetNotFound
@@ -267,6 +269,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::RunnerEnded
         | Reason::RunnerUnsettled
         | Reason::HostHasRunners
+        | Reason::ProjectInUse
         | Reason::HostRemoved
         | Reason::DriverTaken
         | Reason::NoTerminal
@@ -281,6 +284,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::CoveredAlive
         | Reason::HostReachable
         | Reason::LastNode
+        | Reason::LastAdmin
         | Reason::VersionTooOld
         | Reason::VersionNotSupported
         | Reason::SessionOwned

@@ -25,10 +25,11 @@ type Sender = mpsc::Sender<Result<SubscribeEventsResponse, ApiError>>;
 impl Api {
     pub(crate) async fn subscribe_events(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: SubscribeEventsRequest,
     ) -> Result<Answers<SubscribeEventsResponse>, ApiError> {
         self.confirmed().await?;
+        self.require_named(&who, &request.project)?;
         let filter = Filter::new(&request)?;
         let cursor = match (request.after, request.follow) {
             (Some(after), _) => Some(id::event_id_of(after)),
@@ -37,7 +38,7 @@ impl Api {
         };
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let (raft, follow) = (self.raft.clone(), request.follow);
-        let subscription = Subscription { raft, filter, cursor, follow, out: out.clone() };
+        let subscription = Subscription { who, raft, filter, cursor, follow, out: out.clone() };
         self.fill(TaskKind::Subscription, out, subscription.run());
         Ok(ReceiverStream::new(stream))
     }
@@ -81,6 +82,7 @@ impl Filter {
 }
 
 struct Subscription {
+    who: Authorized<Read>,
     raft: Handle,
     filter: Filter,
     cursor: Option<EventId>,
@@ -122,6 +124,7 @@ impl Subscription {
         self.cursor = Some(last.id);
         let mut shown: Vec<_> =
             events.iter().filter(|event| self.filter.passes(event)).map(event::to_proto).collect();
+        self.raft.read(|state| shown.retain(|event| self.who.may_in(state, &event.project)));
         if !shown.is_empty() {
             self.raft.read(|state| event::name_runners(&mut shown, state));
             self.out.send(Ok(SubscribeEventsResponse { events: shown, gap: None })).await.ok();

@@ -131,6 +131,7 @@ const fn name(table: Table) -> &'static str {
         Table::History => "history",
         Table::Session => "sessions",
         Table::Secret => "secrets",
+        Table::Schedule => "schedules",
         Table::Spending => "spending",
     }
 }
@@ -232,6 +233,7 @@ mod tests {
             }],
             ca_lost_at: 0,
             has_store: false,
+            began_with_roles: false,
         })));
         assert_eq!(cluster["ca_cert_der"], "01ff");
         assert_eq!(cluster["former_cas"][0]["ca_cert_der"], "02fe");
@@ -246,6 +248,7 @@ mod tests {
             expires_at: Millis(2),
             created_by: "system".parse().unwrap(),
             state: TokenState::Unused,
+            roles: None,
         }));
         assert!(token.get("secret_sha256").is_none(), "{token}");
     }

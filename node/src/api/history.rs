@@ -78,9 +78,10 @@ impl Api {
 
     pub(crate) async fn list_history(
         &self,
-        _: Authorized<Read>,
-        request: ListHistoryRequest,
+        who: Authorized<Read>,
+        mut request: ListHistoryRequest,
     ) -> Result<ListHistoryResponse, ApiError> {
+        request.project = self.project_to_search(&who, request.project)?;
         let Answer { found, next, previous, note } =
             Box::pin(self.search_history(query_of(request)?)).await?;
         let mut events: Vec<_> = found.into_iter().map(|one| one.shown).collect();

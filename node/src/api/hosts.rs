@@ -12,7 +12,7 @@ use stratavore_proto::v1::{
 };
 
 use crate::api::Api;
-use crate::api::caller::{Administer, Authorized, Read};
+use crate::api::caller::{Administer, Authorized, Maintain, Read};
 use crate::api::error::ApiError;
 use crate::convert::{command, host, id};
 
@@ -56,7 +56,7 @@ impl Api {
 
     pub(crate) async fn set_host_cordon(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Maintain>,
         mut request: SetHostCordonRequest,
     ) -> Result<SetHostCordonResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
@@ -68,7 +68,7 @@ impl Api {
 
     pub(crate) async fn label_host(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Maintain>,
         mut request: LabelHostRequest,
     ) -> Result<LabelHostResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
@@ -92,7 +92,7 @@ impl Api {
 
     pub(crate) async fn drain_host(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Maintain>,
         DrainHostRequest { request_id, host }: DrainHostRequest,
     ) -> Result<DrainHostResponse, ApiError> {
         let show = |state: &State, reply: &Reply| {
@@ -103,7 +103,7 @@ impl Api {
 
     pub(crate) async fn declare_host_dead(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Maintain>,
         DeclareHostDeadRequest { request_id, host, seen }: DeclareHostDeadRequest,
     ) -> Result<DeclareHostDeadResponse, ApiError> {
         let show = |state: &State, reply: &Reply| {

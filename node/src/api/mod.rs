@@ -16,17 +16,21 @@ mod history;
 mod hosts;
 mod projects;
 mod runners;
+mod schedules;
 mod secrets;
 mod sessions;
 mod survey;
 mod terminal;
+mod terminal_audit;
 mod tokens;
+mod users;
 mod watch;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use stratavore_model::{Command, Entry, Millis, NodeId, Rejected, Reply, State};
+use stratavore_model::command::REVISED_SINCE;
+use stratavore_model::{Code, Command, Entry, Millis, NodeId, Rejected, Reply, State};
 use stratavore_proto::v1;
 use stratavore_raft::{Handle, ReadError};
 use tokio::sync::mpsc;
@@ -110,6 +114,9 @@ impl Api {
         let request_id = Some(id::request_id(request_id)?);
         let entry =
             Entry { actor: who.actor().clone(), request_id, at: id::now(), term: None, command: command? };
+        if entry.command.since() >= REVISED_SINCE {
+            self.check_finalized("this request").await?;
+        }
         let reply = self.ahead.propose(entry, MUTATION_PATIENCE).await?.reply.into_result()?;
         self.raft.read(|state| show(state, &reply)).ok_or_else(|| {
             ApiError::Internal(format!("the reply {reply:?} does not fit the request, or its object is gone"))
@@ -120,6 +127,20 @@ impl Api {
     /// This node is quarantined (P24).
     fn serves(&self) -> Result<(), ApiError> {
         self.quarantine.check().map_err(|why| ReadError::Unavailable(why).into())
+    }
+
+    /// P22: nodes of the first release cannot read a new command, and would apply an old one without its new fields.
+    ///
+    /// # Errors
+    /// `not_finalized`.
+    async fn check_finalized(&self, what: &str) -> Result<(), ApiError> {
+        let is_finalized = || self.raft.read(|state| state.is_at(REVISED_SINCE));
+        if is_finalized() || self.fresh(None).await.map(|_| is_finalized())? {
+            return Ok(());
+        }
+        let next = "update every node, then run `stratavore cluster finalize`";
+        Err(Rejected::new(Code::NotFinalized, format!("{what} needs cluster version {REVISED_SINCE}"), next)
+            .into())
     }
 
     /// Makes the local state fresh enough for a read, and says how fresh that is.

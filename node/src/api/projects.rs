@@ -1,13 +1,15 @@
 //! `ProjectService`.
 
-use stratavore_model::{ProjectName, Reply, State};
+use stratavore_model::command::{RemoveProject, UpdateProject};
+use stratavore_model::{Command, ProjectName, Reply, State};
 use stratavore_proto::v1::{
     CreateProjectRequest, CreateProjectResponse, ListProjectsRequest, ListProjectsResponse, Project,
-    SetQuotaRequest, SetQuotaResponse,
+    RemoveProjectRequest, RemoveProjectResponse, SetQuotaRequest, SetQuotaResponse, UpdateProjectRequest,
+    UpdateProjectResponse,
 };
 
 use crate::api::Api;
-use crate::api::caller::{Administer, Authorized, Operate, Read};
+use crate::api::caller::{Authorized, Manage, Operate, Own, Read};
 use crate::api::error::ApiError;
 use crate::convert::{command, id, project};
 
@@ -31,7 +33,7 @@ impl Api {
 
     pub(crate) async fn list_projects(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: ListProjectsRequest,
     ) -> Result<ListProjectsResponse, ApiError> {
         let info = self.fresh(request.read).await?;
@@ -39,16 +41,52 @@ impl Api {
         let projects = self.raft.read(|state| {
             let shown = |record| project::to_proto(record, state);
             match &only {
-                Some(name) => state.project(name).map(shown).into_iter().collect(),
-                None => state.projects().map(shown).collect(),
+                Some(name) => who
+                    .require(state, Some(name))
+                    .map(|()| state.project(name).map(shown).into_iter().collect()),
+                None => Ok(state
+                    .projects()
+                    .filter(|project| who.may(state, Some(&project.name)))
+                    .map(shown)
+                    .collect()),
             }
-        });
+        })?;
         Ok(ListProjectsResponse { projects, info: Some(info) })
+    }
+
+    pub(crate) async fn update_project(
+        &self,
+        who: Authorized<Manage>,
+        request: UpdateProjectRequest,
+    ) -> Result<UpdateProjectResponse, ApiError> {
+        let UpdateProjectRequest { request_id, project, path, sets_command, command, agent, weight } =
+            request;
+        let update = UpdateProject {
+            project: id::parse("project", &project)?,
+            path,
+            sets_command,
+            command,
+            agent,
+            weight,
+        };
+        let show =
+            |state: &State, reply: &Reply| Some(UpdateProjectResponse { project: shown(state, reply) });
+        self.mutate(&who, &request_id, Ok(Command::UpdateProject(update)), show).await
+    }
+
+    pub(crate) async fn remove_project(
+        &self,
+        who: Authorized<Own>,
+        request: RemoveProjectRequest,
+    ) -> Result<RemoveProjectResponse, ApiError> {
+        let command =
+            Command::RemoveProject(RemoveProject { project: id::parse("project", &request.project)? });
+        self.mutate(&who, &request.request_id, Ok(command), |_, _| Some(RemoveProjectResponse {})).await
     }
 
     pub(crate) async fn set_quota(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Manage>,
         request: SetQuotaRequest,
     ) -> Result<SetQuotaResponse, ApiError> {
         let show = |state: &State, reply: &Reply| {

@@ -1,7 +1,7 @@
 //! `RunnerService`.
 
 use stratavore_model::command::DeclareRunnerDead;
-use stratavore_model::query::{self, RunnerFilter};
+use stratavore_model::query::RunnerFilter;
 use stratavore_model::{Command, Rejected, Reply, RunnerId, State};
 use stratavore_proto::v1::{
     AdoptRunnerRequest, AdoptRunnerResponse, DeclareRunnerDeadRequest, DeclareRunnerDeadResponse,
@@ -11,20 +11,19 @@ use stratavore_proto::v1::{
     WatchRunnersResponse,
 };
 
-use crate::api::caller::{Administer, Authorized, Operate, Read};
+use crate::api::caller::{Authorized, Maintain, Manage, Operate, Read};
 use crate::api::error::ApiError;
 use crate::api::{Answers, Api, watch};
 use crate::convert::{command, event, explain, id, runner};
 
-/// Runners of one page; with the largest commands a page stays within a gRPC client's default of 4 MiB at their usual
-/// size, and callers may ask for less.
+/// Runners of one page, unless their commands are long.
 const PAGE_MAX: usize = 500;
 
 /// Events of one runner that are shown with it.
 const EVENTS_SHOWN: usize = 20;
 
 fn shown(state: &State, ids: &[RunnerId]) -> Vec<Runner> {
-    ids.iter().filter_map(|id| state.runner(*id)).map(|record| runner::to_proto(record, state)).collect()
+    runner::many(ids.iter().filter_map(|id| state.runner(*id)), state)
 }
 
 fn launched(state: &State, reply: &Reply) -> Option<LaunchRunnersResponse> {
@@ -60,47 +59,71 @@ impl Api {
         mut request: LaunchRunnersRequest,
     ) -> Result<LaunchRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
+        self.prepare_launch(&who, &mut request).await?;
+        self.mutate(&who, &request_id, command::launch(request), launched).await
+    }
+
+    /// What apply cannot fill in or check.
+    pub(super) async fn prepare_launch(
+        &self,
+        who: &Authorized<Operate>,
+        request: &mut LaunchRunnersRequest,
+    ) -> Result<(), ApiError> {
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
             let lease =
                 self.raft.read(|state| state.cluster().map(|cluster| cluster.lease)).unwrap_or_default();
             spec.hold_ms =
                 self.sessions.config.hold_ms().unwrap_or_default().max(lease.ttl_ms).min(lease.hold_max_ms);
         }
-        self.mutate(&who, &request_id, command::launch(request), launched).await
+        // A fork reads the session that it is a copy of. A resume takes its origin from the row.
+        let new = request
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.session.as_ref())
+            .filter(|session| session.id.is_empty());
+        if let Some(origin) = new.and_then(|session| session.origin.as_ref()) {
+            self.require_scope(who, &origin.scope, true).await?;
+        }
+        if request.spec.as_ref().is_some_and(|spec| {
+            spec.no_stdin || spec.priority != 0 || spec.together || spec.max_runtime_ms > 0
+        }) {
+            self.check_finalized("each of --stdin, --priority, --together and --max-runtime").await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn list_runners(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: ListRunnersRequest,
     ) -> Result<ListRunnersResponse, ApiError> {
         let info = self.fresh(request.read).await?;
         let page = Page::of(&request)?;
-        let (runners, next_page_token) = self.raft.read(|state| page.read(state))?;
+        let (runners, next_page_token) = self.raft.read(|state| page.read(state, &who))?;
         Ok(ListRunnersResponse { runners, next_page_token, info: Some(info) })
     }
 
     pub(crate) async fn watch_runners(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: WatchRunnersRequest,
     ) -> Result<Answers<WatchRunnersResponse>, ApiError> {
         let filter = runner::filter_of(request.filter)?;
         self.confirmed().await?;
-        Ok(watch::start(self, &filter)?)
+        Ok(watch::start(self, who, &filter, request.ended_after_unix_ms)?)
     }
 
     pub(crate) async fn get_runner(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: GetRunnerRequest,
     ) -> Result<GetRunnerResponse, ApiError> {
         let info = self.fresh(request.read).await?;
         let found = self.raft.read(|state| {
-            query::resolve_runner(state, &request.runner)
-                .map(|record| (record.id, runner::to_proto(record, state)))
+            who.runner(state, &request.runner).map(|record| (record.id, runner::to_proto(record, state)))
         });
-        let (id, runner) = found?;
+        let (id, mut runner) = found?;
+        self.raft.read(|state| who.redact(state, [&mut runner]));
         let newest_first = self.raft.runner_events(id, EVENTS_SHOWN)?;
         let mut events: Vec<_> = newest_first.iter().rev().map(event::to_proto).collect();
         self.raft.read(|state| event::name_runners(&mut events, state));
@@ -109,15 +132,16 @@ impl Api {
 
     pub(crate) async fn explain_runner(
         &self,
-        _: Authorized<Read>,
+        who: Authorized<Read>,
         request: ExplainRunnerRequest,
     ) -> Result<ExplainRunnerResponse, ApiError> {
         self.confirmed().await?;
-        let explained = self.raft.read(|state| {
-            query::resolve_runner(state, &request.runner)
+        let mut explained = self.raft.read(|state| {
+            who.runner(state, &request.runner)
                 .map(|record| explain::to_proto(record, state, self.clock.now()))
-        });
-        Ok(explained?)
+        })?;
+        self.raft.read(|state| who.redact(state, &mut explained.runner));
+        Ok(explained)
     }
 
     pub(crate) async fn kill_runners(
@@ -140,7 +164,7 @@ impl Api {
 
     pub(crate) async fn adopt_runner(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Maintain>,
         mut request: AdoptRunnerRequest,
     ) -> Result<AdoptRunnerResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
@@ -149,7 +173,7 @@ impl Api {
 
     pub(crate) async fn declare_runner_dead(
         &self,
-        who: Authorized<Administer>,
+        who: Authorized<Manage>,
         DeclareRunnerDeadRequest { request_id, runner, seen }: DeclareRunnerDeadRequest,
     ) -> Result<DeclareRunnerDeadResponse, ApiError> {
         let seen = seen.map(id::epoch_of);
@@ -175,12 +199,10 @@ impl Page {
         })
     }
 
-    fn read(&self, state: &State) -> Result<(Vec<Runner>, String), Rejected> {
-        // One more than the page tells whether there is a next one.
-        let mut records = self.filter.resolve(state)?.page(state, self.after, self.size + 1);
-        let more = records.len() > self.size;
-        records.truncate(self.size);
-        let next = records.last().filter(|_| more).map(|record| record.id.to_string()).unwrap_or_default();
-        Ok((records.into_iter().map(|record| runner::to_proto(record, state)).collect(), next))
+    fn read(&self, state: &State, who: &Authorized<Read>) -> Result<(Vec<Runner>, String), Rejected> {
+        let filter = self.filter.resolve(state)?.seen_with(state, who.roles(state))?;
+        let (mut runners, last) = runner::page(&filter, state, self.after, self.size);
+        who.redact(state, &mut runners);
+        Ok((runners, last.map(|id| id.to_string()).unwrap_or_default()))
     }
 }

@@ -33,8 +33,12 @@ impl Api {
     ) -> Result<ListSecretsResponse, ApiError> {
         self.fresh(None).await?;
         let only: Option<ProjectName> = id::parse_optional("project", &request.project)?;
+        if only.is_some() {
+            self.raft.read(|state| who.require(state, only.as_ref()))?;
+        }
         let secrets = self.raft.read(|state| {
-            let holders = std::iter::once(None).chain(state.projects().map(|project| Some(&project.name)));
+            let projects = state.projects().map(|project| Some(&project.name));
+            let holders = std::iter::once(None).chain(projects.filter(|project| who.may(state, *project)));
             let wanted = holders.filter(|project| only.is_none() || *project == only.as_ref());
             let shown = wanted.flat_map(|project| {
                 state.secrets_of(secret::holder(who.actor(), project)).map(move |secret| Secret {

@@ -37,7 +37,7 @@ fn has_just_ended(row: &SessionRecord, state: &State) -> bool {
 impl Api {
     pub(crate) async fn list_sessions(
         &self,
-        _: Authorized<Operate>,
+        who: Authorized<Operate>,
         request: ListSessionsRequest,
     ) -> Result<ListSessionsResponse, ApiError> {
         self.fresh(None).await?;
@@ -52,6 +52,7 @@ impl Api {
             )
             .into());
         }
+        self.require_named(&who, &request.project)?;
         self.await_ends(|state| state.sessions().any(|row| has_just_ended(row, state))).await;
         let mut response = ListSessionsResponse::default();
         let (mut candidates, more_found) = self.candidates(&request).await?;
@@ -66,7 +67,10 @@ impl Api {
             if row.is_none() {
                 (row, found) = (self.sessions.found(id).await?, found + 1);
             }
-            let Some(row) = row.filter(|row| !row.deleted) else { continue };
+            let is_shown = |row: &SessionRecord| {
+                !row.deleted && self.raft.read(|state| who.may(state, Some(&row.project)))
+            };
+            let Some(row) = row.filter(is_shown) else { continue };
             let session = Session { excerpt, ..self.raft.read(|state| to_proto(&row, state)) };
             if (request.project.is_empty() || request.project == session.project)
                 && (request.states.is_empty() || request.states.contains(&session.state))
@@ -113,7 +117,7 @@ impl Api {
 
     pub(crate) async fn get_session(
         &self,
-        _: Authorized<Operate>,
+        who: Authorized<Operate>,
         request: GetSessionRequest,
     ) -> Result<GetSessionResponse, ApiError> {
         self.fresh(None).await?;
@@ -125,6 +129,7 @@ impl Api {
             }
             known => known?,
         };
+        self.raft.read(|state| who.require(state, Some(&row.project)))?;
         Ok(GetSessionResponse { session: Some(self.raft.read(|state| to_proto(&row, state))) })
     }
 
@@ -193,14 +198,15 @@ impl Api {
         .await
     }
 
-    /// People read everything, and write what a session begins with.
+    /// People read everything of their projects, and write what a session begins with.
     pub(crate) async fn use_store(
         &self,
-        _: Authorized<Operate>,
+        who: Authorized<Operate>,
         request: StoreRequest,
     ) -> Result<StoreResponse, ApiError> {
         self.serves()?;
         let key = request.key.clone().unwrap_or_default();
+        self.require_scope(&who, &key.scope, matches!(request.verb, Some(Verb::Read(_)))).await?;
         let is_new = |id| self.raft.read(|state| state.session(id).is_none());
         let is_shared =
             [names::PACK, names::HISTORY, names::HOME].iter().any(|kind| key.file.starts_with(kind));
@@ -216,6 +222,32 @@ impl Api {
             _ => {}
         }
         self.sessions.call(request).await
+    }
+
+    /// Refuses a part of the store that belongs to another project.
+    pub(super) async fn require_scope(
+        &self,
+        who: &Authorized<Operate>,
+        scope: &str,
+        reads: bool,
+    ) -> Result<(), ApiError> {
+        // The name of a seed is random, and only developers of its project are shown it.
+        if scope.starts_with(names::SEED) || self.raft.read(|state| who.may(state, None)) {
+            return Ok(());
+        }
+        self.confirmed().await?;
+        let mut project = scope.strip_prefix(names::PROJECT).and_then(|name| name.parse().ok());
+        if let Ok(id) = scope.parse() {
+            project = self.raft.read(|state| state.session(id).map(|row| row.project.clone()));
+            if project.is_none() {
+                project = self.sessions.found(id).await?.map(|row| row.project);
+            }
+            // A session that is being imported has no project yet.
+            if project.is_none() && !reads {
+                return Ok(());
+            }
+        }
+        Ok(self.raft.read(|state| who.require(state, project.as_ref()))?)
     }
 
     pub(super) fn if_finalized(&self, command: Command) -> Result<Command, Rejected> {

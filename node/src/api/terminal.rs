@@ -16,6 +16,7 @@ use tokio_stream::{Stream, StreamExt};
 
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
+use crate::api::terminal_audit::TerminalAudit;
 use crate::api::{Answers, Api, STREAM_QUEUE};
 use crate::convert::{explain, id, runner, session};
 use crate::link::relay::{self, RelayError};
@@ -52,14 +53,17 @@ impl Api {
     ) -> Result<Answers<AttachResponse>, ApiError> {
         let open = first_open(&mut requests).await?;
         let of_session = self.raft.read(|state| check_not_left(state, &open))?;
-        let target = self.target(&open.runner, open.epoch, Wait::Started).await?;
+        let target = self.target(&who, &open.runner, open.epoch, Wait::Started).await?;
+        let audit = TerminalAudit::new(self, who.actor(), target.runner.parse().ok());
+        let how = if open.steal { "steal" } else { "attach" };
         let viewer = who.actor().to_string();
         let header =
             v1::AttachStream { runner: target.runner, epoch: Some(target.epoch), open: Some(open), viewer };
         let opened =
             target.way.open(target.host, who.actor(), stream_header::Request::Attach(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let work = relay::both_ways(requests, opened, out.clone(), attached);
+        let show = move |reply| attached(reply).inspect(|response| audit.watch(response, how));
+        let work = relay::both_ways(requests, opened, out.clone(), show);
         self.serve_viewer(target.host, target.connection, of_session, out, work);
         Ok(ReceiverStream::new(stream))
     }
@@ -78,18 +82,22 @@ impl Api {
         };
         self.confirmed().await?;
         let id = session::id_of(&open.session_id)?;
+        self.raft.read(|state| who.require(state, state.session(id).map(|row| &row.project)))?;
         let runs = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
         let found = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
             let env = runs.then(|| runner::environment(state, who.actor(), &row.project, &row.spec));
-            Some((row.joint?.host, env.unwrap_or_default()))
+            Some((row.joint?.host, row.runner, env.unwrap_or_default()))
         });
-        let (host, env) = found.ok_or_else(|| {
+        let (host, runner, env) = found.ok_or_else(|| {
             Rejected::new(Code::RunnerEnded, "the session is on no host", format!("stratavore resume {id}"))
         })?;
         let (way, connection) = self.way_to(host).ok_or_else(|| self.disconnected(host))?;
         let header = stream_header::Request::Tunnel(v1::TunnelStream { open: Some(open), env });
         let opened = way.open(host, who.actor(), header).await?;
+        if runs {
+            TerminalAudit::new(self, who.actor(), runner).record("exec");
+        }
         let typed = requests.map_while(|request| match request.message? {
             Message::Input(input) => Some(input),
             Message::Open(_) => None,
@@ -111,7 +119,7 @@ impl Api {
         read: ReadLogsRequest,
     ) -> Result<Answers<ReadLogsResponse>, ApiError> {
         let wait = if read.follow { Wait::Started } else { Wait::Placed };
-        let target = self.target(&read.runner, read.epoch, wait).await?;
+        let target = self.target(&who, &read.runner, read.epoch, wait).await?;
         let header = v1::LogStream { runner: target.runner, epoch: Some(target.epoch), read: Some(read) };
         let opened = target.way.open(target.host, who.actor(), stream_header::Request::Logs(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
@@ -125,7 +133,7 @@ impl Api {
         who: Authorized<Operate>,
         request: GetScreenRequest,
     ) -> Result<GetScreenResponse, ApiError> {
-        let target = self.target(&request.runner, None, Wait::Started).await?;
+        let target = self.target(&who, &request.runner, None, Wait::Started).await?;
         let header = v1::ScreenStream { runner: target.runner, epoch: Some(target.epoch) };
         match ask(&target.way, target.host, who.actor(), stream_header::Request::Screen(header)).await? {
             host_stream_reply::Reply::Screen(screen) => Ok(screen),
@@ -139,7 +147,13 @@ impl Api {
         request: SendInputRequest,
     ) -> Result<SendInputResponse, ApiError> {
         bounded_input(&request)?;
-        let target = self.target(&request.runner, None, Wait::Started).await?;
+        let target = self.target(&who, &request.runner, None, Wait::Started).await?;
+        // Empty input only asks how much has arrived.
+        let audit = TerminalAudit::new(
+            self,
+            who.actor(),
+            target.runner.parse().ok().filter(|_| !request.data.is_empty()),
+        );
         let header = v1::InputStream {
             runner: target.runner,
             epoch: Some(target.epoch),
@@ -148,7 +162,12 @@ impl Api {
             viewer: who.actor().to_string(),
             request_id: request.request_id,
         };
-        match ask(&target.way, target.host, who.actor(), stream_header::Request::Input(header)).await? {
+        let (up, down) =
+            target.way.open(target.host, who.actor(), stream_header::Request::Input(header)).await?;
+        // Not after the answer, which a caller need not wait for.
+        audit.record("send");
+        up.finish();
+        match down.one().await? {
             host_stream_reply::Reply::Input(response) => Ok(response),
             _ => Err(RelayError::Confused.into()),
         }
@@ -224,14 +243,20 @@ enum Look {
 
 impl Api {
     /// The runner's host and connection, waiting for a start that is under way.
-    async fn target(&self, runner: &str, epoch: Option<v1::Epoch>, wait: Wait) -> Result<Target, ApiError> {
+    async fn target(
+        &self,
+        who: &Authorized<Operate>,
+        runner: &str,
+        epoch: Option<v1::Epoch>,
+        wait: Wait,
+    ) -> Result<Target, ApiError> {
         self.confirmed().await?;
         let epoch = epoch.map(id::epoch_of);
         let mut applied = self.raft.applied();
         let waiting = async {
             loop {
                 applied.mark_unchanged();
-                match self.raft.read(|state| look(state, runner, epoch, wait))? {
+                match self.raft.read(|state| look(who.runner(state, runner)?, epoch, wait))? {
                     Look::Ready { runner, epoch, host } => return Ok((runner, epoch, host)),
                     Look::NotYet => {}
                 }
@@ -300,8 +325,7 @@ impl Api {
     }
 }
 
-fn look(state: &State, runner: &str, epoch: Option<Epoch>, wait: Wait) -> Result<Look, ApiError> {
-    let record = query::resolve_runner(state, runner)?;
+fn look(record: &RunnerRecord, epoch: Option<Epoch>, wait: Wait) -> Result<Look, ApiError> {
     let id = record.id.to_string();
     let before = record.retry.as_ref().and_then(|retry| retry.last.as_ref());
     if let Some(start) = record.earlier.iter().chain(before).find(|start| Some(start.epoch) == epoch) {
@@ -376,6 +400,7 @@ impl From<RelayError> for ApiError {
             "driver_taken" => (Code::DriverTaken, "watch with --observe, or take over with --steal"),
             "ended" => (Code::RunnerEnded, "read its output with `stratavore logs`"),
             "not_allowed" => (Code::NotAllowed, "ask for a user that is not removed"),
+            "too_many" => (Code::TooMany, "close some `logs -f`, attaches or forwards to that host"),
             "session" => (Code::HostRefused, "look at `stratavore sessions show`"),
             "no_terminal" => (Code::NoTerminal, "read its output with `stratavore logs`"),
             _ => return Self::HostUnavailable { message },

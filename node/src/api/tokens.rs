@@ -3,16 +3,17 @@
 use std::time::{Duration, Instant};
 
 use stratavore_certs::SpkiHash;
+use stratavore_model::role::{Roles, UserRole};
 use stratavore_model::{Code, Millis, Rejected, Reply, State};
 use stratavore_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, ListTokensRequest, ListTokensResponse, RevokeTokenRequest,
-    RevokeTokenResponse, TokenInfo,
+    RevokeTokenResponse, Role, TokenInfo,
 };
 
 use crate::api::Api;
 use crate::api::caller::{Administer, Authorized};
 use crate::api::error::ApiError;
-use crate::convert::{command, id, token};
+use crate::convert::{command, id, token, user};
 use crate::identity::join::has_changed_ca;
 
 fn shown(state: &State, reply: &Reply) -> Option<TokenInfo> {
@@ -74,6 +75,13 @@ impl Api {
     ) -> Result<CreateTokenResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
         self.ca_settles().await;
+        if request.roles.is_some() {
+            self.check_finalized("a role").await?;
+        } else if request.role() == Role::User
+            && self.raft.read(|state| state.cluster().is_none_or(|cluster| cluster.began_with_roles))
+        {
+            request.roles = Some(user::roles_to_proto(&Roles::everywhere(UserRole::Developer)));
+        }
         if !request.pins_answer && self.raft.read(has_changed_ca) {
             return Err(too_old().into());
         }

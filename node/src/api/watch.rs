@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use stratavore_model::query::{ResolvedFilter, RunnerFilter};
-use stratavore_model::{Rejected, RunnerId, State};
+use stratavore_model::{Millis, Rejected, RunnerId, State};
 use stratavore_proto::v1::WatchRunnersResponse;
 use stratavore_raft::{AppliedBatch, Handle};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{broadcast, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::api::caller::{Authorized, Read};
 use crate::api::error::ApiError;
 use crate::api::{Answers, Api, STREAM_QUEUE};
 use crate::convert::runner;
@@ -27,20 +28,30 @@ type Item = Result<WatchRunnersResponse, ApiError>;
 ///
 /// # Errors
 /// As [`RunnerFilter::resolve`].
-pub(super) fn start(api: &Api, filter: &RunnerFilter) -> Result<Answers<WatchRunnersResponse>, Rejected> {
+pub(super) fn start(
+    api: &Api,
+    who: Authorized<Read>,
+    filter: &RunnerFilter,
+    ended_after: u64,
+) -> Result<Answers<WatchRunnersResponse>, Rejected> {
     let raft = api.raft.clone();
-    let filter = raft.read(|state| filter.resolve(state))?;
+    let filter = raft.read(|state| filter.resolve(state)?.seen_with(state, who.roles(state)))?;
     let (out, stream) = mpsc::channel(STREAM_QUEUE);
     // Subscribed before the first read, so that no change falls between.
-    let watch = Watch { changes: raft.changes(), raft, filter, shown: BTreeSet::new(), out: out.clone() };
+    let changes = raft.changes();
+    let ended_after = (ended_after > 0).then(|| Millis(ended_after).min(raft.read(State::now)));
+    let watch = Watch { who, changes, raft, ended_after, filter, shown: BTreeSet::new(), out: out.clone() };
     api.fill(TaskKind::Subscription, out, watch.run());
     Ok(ReceiverStream::new(stream))
 }
 
 struct Watch {
+    who: Authorized<Read>,
     raft: Handle,
     changes: broadcast::Receiver<std::sync::Arc<AppliedBatch>>,
     filter: ResolvedFilter,
+    /// What had ended by then is not part of the whole state.
+    ended_after: Option<Millis>,
     /// What the watcher was shown and not told to forget.
     shown: BTreeSet<RunnerId>,
     out: mpsc::Sender<Item>,
@@ -89,29 +100,24 @@ impl Watch {
     /// The whole state, in pages; `None` when the watcher is gone.
     async fn everything(&mut self) -> Option<()> {
         let before = std::mem::take(&mut self.shown);
-        let mut after = None;
+        let (filter, mut after) = (self.filter.ended_after(self.ended_after), None);
         loop {
-            let (page, index) = self.page(after);
-            let last = page.runners.len() < PAGE;
-            after = page.runners.last().and_then(|runner| runner.id.parse().ok());
-            self.shown.extend(page.runners.iter().filter_map(|runner| runner.id.parse::<RunnerId>().ok()));
-            let mut message = WatchRunnersResponse { applied_index: index, snapshot_end: last, ..page };
+            let (applied_index, (runners, more)) =
+                self.raft.read_at(|state| runner::page(&filter, state, after, PAGE));
+            let last = more.is_none();
+            after = more;
+            self.shown.extend(runners.iter().filter_map(|runner| runner.id.parse::<RunnerId>().ok()));
+            let mut message =
+                WatchRunnersResponse { runners, applied_index, snapshot_end: last, ..Default::default() };
             if last {
+                message.ended_after_unix_ms = self.ended_after.map_or(0, |time| time.0);
                 message.removed = before.difference(&self.shown).map(ToString::to_string).collect();
             }
-            self.out.send(Ok(message)).await.ok()?;
+            self.send(message).await?;
             if last {
                 return Some(());
             }
         }
-    }
-
-    fn page(&self, after: Option<RunnerId>) -> (WatchRunnersResponse, u64) {
-        let (index, runners) = self.raft.read_at(|state| {
-            let records = self.filter.page(state, after, PAGE);
-            records.into_iter().map(|record| runner::to_proto(record, state)).collect()
-        });
-        (WatchRunnersResponse { runners, ..Default::default() }, index)
     }
 
     async fn changed(&mut self, applied_index: u64, touched: &BTreeSet<RunnerId>) -> Option<()> {
@@ -120,7 +126,12 @@ impl Watch {
         if runners.is_empty() && removed.is_empty() {
             return Some(());
         }
-        let message = WatchRunnersResponse { runners, removed, applied_index, snapshot_end: false };
+        let message = WatchRunnersResponse { runners, removed, applied_index, ..Default::default() };
+        self.send(message).await
+    }
+
+    async fn send(&self, mut message: WatchRunnersResponse) -> Option<()> {
+        self.raft.read(|state| self.who.redact(state, &mut message.runners));
         self.out.send(Ok(message)).await.ok()
     }
 
@@ -135,14 +146,14 @@ impl Watch {
             match state.runner(*id) {
                 Some(record) if self.filter.matches(record) => {
                     self.shown.insert(*id);
-                    runners.push(runner::to_proto(record, state));
+                    runners.push(record);
                 }
-                Some(record) if self.shown.contains(id) => runners.push(runner::to_proto(record, state)),
+                Some(record) if self.shown.contains(id) => runners.push(record),
                 Some(_) => {}
                 None if self.shown.remove(id) => removed.push(id.to_string()),
                 None => {}
             }
         }
-        (runners, removed)
+        (runner::many(runners, state), removed)
     }
 }

@@ -53,6 +53,11 @@ impl Default for Daemon {
 impl Daemon {
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let mut problems = self.ports_in_conflict();
+        if let Some(listen) = self.listen.as_ref().filter(|listen| !is_host(listen)) {
+            let message =
+                format!("{listen:?} is no address or host name; write it without a port, like 0.0.0.0");
+            problems.push(Problem::new("daemon.listen", message));
+        }
         let intervals = [
             ("daemon.heartbeat_interval_seconds", self.heartbeat_interval_seconds),
             ("daemon.reconcile_interval_seconds", self.reconcile_interval_seconds),
@@ -85,4 +90,12 @@ impl Daemon {
         }
         problems
     }
+}
+
+fn is_host(text: &str) -> bool {
+    let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    let is_dotted_number =
+        text.contains('.') && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let without_zone = text.split('%').next().unwrap_or_default();
+    without_zone.parse::<std::net::IpAddr>().is_ok() || (is_name && !is_dotted_number && !text.is_empty())
 }

@@ -11,9 +11,12 @@ pub mod raft;
 pub mod secret;
 pub mod sessions;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
+use stratavore_settings::agent::AgentConfig;
 use stratavore_settings::log::LogOptions;
-use stratavore_settings::{Loaded, Sources};
+use stratavore_settings::{Loaded, Sources, chain};
 
 pub use daemon::Daemon;
 pub use database::Database;
@@ -75,28 +78,29 @@ impl Config {
     /// # Errors
     /// [`Code::Usage`] with every problem, or with file, line and column of what cannot be read.
     pub fn load(sources: Sources) -> Result<Loaded<Self>, Failure> {
-        let invalid = |what: &str, next| Failure::saying(Code::Usage, format!("{INVALID}: {what}"), next);
-        let loaded: Loaded<Self> = stratavore_settings::load(sources).map_err(|error| {
-            let text = stratavore_settings::chain(&error);
-            let later = LATER_SECTIONS.iter().any(|section| text.contains(&format!("`{section}`")));
-            invalid(&text, if later { LATER_HINT } else { CHECK_HINT })
-        })?;
+        let loaded: Loaded<Self> =
+            stratavore_settings::load(sources).map_err(|error| invalid(&chain(&error)))?;
         let problems = loaded.value.validate();
         if problems.is_empty() {
             return Ok(loaded);
         }
         let lines: Vec<String> = problems.iter().map(|p| format!("{}: {}", p.key, p.message)).collect();
-        Err(invalid(&lines.join("; "), CHECK_HINT))
+        Err(invalid(&lines.join("; ")))
     }
 }
 
-const INVALID: &str = "the configuration is not valid";
+/// Checks the sections of the agent, which a node passes over. Returns their warnings.
+///
+/// # Errors
+/// As [`Config::load`].
+pub(crate) fn check_agent(sources: Sources) -> Result<BTreeSet<String>, Failure> {
+    let loaded = stratavore_settings::load::<AgentConfig>(Sources { flags: Vec::new(), ..sources });
+    loaded.map(|loaded| loaded.warnings).map_err(|error| invalid(&chain(&error)))
+}
 
-/// Sections of the seeds whose parts come with later releases.
-const LATER_SECTIONS: [&str; 2] = ["docker", "security"];
-
-const LATER_HINT: &str =
-    "remove this section: nothing of this release reads it, so it is refused instead of ignored";
+fn invalid(cause: &str) -> Failure {
+    Failure::new(Code::Usage, "the configuration is not valid", cause, CHECK_HINT)
+}
 
 const CHECK_HINT: &str = "correct it and check with `stratavored --config-check`; `stratavored config show --source` says where each value comes from";
 

@@ -4,10 +4,10 @@ use stratavore_model::command::{
     AdoptRunner, CordonHost, CreateProject, CreateToken, Joiner, Kill, LAUNCH_COUNT_MAX, LabelHost, Launch,
     RedeemToken, RemoveHost, Restart, RevokeToken, Selector, SetQuota,
 };
-use stratavore_model::{Command, HostId, NodeAddresses, Rejected, RunnerId};
+use stratavore_model::{Command, HostId, NodeAddresses, Rejected, RunnerId, RunnerName};
 use stratavore_proto::v1;
 
-use crate::convert::{id, runner, token};
+use crate::convert::{id, runner, token, user};
 
 pub fn create_project(request: v1::CreateProjectRequest) -> Result<Command, Rejected> {
     Ok(Command::CreateProject(CreateProject {
@@ -26,6 +26,10 @@ pub fn set_quota(request: &v1::SetQuotaRequest) -> Result<Command, Rejected> {
 
 /// Fills in the runner ids; apply checks that they are free.
 pub fn launch(request: v1::LaunchRunnersRequest) -> Result<Command, Rejected> {
+    launch_of(request).map(Command::Launch)
+}
+
+pub(crate) fn launch_of(request: v1::LaunchRunnersRequest) -> Result<Launch, Rejected> {
     let count = usize::try_from(request.count.max(1)).unwrap_or(usize::MAX);
     if count > LAUNCH_COUNT_MAX {
         return Err(Rejected::bad_argument(
@@ -35,13 +39,22 @@ pub fn launch(request: v1::LaunchRunnersRequest) -> Result<Command, Rejected> {
         ));
     }
     let ids = (0..count).map(|_| id::random().map(RunnerId::from_random)).collect::<Result<_, _>>();
-    Ok(Command::Launch(Launch {
+    Ok(Launch {
         project: id::parse("project", &request.project)?,
         ids: ids.map_err(|error| no_randomness(&error))?,
-        name: id::parse_optional("name", &request.name)?,
+        name: runner_name(&request.name, count)?,
         spec: runner::spec_of(request.spec.unwrap_or_default())?,
         no_queue: request.no_queue,
-    }))
+    })
+}
+
+/// Several runners get numbers behind the name.
+fn runner_name(name: &str, count: usize) -> Result<Option<RunnerName>, Rejected> {
+    if name == "all" && count == 1 {
+        let message = "a runner cannot have the name \"all\": to kill, that word means every runner";
+        return Err(Rejected::bad_argument("name", message, "choose another --name"));
+    }
+    id::parse_optional("name", name)
 }
 
 pub fn kill(request: v1::KillRunnersRequest) -> Result<Command, Rejected> {
@@ -62,7 +75,7 @@ pub fn kill(request: v1::KillRunnersRequest) -> Result<Command, Rejected> {
 
 pub fn adopt(request: v1::AdoptRunnerRequest) -> Result<Command, Rejected> {
     let project = id::parse("project", &request.project)?;
-    let name = id::parse_optional("name", &request.name)?;
+    let name = runner_name(&request.name, 1)?;
     Ok(Command::AdoptRunner(AdoptRunner { runner: request.runner, project, name }))
 }
 
@@ -83,10 +96,18 @@ pub fn remove_host(request: v1::RemoveHostRequest) -> Command {
 }
 
 pub fn create_token(request: v1::CreateTokenRequest) -> Result<Command, Rejected> {
+    if request.roles.is_some() && request.role() != v1::Role::User {
+        return Err(Rejected::bad_argument(
+            "roles",
+            "only people have roles",
+            "use --role user, or leave out --as and --project",
+        ));
+    }
     Ok(Command::CreateToken(CreateToken {
         id: id::parse("token_id", &request.token_id)?,
         role: token::role_of(request.role)?,
         ttl_ms: request.ttl_ms,
+        roles: request.roles.as_ref().map(user::roles_of).transpose()?.map(Into::into),
         labels: request.labels,
         secret_sha256: id::digest("secret_sha256", &request.secret_sha256)?,
     }))

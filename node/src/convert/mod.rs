@@ -13,3 +13,4 @@ pub(crate) mod runner;
 pub(crate) mod session;
 pub(crate) mod spending;
 pub(crate) mod token;
+pub(crate) mod user;

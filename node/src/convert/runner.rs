@@ -1,10 +1,11 @@
 //! Runners: what was asked for, what is known, and what a host needs to start one.
 
-use stratavore_model::query::RunnerFilter;
+use stratavore_model::limits::spec_bytes;
+use stratavore_model::query::{ResolvedFilter, RunnerFilter};
 use stratavore_model::runner::{
     Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec, RunnerState, ShownState,
 };
-use stratavore_model::{Actor, Epoch, LastStart, ProjectName, Rejected, State, secret};
+use stratavore_model::{Actor, Epoch, LastStart, ProjectName, Rejected, RunnerId, State, secret};
 use stratavore_proto::v1;
 
 use crate::convert::{id, session};
@@ -46,6 +47,45 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
         last_start: retry.last.map(|last| start_to_proto(&last, state)),
         earlier_starts: record.earlier.iter().map(|start| start_to_proto(start, state)).collect(),
     }
+}
+
+/// Commands and environments in one page: gRPC clients take 4 MiB unless they are told otherwise.
+const PAGE_BYTES_MAX: usize = 2 << 20;
+
+/// At most `size` runners behind `after`, and the last of them if more follow.
+pub(crate) fn page(
+    filter: &ResolvedFilter,
+    state: &State,
+    after: Option<RunnerId>,
+    size: usize,
+) -> (Vec<v1::Runner>, Option<RunnerId>) {
+    let records = filter.page(state, after, size + 1);
+    let mut bytes = 0;
+    let fitting = records.iter().take(size).take_while(|record| {
+        bytes += spec_bytes(&record.spec);
+        bytes <= PAGE_BYTES_MAX
+    });
+    let (page, rest) = records.split_at(fitting.count());
+    let last = page.last().filter(|_| !rest.is_empty()).map(|record| record.id);
+    (page.iter().map(|record| to_proto(record, state)).collect(), last)
+}
+
+/// For an answer that has no pages: behind its first megabytes, long commands are cut to their program.
+pub(crate) fn many<'a>(
+    records: impl IntoIterator<Item = &'a RunnerRecord>,
+    state: &State,
+) -> Vec<v1::Runner> {
+    let mut bytes = 0;
+    let show = |record: &RunnerRecord| {
+        let (mut shown, own) = (to_proto(record, state), spec_bytes(&record.spec));
+        bytes += own;
+        if let Some(spec) = shown.spec.as_mut().filter(|_| bytes > 16 * PAGE_BYTES_MAX && own > 1024) {
+            spec.command = spec.command.iter().take(1).cloned().chain(["…".into()]).collect();
+            spec.env = Vec::new();
+        }
+        shown
+    };
+    records.into_iter().map(show).collect()
 }
 
 fn start_to_proto(start: &LastStart, state: &State) -> v1::LastStart {
@@ -134,6 +174,10 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         tty: spec.tty,
         rows: spec.rows,
         cols: spec.cols,
+        no_stdin: spec.no_stdin,
+        priority: spec.priority,
+        together: spec.together,
+        max_runtime_ms: spec.max_runtime_ms,
         session: spec.session.as_deref().map(session::spec_to_proto),
         slots: spec.slots,
         cpu_milli: spec.cpu_milli,
@@ -177,6 +221,10 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
         tty: message.tty,
         rows: message.rows,
         cols: message.cols,
+        no_stdin: message.no_stdin,
+        priority: message.priority,
+        together: message.together,
+        max_runtime_ms: message.max_runtime_ms,
         session: message.session.map(session::spec_of).transpose()?,
         slots: message.slots,
         cpu_milli: message.cpu_milli,
@@ -230,6 +278,7 @@ pub(crate) fn start(
         tty: record.spec.tty,
         rows: record.spec.rows,
         cols: record.spec.cols,
+        no_stdin: record.spec.no_stdin,
         cpu_milli: record.spec.cpu_milli,
         memory_bytes: record.spec.memory_bytes,
         project: record.project.to_string(),
@@ -252,6 +301,7 @@ fn exit_to_proto(exit: &Exit) -> v1::Exit {
         system_cpu_ms: exit.system_cpu_ms,
         max_rss_bytes: exit.max_rss_bytes,
         leftovers: exit.leftovers.clone(),
+        detail: exit.detail.clone(),
     }
 }
 
@@ -266,6 +316,7 @@ pub(crate) fn exit_of(message: v1::Exit) -> Exit {
         system_cpu_ms: message.system_cpu_ms,
         max_rss_bytes: message.max_rss_bytes,
         leftovers: message.leftovers,
+        detail: message.detail,
     }
 }
 
@@ -312,6 +363,10 @@ mod tests {
             hold_ms: 5,
             restart: v1::RestartPolicy::Always as i32,
             session: None,
+            no_stdin: false,
+            priority: 0,
+            together: false,
+            max_runtime_ms: 0,
         };
         assert_eq!(spec_to_proto(&spec_of(message.clone()).unwrap()), message);
         assert!(spec_of(v1::RunnerSpec { restart: 77, ..message }).is_err());

@@ -1,11 +1,12 @@
 //! Join tokens (never their secrets).
 
 use stratavore_model::identity::Role;
+use stratavore_model::role::ADMIN;
 use stratavore_model::token::{TokenRecord, TokenState};
 use stratavore_model::{Millis, Rejected};
 use stratavore_proto::v1;
 
-use crate::convert::id;
+use crate::convert::{id, user};
 
 pub(crate) fn to_proto(record: &TokenRecord, now: Millis) -> v1::TokenInfo {
     v1::TokenInfo {
@@ -20,6 +21,8 @@ pub(crate) fn to_proto(record: &TokenRecord, now: Millis) -> v1::TokenInfo {
             TokenState::Unused | TokenState::Revoked { .. } => String::new(),
         },
         labels: record.labels.clone(),
+        roles: (record.role == Role::User)
+            .then(|| user::roles_to_proto(record.roles.as_deref().unwrap_or(&ADMIN))),
     }
 }
 

@@ -40,21 +40,21 @@ macro_rules! services {
         $(#[tonic::async_trait]
         impl v1::$module::$service for Grpc {
             $(async fn $method(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                let who = caller(request.extensions())?.authorized(stringify!($method))?;
+                let who = self.0.authorize(caller(request.extensions())?, stringify!($method)).await?;
                 Ok(Response::new(self.0.$method(who, request.into_inner()).await?))
             })*
 
             $(type $stream = Statuses<v1::$item>;
 
             async fn $many(&self, request: Request<v1::$asked>) -> Result<Response<Self::$stream>, Status> {
-                let who = caller(request.extensions())?.authorized(stringify!($many))?;
+                let who = self.0.authorize(caller(request.extensions())?, stringify!($many)).await?;
                 Ok(Response::new(Statuses(self.0.$many(who, request.into_inner()).await?)))
             })*
 
             $(type $duplex = Statuses<v1::$down>;
 
             async fn $both(&self, request: Request<Streaming<v1::$up>>) -> Result<Response<Self::$duplex>, Status> {
-                let who = caller(request.extensions())?.authorized(stringify!($both))?;
+                let who = self.0.authorize(caller(request.extensions())?, stringify!($both)).await?;
                 // A client that is cut off says no more.
                 let requests = request.into_inner().map_while(Result::ok);
                 Ok(Response::new(Statuses(self.0.$both(who, requests).await?)))

@@ -17,7 +17,7 @@ impl Month {
     /// The month in which `at` lies; the last one that Postgres takes for later times.
     pub(crate) fn of(at: Millis) -> Self {
         let time = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        let day = time.map_or(Date::MAX, |time| time.to_zoned(TimeZone::UTC).date());
+        let day = time.map_or(Date::MAX, |time| time.to_zoned_datetime(TimeZone::UTC).date());
         Self { year: day.year(), month: day.month() }
     }
 

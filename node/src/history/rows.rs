@@ -185,6 +185,8 @@ mod tests {
             created_at: Millis(3),
             names_given: 0,
             agent: String::new(),
+            weight: 0,
+            served_at: Millis(0),
         })
     }
 

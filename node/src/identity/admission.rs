@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt;
 use rustls_pki_types::CertificateDer;
 use stratavore_certs::tls::{Admission, Verdict};
 use stratavore_certs::{Identity, SpkiHash};
@@ -22,6 +23,9 @@ use crate::listen::bounds::CONNECTIONS_MAX;
 
 /// Removal is checked at most this often under load, which stays well within the two seconds that P18 allows.
 const SWEEP_PAUSE: Duration = Duration::from_millis(200);
+
+/// People may remove or demote themselves, and should hear that it has worked.
+const LAST_ANSWER: Duration = Duration::from_millis(500);
 
 /// Agents and API clients of one node together.
 const PLACES_MAX: usize = CONNECTIONS_MAX + crate::link::LINKS_MAX;
@@ -229,14 +233,23 @@ impl Connections {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Closes those whose identity or key is no longer admitted.
-    fn sweep(&self, registry: &Registry) {
+    /// Closes those whose identity or key is no longer admitted, and those of people who have lost a role: their streams
+    /// are authorized anew when they come back.
+    fn sweep(&self, registry: &Registry, is_demoted: impl Fn(&Actor) -> bool) {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         for connection in open.values() {
             let Some(peer) = &connection.peer else { continue };
-            if registry.judge_open(peer) != Verdict::Admit && !connection.token.is_cancelled() {
-                tracing::info!(peer = %peer.actor, "no longer admitted, its connection is closed");
-                connection.token.cancel();
+            if connection.token.is_cancelled()
+                || (registry.judge_open(peer) == Verdict::Admit && !is_demoted(&peer.actor))
+            {
+                continue;
+            }
+            tracing::info!(peer = %peer.actor, "no longer admitted as before, its connection is closed");
+            let token = connection.token.clone();
+            if matches!(peer.actor, Actor::User(_)) {
+                tokio::spawn(tokio::time::sleep(LAST_ANSWER).map(move |()| token.cancel()));
+            } else {
+                token.cancel();
             }
         }
     }
@@ -249,9 +262,16 @@ impl Connections {
         stop: CancellationToken,
     ) -> Result<(), Infallible> {
         let mut applied = raft.applied();
+        let demotions = |state: &State| -> BTreeMap<_, _> {
+            let demoted = state.users().filter(|user| user.demotions > 0);
+            demoted.map(|user| (Actor::User(user.name.clone()), user.demotions)).collect()
+        };
+        let mut before = raft.read(demotions);
         drop(raft);
         loop {
-            self.sweep(&registry);
+            let now = registry.raft().map(|raft| raft.read(demotions)).unwrap_or_default();
+            self.sweep(&registry, |actor| now.get(actor) != before.get(actor));
+            before = now;
             let changed = async {
                 tokio::time::sleep(SWEEP_PAUSE).await;
                 applied.changed().await

@@ -11,6 +11,7 @@ mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod outlook;
 pub(crate) mod placement;
+mod schedules;
 pub(crate) mod timers;
 pub(crate) mod trimming;
 
@@ -141,6 +142,7 @@ impl Leader {
             TaskKind::LeaderLoop,
             Membership::new(term.clone(), self.node).run(stop.clone()),
         );
+        tasks.spawn_infallible(TaskKind::LeaderLoop, schedules::run(term.clone(), stop.clone()));
         self.history.start(&self.raft, &tasks);
         tasks.spawn_infallible(TaskKind::LeaderLoop, Liveness::new(term, self.renewals.clone()).run(stop));
         tasks

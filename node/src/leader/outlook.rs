@@ -86,6 +86,7 @@ mod tests {
                 former_cas: vec![],
                 ca_lost_at: 0,
                 has_store: false,
+                began_with_roles: false,
             }))])
         };
         let second = Duration::from_secs(1);

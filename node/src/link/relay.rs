@@ -42,7 +42,10 @@ impl From<FrameError> for RelayError {
 pub(crate) enum Replies {
     Host(FrameReader<quinn::RecvStream>),
     /// By way of the node that is its gateway.
-    Peer(Streaming<HostStreamResponse>),
+    Peer {
+        responses: Streaming<HostStreamResponse>,
+        _room: std::sync::Arc<tonic::transport::Channel>,
+    },
 }
 
 impl Replies {
@@ -53,7 +56,7 @@ impl Replies {
     pub(crate) async fn next(&mut self) -> Result<Option<host_stream_reply::Reply>, RelayError> {
         let reply = match self {
             Self::Host(reader) => reader.next::<HostStreamReply>().await?,
-            Self::Peer(responses) => match responses.message().await {
+            Self::Peer { responses, .. } => match responses.message().await {
                 Ok(response) => response.and_then(|response| response.reply),
                 Err(status) => return Err(RelayError::Broken(status.message().to_owned())),
             },

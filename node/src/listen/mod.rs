@@ -71,6 +71,15 @@ fn enlarge(socket: &UdpSocket) {
         sockopt::set_socket_recv_buffer_size(fd, UDP_BUFFER_BYTES).ok();
     }
     sockopt::set_socket_send_buffer_size(fd, UDP_BUFFER_BYTES).ok();
+    // The kernel reports twice what it has granted.
+    let bytes = sockopt::socket_recv_buffer_size(fd).map_or(0, |bytes| bytes / 2);
+    if bytes < UDP_BUFFER_BYTES {
+        tracing::warn!(
+            "the UDP receive buffer has {} KiB, so thousands of agents that connect at once will be slow; \
+         for so many: sysctl net.core.rmem_max={UDP_BUFFER_BYTES}",
+            bytes / 1024
+        );
+    }
 }
 
 fn refused(port: Port, protocol: &str, at: SocketAddr, error: &std::io::Error) -> Failure {
@@ -90,7 +99,7 @@ fn refused(port: Port, protocol: &str, at: SocketAddr, error: &std::io::Error) -
     }
 }
 
-/// The first address of `host`, as soon as it resolves and this machine has that address.
+/// An address of `host`, as soon as this machine has one; loopback only if it has no other.
 ///
 /// # Errors
 /// [`Code::Generic`] when it does not come within a minute: another start may find it.
@@ -121,19 +130,18 @@ async fn look_for(host: &str) -> Result<IpAddr, Failure> {
         let next = "give an address of this machine, or a name of one, with daemon.listen or --advertise";
         Failure::saying(Code::Generic, message, next)
     };
-    let resolved = lookup_host((host, 0)).await.map(|mut found| found.next());
-    let address = match resolved {
-        Ok(Some(address)) => address,
-        Ok(None) => return Err(missing(format!("cannot resolve the address {host:?}: no address"))),
-        Err(error) => return Err(missing(format!("cannot resolve the address {host:?}: {error}"))),
-    };
+    let resolved = lookup_host((host, 0)).await;
+    let mut found: Vec<_> =
+        resolved.map_err(|error| missing(format!("cannot resolve the address {host:?}: {error}")))?.collect();
+    found.sort_by_key(|address| address.ip().is_loopback());
     // Any port will do to learn whether the address is there; what else is wrong shows with the real ones.
-    match UdpSocket::bind(address) {
-        Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => {
-            Err(missing(format!("cannot listen on {}: this machine has no such address", address.ip())))
-        }
-        _ => Ok(address.ip()),
-    }
+    let is_absent = |address: &&SocketAddr| {
+        UdpSocket::bind(address).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+    };
+    found.iter().find(|address| !is_absent(address)).map(SocketAddr::ip).ok_or_else(|| {
+        let all: Vec<_> = found.iter().map(|address| address.ip().to_string()).collect();
+        missing(format!("cannot listen on {}: this machine has no such address", all.join(" or ")))
+    })
 }
 
 #[cfg(test)]

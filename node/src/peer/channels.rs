@@ -29,6 +29,8 @@ pub(crate) enum PeerError {
 struct Way {
     address: String,
     channel: Channel,
+    /// Further connections for the streams of viewers. Each stream holds a reference.
+    viewers: Vec<Arc<Channel>>,
 }
 
 /// One connection to the API port of each other node. Cheap to clone.
@@ -67,7 +69,26 @@ impl Channels {
             return Ok(way.channel.clone());
         }
         let channel = self.connect(node, address.clone());
-        ways.insert(node, Way { address, channel: channel.clone() });
+        ways.insert(node, Way { address, channel: channel.clone(), viewers: Vec::new() });
+        Ok(channel)
+    }
+
+    /// A channel with room for one more stream that may last for days; hold it as long as the stream. On a full connection
+    /// a call would wait for another one to end.
+    ///
+    /// # Errors
+    /// As [`Self::channel`].
+    pub(crate) fn for_viewer(&self, node: NodeId) -> Result<Arc<Channel>, PeerError> {
+        self.channel(node)?;
+        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        let way = ways.get_mut(&node).ok_or(PeerError::Unknown(node))?;
+        if let Some(free) =
+            way.viewers.iter().find(|channel| Arc::strong_count(channel) < grpc::STREAMS_MAX as usize)
+        {
+            return Ok(Arc::clone(free));
+        }
+        let channel = Arc::new(self.connect(node, way.address.clone()));
+        way.viewers.push(Arc::clone(&channel));
         Ok(channel)
     }
 

@@ -124,7 +124,7 @@ impl PeerService for Peers {
 
 /// The node that asks.
 fn peer<T>(request: &Request<T>) -> Result<Authorized<Peer>, Status> {
-    Ok(caller(request.extensions())?.authorized("what nodes do for each other")?)
+    Ok(caller(request.extensions())?.as_peer()?)
 }
 
 impl Peers {

@@ -64,7 +64,7 @@ async fn through(
     request: stream_header::Request,
 ) -> Result<(Requests, Replies), RelayError> {
     let broken = |why: String| RelayError::Broken(format!("its gateway, node {gateway}: {why}"));
-    let channel = channels.channel(gateway).map_err(|error| broken(error.to_string()))?;
+    let channel = channels.for_viewer(gateway).map_err(|error| broken(error.to_string()))?;
     let (up, requests) = mpsc::channel(UP_QUEUE);
     let open = HostStreamOpen {
         host: host.to_string(),
@@ -74,9 +74,11 @@ async fn through(
     let first = HostStreamRequest { message: Some(host_stream_request::Message::Open(open)) };
     // The queue is empty, so this cannot fail.
     up.try_send(first).ok();
-    let mut client = PeerServiceClient::new(channel);
+    let mut client = PeerServiceClient::new((*channel).clone());
     match tokio::time::timeout(OPEN_TIMEOUT, client.host_stream(ReceiverStream::new(requests))).await {
-        Ok(Ok(response)) => Ok((Requests::Peer(up), Replies::Peer(response.into_inner()))),
+        Ok(Ok(response)) => {
+            Ok((Requests::Peer(up), Replies::Peer { responses: response.into_inner(), _room: channel }))
+        }
         Ok(Err(status)) if status.code() == Code::PermissionDenied => {
             Err(RelayError::Refused { code: "not_allowed".to_owned(), message: status.message().to_owned() })
         }

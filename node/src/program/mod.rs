@@ -14,14 +14,15 @@ pub mod run;
 pub(crate) mod storage;
 pub(crate) mod survivors;
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
 use rustix::process::{Resource, Rlimit, setrlimit};
-use stratavore_settings::chain;
-use stratavore_settings::log;
+use stratavore_settings::{Loaded, chain, log, owner, threads, tilde};
 
-use crate::config::Config;
+use crate::address::reachable::warn_of_loopback;
+use crate::config::{Config, check_agent};
 use crate::history::check;
 use crate::program::args::{Args, Command, ConfigCommand, Shared};
 use crate::program::exit::{Code, Failure};
@@ -31,9 +32,15 @@ use crate::server::Options;
 #[must_use]
 pub fn main() -> ExitCode {
     refuse_core_dumps();
-    let args = Args::parse();
+    let args = Args::parse_from(tilde::arguments());
     let serves = matches!(args.command, Some(Command::Run { .. }));
-    match execute(args) {
+    let done = match &args.command {
+        Some(Command::Run { data_dir, .. } | Command::Recover { data_dir, .. }) => {
+            owner::keeping(&data_dir.clone(), "node.json", || execute(args))
+        }
+        _ => execute(args),
+    };
+    match done {
         Ok(()) => {
             log::finish("");
             ExitCode::SUCCESS
@@ -58,7 +65,10 @@ fn refuse_core_dumps() {
 fn execute(args: Args) -> Result<(), Failure> {
     let Args { command, config_check, shared } = args;
     if config_check {
-        let config = Config::load(shared.sources())?.value;
+        let mut loaded = Config::load(shared.sources())?;
+        loaded.warnings.extend(check_agent(shared.sources())?);
+        let config = warned(loaded).value;
+        check_threads()?;
         let servers = runtime()?.block_on(check::servers(&config))?;
         return print(&format!("the configuration is valid\n{servers}"));
     }
@@ -66,10 +76,11 @@ fn execute(args: Args) -> Result<(), Failure> {
         None => Err(Failure::saying(Code::Usage, "no command was given", "see `stratavored --help`")),
         Some(Command::Version) => print(concat!("stratavored ", env!("CARGO_PKG_VERSION"), "\n")),
         Some(Command::Config { command: ConfigCommand::Show { source } }) => {
-            print(&Config::load(shared.sources())?.show(source))
+            print(&warned(Config::load(shared.sources())?).show(source))
         }
         Some(Command::Init { data_dir, advertise }) => {
             let config = configured(&shared)?;
+            warn_of_loopback(&config, &advertise.host);
             let made = runtime()?.block_on(init::init(&data_dir, &advertise, &config))?;
             print(&format!(
                 "cluster {} is ready\nrun: stratavored run --data-dir {}\nadmin context: {}\n",
@@ -80,6 +91,7 @@ fn execute(args: Args) -> Result<(), Failure> {
         }
         Some(Command::Join { data_dir, server, token_file, advertise }) => {
             let config = configured(&shared)?;
+            warn_of_loopback(&config, &advertise.host);
             let request = join::Request { servers: server, token: token(&token_file)?, advertise };
             let joined = runtime()?.block_on(join::join(&data_dir, request, &config))?;
             print(&format!(
@@ -110,11 +122,26 @@ fn execute(args: Args) -> Result<(), Failure> {
 
 /// The configuration, with log output set up by it.
 fn configured(shared: &Shared) -> Result<Config, Failure> {
-    let config = Config::load(shared.sources())?.value;
+    let Loaded { value: config, warnings, .. } = Config::load(shared.sources())?;
+    check_threads()?;
     log::init(&config.log.quieter(&QUIET)).map_err(|error| {
         Failure::saying(Code::Usage, error.to_string(), "correct log.level or log.format")
     })?;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(config)
+}
+
+/// For commands that keep no log.
+fn warned(loaded: Loaded<Config>) -> Loaded<Config> {
+    for warning in &loaded.warnings {
+        writeln!(std::io::stderr(), "warning: {warning}").ok();
+    }
+    loaded
+}
+
+/// The runtime has a thread for each core; log, storage and search have about sixteen.
+fn check_threads() -> Result<(), Failure> {
+    threads::check_room(std::thread::available_parallelism().map_or(1, usize::from) + 16)
 }
 
 /// Libraries that warn about what is their normal life: a single voter's election, a broker that is away, a message that
@@ -139,6 +166,5 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 }
 
 fn print(text: &str) -> Result<(), Failure> {
-    use std::io::Write;
     std::io::stdout().write_all(text.as_bytes()).map_err(|error| Failure::generic("cannot print", &error))
 }

@@ -268,7 +268,7 @@ fn admit(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], Any
     let secret: [u8; 32] = id::random()?;
     let secret_sha256 = Sha256::digest(secret).into();
     let labels = std::collections::BTreeMap::new();
-    let create = CreateToken { id: token, role, ttl_ms: TOKEN_TTL_MS, labels, secret_sha256 };
+    let create = CreateToken { id: token, role, ttl_ms: TOKEN_TTL_MS, labels, secret_sha256, roles: None };
     let redeem = RedeemToken { token, secret_sha256, spki, joiner };
     Ok([Command::CreateToken(create), Command::RedeemToken(redeem)])
 }
@@ -324,7 +324,7 @@ fn refused(error: &BackupError) -> Failure {
         BackupError::Newer { .. } => Failure::saying(
             Code::Usage,
             message,
-            "install the version that made it; `cluster finalize` cannot be taken back (P22)",
+            "install the version that made it; `cluster finalize` cannot be taken back",
         ),
         BackupError::Open(error) => storage::failure(error),
         BackupError::OtherCluster { .. } | BackupError::Refused(_) => {

@@ -40,7 +40,11 @@ impl Sessions {
     async fn read_row(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
         let scope = id.to_string();
         let Some(end) = conversation::ends(self, &scope).await?.pop() else { return Ok(None) };
-        let begin = conversation::begin(self, &scope, end).await?;
+        let mut begin = conversation::begin(self, &scope, end).await?;
+        if end.epoch == 0 {
+            // A person has written it, who must not speak for others.
+            (begin.person, begin.runner, begin.host) = Default::default();
+        }
         let mut tail = Records::of(&scope, vec![end]).skipping(end.offset.saturating_sub(TAIL_BYTES));
         let (mut totals, mut closed) = (Totals::default(), false);
         while let Some(record) = tail.next(self).await? {

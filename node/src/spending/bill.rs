@@ -34,7 +34,11 @@ fn no_column() -> Rejected {
     )
 }
 
-pub(crate) fn of(state: &State, request: &GetBillRequest) -> Result<GetBillResponse, Rejected> {
+pub(crate) fn of(
+    state: &State,
+    request: &GetBillRequest,
+    sees: impl Fn(&str) -> bool,
+) -> Result<GetBillResponse, Rejected> {
     let columns = request.by.iter().map(|name| column(name)).collect::<Result<Vec<_>, _>>()?;
     if request.by.iter().collect::<BTreeSet<_>>().len() < columns.len() {
         return Err(no_column());
@@ -49,7 +53,9 @@ pub(crate) fn of(state: &State, request: &GetBillRequest) -> Result<GetBillRespo
     }
     let days = request.since_unix_ms / DAY_MS..until.div_ceil(DAY_MS);
     let (mut sums, mut unpriced) = (BTreeMap::<_, [Usage; 3]>::new(), BTreeSet::new());
-    for charge in spending::charges(state).filter(|charge| days.contains(&charge.day)) {
+    for charge in
+        spending::charges(state).filter(|charge| days.contains(&charge.day) && sees(&charge.project))
+    {
         let group: Vec<_> = columns.iter().map(|column| column(charge)).collect();
         let sum = sums.entry((charge.item.subscription, group)).or_default();
         for (sum, counts) in sum.iter_mut().zip([true, charge.item.estimated, charge.item.unpriced]) {

@@ -22,7 +22,7 @@ pub(crate) fn window(period: Period, zone: &str, now: Millis) -> Result<Window, 
 }
 
 fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jiff::Error> {
-    let local = Timestamp::from_millisecond(id::millis(now))?.to_zoned(zone.clone());
+    let local = Timestamp::from_millisecond(id::millis(now))?.to_zoned_datetime(zone.clone());
     let today = local.date();
     let (first, length) = match period {
         // By the clock's minutes, so that the hour which a clock change repeats is a period of its own.
@@ -37,7 +37,7 @@ fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jif
         Period::Monthly => (today.first_of_month(), 1.month()),
     };
     let start = |day: jiff::civil::Date| {
-        day.to_zoned(zone.clone())
+        day.to_zoned_datetime(zone.clone())
             .map(|time| Millis(time.timestamp().as_millisecond().try_into().unwrap_or(0)))
     };
     Ok(Window { since: start(first)?, until: start(first.checked_add(length)?)? })

@@ -79,7 +79,7 @@ async fn refusals_name_what_is_wrong() {
         v1::LaunchRunnersRequest { request_id: "x".into(), ..base.clone() },
         with_spec(&base, |spec| spec.restart = 99),
         with_spec(&base, |spec| spec.host = "nowhere".into()),
-        with_spec(&base, |spec| spec.command = vec!["x".repeat(60_000)]),
+        with_spec(&base, |spec| spec.command = vec!["x".repeat(600_000)]),
     ] {
         let status = client.runners.launch_runners(request).await.unwrap_err();
         refused.push((status.code(), reason(&status)));

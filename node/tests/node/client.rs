@@ -113,6 +113,7 @@ impl Client {
             token_id: token.id().to_owned(),
             secret_sha256: token.secret_hash().to_vec().into(),
             pins_answer: true,
+            roles: None,
         };
         self.tokens.create_token(request).await.unwrap();
         token

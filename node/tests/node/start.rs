@@ -153,11 +153,11 @@ fn environment_and_file_are_layers_and_problems_are_listed_together() {
 }
 
 #[test]
-fn sections_of_later_releases_are_refused_and_not_ignored() {
+fn sections_that_nothing_reads_are_refused_and_not_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.yaml");
     std::fs::write(&file, "docker:\n  network: bridge\n").unwrap();
     let sources = Sources { environment: Environment::of([]), ..Sources::new(Some(file)) };
     let text = Config::load(sources).unwrap_err().to_string();
-    assert!(text.contains("docker") && text.contains("next: remove this section"), "{text}");
+    assert!(text.contains("node.yaml:1:1: docker: unknown field"), "{text}");
 }

@@ -128,7 +128,7 @@ pub async fn ask(server: &str, token: &JoinToken, request: &JoinRequest) -> Resu
 /// The pin is verified in the handshake, before the secret is sent.
 async fn connect(server: &str, token: &JoinToken) -> Result<Channel, JoinError> {
     let connector = TlsConnector::from(tls::join_client(token.pin(), token.cluster_prefix())?);
-    let server = server.to_owned();
+    let server = with_port(server, PORT);
     let dial = tower::service_fn(move |_| {
         let (server, connector) = (server.clone(), connector.clone());
         async move {
@@ -180,6 +180,19 @@ pub fn credentials(token: &JoinToken, key: KeyPair, answer: &JoinResponse) -> Re
         return Err(JoinError::Unusable(format!("the certificate is for {}", credentials.identity())));
     }
     Ok(credentials)
+}
+
+/// The default join port.
+pub const PORT: u16 = 50054;
+
+/// An address as people type it, with `port` if it names none.
+#[must_use]
+pub fn with_port(server: &str, port: u16) -> String {
+    match server.trim() {
+        host if host.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+        host if !host.contains(':') || host.ends_with(']') => format!("{host}:{port}"),
+        whole => whole.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -23,6 +23,15 @@ commands! {
     RaiseIncarnation { n, nonce, reason }
     CreateProject { name, path, command, max_runners, agent }
     SetQuota { project, max_runners }
+    UpdateProject { project, path, sets_command, command, agent, weight }
+    RemoveProject { project }
+    UseTerminal { runner, how }
+    SetRoles { user, role, projects, keeps_others }
+    RemoveUser { user }
+    CreateSchedule { id, launch, cron, time_zone, first_at: first_at_ms }
+    FireSchedule { id, due_at: due_at_ms, next_at: next_at_ms, runners }
+    RemoveSchedule { id }
+    StopOverdue {}
     Launch { project, ids, name, spec, no_queue }
     Assign { placements }
     Report { host, host_epoch, connection, observations }
@@ -34,7 +43,7 @@ commands! {
     CordonHost { host, cordoned }
     LabelHost { host, set, remove }
     RemoveHost { host, force }
-    CreateToken { id, role, ttl_ms, labels, secret_sha256 }
+    CreateToken { id, role, ttl_ms, labels, secret_sha256, roles }
     RevokeToken { id }
     RedeemToken { token, secret_sha256, spki, joiner }
     RegisterKey { present, new }

@@ -19,6 +19,7 @@ numbered!(
 numbered!(model::session::Workspace as Workspace, "workspace", [Auto, Path, Worktree, Scratch]);
 numbered!(model::Fence as Fence, "fence", [Unknown, PidNamespace, Cgroup, Weak]);
 numbered!(model::Role as TokenRole, "token role", [Node, Host, User]);
+numbered!(model::role::UserRole as UserRole, "role", [Viewer, Developer, Operator, Admin]);
 numbered!(model::HostState as HostState, "host state", [Joined, Ready, Unreachable, Removed]);
 numbered!(
     model::Lost as LostReason,
@@ -27,13 +28,14 @@ numbered!(
 );
 numbered!(model::LeaseBound as LeaseBound, "bound of a lease", [Unbounded, Bounding, Bounded]);
 
+message!(model::role::Roles as Roles { global, projects });
 message!(model::Epoch as Epoch { incarnation, index });
 message!(model::EventId as EventId { incarnation, index, ordinal });
 message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
-    rows, cols, session
+    rows, cols, session, no_stdin, priority, together, max_runtime_ms
 });
 message!(model::SessionSpec as SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin });
 message!(model::session::Origin as Origin { scope, end, turn });
@@ -44,12 +46,24 @@ message!(model::session::Summary as SessionSummary {
     left_out, tree, port, problem, apart, closed
 });
 message!(model::Exit as Exit {
-    code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers
+    code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers, detail
 });
 message!(model::HostFacts as HostFacts { slots, cpu_milli, memory_bytes, features, fence });
 message!(model::Covered as Covered { runner, epoch });
 message!(model::RelayCursor as RelayCursor { upto, held });
 message!(model::Held as HeldKey { key, first });
+
+impl Field for BTreeMap<model::ProjectName, model::role::UserRole> {
+    type Pb = BTreeMap<String, i32>;
+
+    fn put(&self) -> Self::Pb {
+        self.iter().map(|(project, role)| (project.store(), role.store())).collect()
+    }
+
+    fn take(field: Self::Pb, _: &'static str) -> Result<Self, RecordError> {
+        field.into_iter().map(|(project, role)| Ok((Stored::load(project)?, Stored::load(role)?))).collect()
+    }
+}
 
 /// An environment variable.
 impl Stored for (String, String) {

@@ -1,5 +1,6 @@
 //! Tests: every command, row and event comes back as it was stored.
 
+mod people;
 mod runner;
 mod session;
 mod spending;
@@ -60,6 +61,10 @@ fn spec() -> model::RunnerSpec {
         hold_ms: 9,
         restart: model::RestartPolicy::OnFailure,
         session: Some(session::spec()),
+        no_stdin: true,
+        priority: -3,
+        together: true,
+        max_runtime_ms: 4,
     }
 }
 
@@ -74,6 +79,7 @@ fn exit() -> model::Exit {
         system_cpu_ms: 2,
         max_rss_bytes: 3,
         leftovers: vec!["77 sleep".into()],
+        detail: "d".into(),
     }
 }
 
@@ -217,6 +223,7 @@ fn host_and_token_commands() -> Vec<Command> {
             ttl_ms: 5,
             labels: labels(),
             secret_sha256: [7; 32],
+            roles: Some(Arc::default()),
         }),
         Command::RevokeToken(RevokeToken { id: token() }),
         redeem(Joiner::Host { id: host(), name: Some("h".parse().unwrap()), labels: labels(), slots: 8 }),
@@ -324,6 +331,7 @@ fn token_row(state: model::TokenState) -> Row {
         expires_at: Millis(3),
         created_by: Actor::System,
         state,
+        roles: None,
     })
 }
 
@@ -357,6 +365,7 @@ fn small_rows() -> Vec<Row> {
             }],
             ca_lost_at: 12,
             has_store: false,
+            began_with_roles: true,
         })),
         Row::Clock(model::ClockRecord { now: Millis(1), age: Millis(2), dedup_floor: Millis(3) }),
         Row::from(model::NodeRecord {
@@ -368,7 +377,6 @@ fn small_rows() -> Vec<Row> {
             removed: true,
             max_version: 3,
         }),
-        Row::User(model::UserRecord { name: "u".parse().unwrap(), created_at: Millis(1), removed: true }),
         Row::Key(model::KeyRecord {
             spki: [1; 32],
             identity: Actor::Host(host()),
@@ -384,6 +392,8 @@ fn small_rows() -> Vec<Row> {
             created_at: Millis(2),
             names_given: 3,
             agent: String::new(),
+            weight: 4,
+            served_at: Millis(5),
         }),
         segment(None),
         segment(Some(model::ChainRecord { before: [8; 32], head: [9; 32] })),
@@ -419,6 +429,7 @@ fn every_row_comes_back() {
     ];
     let mut rows = small_rows();
     rows.extend(session::rows());
+    rows.extend(people::rows());
     rows.extend(spending::rows());
     rows.push(Row::from(host_row()));
     rows.push(Row::from(runner::full_row()));

@@ -12,7 +12,7 @@ choice!(
     "table",
     [
         Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session,
-        Secret, Spending
+        Secret, Schedule, Spending
     ]
 );
 
@@ -31,16 +31,19 @@ impl Stored for Row {
 message!(model::ClusterRecord as ClusterRow {
     id, incarnation: Incarnation { n: incarnation, nonce: nonce }, created_at: created_at_ms, lease, ca_cert_der,
     ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_lost_at: ca_lost_at_index,
-    has_store
+    has_store, began_with_roles
 });
 message!(model::Maintenance as Maintenance { until: until_ms, hold_ms, at: at_index, automatic });
 message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms });
 message!(model::ClockRecord as ClockRow { now: now_ms, age: age_ms, dedup_floor: dedup_floor_ms });
 message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at: joined_at_ms, removed, max_version });
-message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed });
+message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed, roles, demotions });
 message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed });
+message!(model::schedule::ScheduleRecord as ScheduleRow {
+    id, project, count, name, spec, no_queue, created_by, cron, time_zone, next_at: next_at_ms, runners, skipped
+});
 message!(model::ProjectRecord as ProjectRow {
-    name, path, command, max_runners, created_at: created_at_ms, names_given, agent
+    name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms
 });
 
 message!(model::HostRecord as HostRow {
@@ -70,7 +73,7 @@ message!(model::SessionRecord as SessionRow {
 message!(model::session::Joint as Joint { epoch, host, after, at: at_ms });
 message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms });
 message!(model::TokenRecord as TokenRow {
-    id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state
+    id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state, roles
 });
 message!(model::DedupRecord as DedupRow { actor, request_id, payload, at: at_ms, reply });
 message!(model::SegmentRecord as SegmentRow { first, last, count, bytes, newest: newest_ms, chain });
@@ -97,13 +100,27 @@ impl Field for model::Marks {
     type Pb = Option<pb::Marks>;
 
     fn put(&self) -> Self::Pb {
-        let Self { moves, killed_in, boot } = self;
-        (!self.is_empty()).then(|| pb::Marks { moves: *moves, killed_in: *killed_in, boot: boot.put() })
+        let Self { moves, killed_in, boot, deadline, overdue } = self;
+        (!self.is_empty()).then(|| pb::Marks {
+            moves: *moves,
+            killed_in: *killed_in,
+            boot: boot.put(),
+            deadline_ms: deadline.put(),
+            overdue: *overdue,
+        })
     }
 
     fn take(field: Self::Pb, _: &'static str) -> Result<Self, RecordError> {
-        let Some(pb::Marks { moves, killed_in, boot }) = field else { return Ok(Self::default()) };
-        Ok(Self { moves, killed_in, boot: Field::take(boot, "boot")? })
+        let Some(pb::Marks { moves, killed_in, boot, deadline_ms, overdue }) = field else {
+            return Ok(Self::default());
+        };
+        Ok(Self {
+            moves,
+            killed_in,
+            boot: Field::take(boot, "boot")?,
+            deadline: deadline_ms.map(model::Millis),
+            overdue,
+        })
     }
 }
 

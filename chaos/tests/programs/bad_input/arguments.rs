@@ -7,8 +7,8 @@ use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::ran::run;
 
-/// Longer than a runner's argv and environment may be (48 KiB, P23), shorter than what the kernel lets us pass.
-const TOO_LONG_BYTES: usize = 60 * 1024;
+/// Five of them are longer than a runner's argv and environment may be (512 KiB); the kernel passes no word beyond 128 KiB.
+const LONG_BYTES: usize = 120 * 1024;
 
 #[test]
 fn an_unknown_project_is_not_found_and_says_how_to_make_it() {
@@ -139,10 +139,10 @@ fn values_out_of_bounds_are_usage_errors() {
         let ran = farm.cli(&arguments);
         assert_eq!(ran.code, Some(2), "{ran}");
     }
-    let long = "x".repeat(TOO_LONG_BYTES);
-    farm.cli(&["launch", "demo", "--detach", "--", "echo", &long]).refused(2, &["49152"]);
+    let long = "x".repeat(LONG_BYTES);
+    farm.cli(&["launch", "demo", "--detach", "--", "echo", &long, &long, &long, &long, &long]).refused(2, &["524288"]);
     let variable = format!("A={long}");
-    farm.cli(&["launch", "demo", "--detach", "-e", &variable, "--", "true"]).refused(2, &["49152"]);
+    farm.cli(&["launch", "demo", "--detach", "-e", &variable, "--", "echo", &long, &long, &long, &long]).refused(2, &["524288"]);
     assert!(farm.runners().is_empty(), "a refused launch left a runner");
 }
 

@@ -23,7 +23,7 @@ fn run(farm: &SessionFarm, line: &str) -> Ran {
 
 /// A budget whose period does not end during a test.
 fn set_budget(farm: &SessionFarm, amount: u64, more: &str) -> Ran {
-    let hour = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).hour();
+    let hour = jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::UTC).hour();
     let zone = if (4..20).contains(&hour) { "UTC" } else { "Etc/GMT+12" };
     run(farm, format!("budget set daily {amount} --time-zone {zone} {more}").trim()).ok()
 }

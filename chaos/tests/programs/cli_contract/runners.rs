@@ -36,7 +36,7 @@ fn a_runner_has_the_promised_world_and_nothing_else() {
     ] {
         assert!(names.contains(&name), "no {name} in:\n{said}");
     }
-    let allowed = ["PATH", "HOME", "USER", "SHELL", "LANG", "TERM", "A", "EMPTY"];
+    let allowed = ["PATH", "HOME", "USER", "SHELL", "LANG", "TERM", "COLORTERM", "A", "EMPTY"];
     let strange: Vec<_> =
         names.iter().filter(|n| !allowed.contains(n) && !n.starts_with("STRATAVORE_")).collect();
     assert!(strange.is_empty(), "the agent's own environment leaks: {strange:?}");

@@ -44,7 +44,8 @@ fn a_configuration_file_of_a_release_is_valid_and_means_the_same() {
         let now = node(&["config", "show", "--config", &file]);
         let now: BTreeSet<&str> = now.lines().collect();
         let then = std::fs::read_to_string(release.join("stratavore.means")).unwrap();
-        let other: Vec<_> = then.lines().filter(|line| !now.contains(line)).collect();
+        let other: Vec<_> =
+            then.lines().filter(|line| !now.contains(release::promises::corrected(line).as_str())).collect();
         assert!(other.is_empty(), "{file} meant something else: {other:?}");
     }
 }
@@ -63,7 +64,9 @@ fn a_project_that_is_called_like_a_later_command_is_reached_by_launch() {
     // `help` comes with every parser, and is in no list.
     let later = names.filter(|name| name != "help" && !first.contains(&format!("stratavore {name}")));
     for name in later.chain(life::LIKE_COMMANDS.map(str::to_owned)).collect::<BTreeSet<_>>() {
-        farm.cli(&["new", &name, "--path", "/tmp"]).ok().says(&[&format!("stratavore launch {name}")]);
+        // These two were announced, and have become subcommands instead.
+        let verb = if ["config", "export"].contains(&name.as_str()) { "" } else { "launch " };
+        farm.cli(&["new", &name, "--path", "/tmp"]).ok().says(&[&format!("stratavore {verb}{name}")]);
         let launched = farm.launch(&name, &[], &["true"]);
         assert_eq!(text(&launched, "project"), name);
         farm.await_runner(&text(&launched, "id"), "terminated");

@@ -131,7 +131,10 @@ fn claudes_screen_in_an_attach_is_cell_by_cell_that_of_claude_run_directly() {
     farm.project("web");
     let command = [&CLAUDE[..], &["--name", "same", "say: **bold** `code` *slanted* 漢字 é and a line that is long enough to be wrapped in a narrow window"]].concat();
     let direct = farm.terminal_of(
-        farm.command(&stratavore_stub::programs().join("claude")).envs(farm.login()).args(&command[1..]),
+        farm.command(&stratavore_stub::programs().join("claude"))
+            .envs(farm.login())
+            .env("COLORTERM", "truecolor")
+            .args(&command[1..]),
         30,
         100,
     );

@@ -148,7 +148,7 @@ fn s2_what_a_cut_host_writes_is_kept_apart_and_nothing_of_it_runs_after_the_fenc
     farm.heal_host(0);
     farm.await_session(&name, "told of late work", |session| session["kept_apart"] == true);
     let fence = farm.events().into_iter().find(|event| event["type"] == "runner.fenced").unwrap();
-    let fence: SystemTime = text(&fence, "time").parse::<jiff::Timestamp>().unwrap().into();
+    let fence: SystemTime = text(&fence, "time").parse::<jiff::Timestamp>().unwrap().try_into().unwrap();
     assert!(
         stubs[0].requests().iter().any(|request| request.body.contains("behind-42")),
         "it went on while it was cut"

@@ -20,6 +20,7 @@ use super::again::{self, After};
 use super::watch::Changes;
 use super::{OK, describe, logs, runners};
 use crate::app::App;
+use crate::args::value;
 use crate::complete;
 use crate::errors::{Exit as ExitWith, Failure, Result};
 use crate::term::detach::{DEFAULT_KEYS, DetachParser};
@@ -42,7 +43,7 @@ pub(crate) struct AttachArgs {
     #[arg(long)]
     pub(crate) steal: bool,
     /// Keys that detach, e.g. ctrl-p,ctrl-q (default: ctrl-],d).
-    #[arg(long, value_name = "KEYS", env = "STRATAVORE_DETACH_KEYS", hide_env_values = true)]
+    #[arg(long, value_name = "KEYS", env = value::variable("STRATAVORE_DETACH_KEYS"), hide_env_values = true)]
     pub(crate) detach_keys: Option<String>,
     /// Without a terminal: from the first byte instead of from now.
     #[arg(long)]
@@ -76,7 +77,8 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
 /// # Errors
 /// As [`run`].
 pub(crate) async fn to(app: &App, runner: &str) -> Result<ExitCode> {
-    attachment(app, Wish { runner: runner.to_owned(), ..Default::default() }, None).await
+    let keys = crate::session::variable("STRATAVORE_DETACH_KEYS");
+    attachment(app, Wish { runner: runner.to_owned(), ..Default::default() }, keys.as_deref()).await
 }
 
 /// Attaches to a runner just launched. The node waits for its start; while it is queued for a reason, we do.
@@ -96,7 +98,7 @@ pub(crate) async fn to_launched(app: &App, launched: &Runner, queued: bool) -> R
     if ended.started_at_unix_ms != 0 {
         logs::print_all(app, &launched.id).await?;
     }
-    conclude(&ended.name, &ended.exit.unwrap_or_default())
+    conclude(&ended.name, &ended, &ended.exit.clone().unwrap_or_default())
 }
 
 async fn started(app: &App, launched: &Runner) -> Result<Runner> {
@@ -176,7 +178,7 @@ async fn attachment(app: &App, mut wish: Wish, detach_keys: Option<&str>) -> Res
             }
         };
         if wish.raw || !(again::waits(&end.runner) || again::may_follow(&end.runner, &end.exit)) {
-            return conclude(&name, &end.exit);
+            return conclude(&name, &end.runner, &end.exit);
         }
         match again::after(app, &end.runner.id, epoch).await? {
             After::Over(runner) => {
@@ -184,7 +186,7 @@ async fn attachment(app: &App, mut wish: Wish, detach_keys: Option<&str>) -> Res
                     logs::print_all(app, &runner.id).await?;
                 }
                 let gave_up = view::runner::gave_up(&runner);
-                let code = conclude(&name, &runner.exit.unwrap_or(end.exit))?;
+                let code = conclude(&name, &runner, runner.exit.as_ref().unwrap_or(&end.exit))?;
                 if gave_up {
                     view::tell(&format!("its policy has given up; next: stratavore restart {name}"));
                 }
@@ -236,11 +238,23 @@ async fn one_start(
 }
 
 /// Says how it ended. A command that ended is no failure of ours, however it ended; one that never ran is.
-fn conclude(name: &str, exit: &Exit) -> Result<ExitCode> {
+fn conclude(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
     if exit.code.is_none() && exit.signal.is_none() {
-        return Err(Failure::new(ExitWith::Generic, format!("{name} has failed"))
-            .cause(exit.reason.clone())
-            .next(format!("stratavore describe {name}")));
+        let host = if runner.host.is_empty() { String::new() } else { format!(" on host {}", runner.host) };
+        let next = match exit.reason.as_str() {
+            "program_missing" => "install it there, or give its full path".into(),
+            "workdir_missing" => format!(
+                "make it there, take yours along with --from ., or stratavore projects set {} --path DIR",
+                runner.project
+            ),
+            _ => format!("stratavore describe {name}"),
+        };
+        // Where no shim could be started, the agent's words are in the runner's reason.
+        let says_more = exit.detail.is_empty() && runner.reason.starts_with(&exit.reason);
+        let cause = if says_more { runner.reason.clone() } else { view::runner::exit_detail(exit) };
+        return Err(Failure::new(ExitWith::Generic, format!("{name} has failed{host}"))
+            .cause(cause)
+            .next(next));
     }
     view::tell(&crate::filter::one_line(&format!("{name} {}", view::runner::exit_text(exit))));
     OK

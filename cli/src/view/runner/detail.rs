@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use stratavore_proto::v1::{self, RunnerState};
 
-use super::{RunnerJson, command_text, exit_text, state_word};
+use super::{RunnerJson, command_text, exit_detail, state_word};
 use crate::args::Output;
 use crate::errors::Result;
 use crate::view::event::{self, epoch_text};
@@ -38,6 +38,9 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
     };
     let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ");
     let limits = [
+        (spec.max_runtime_ms != 0).then(|| {
+            format!("run time {}", humantime::format_duration(Duration::from_millis(spec.max_runtime_ms)))
+        }),
         (spec.cpu_milli != 0).then(|| format!("cpu {}", f64::from(spec.cpu_milli) / 1000.0)),
         (spec.memory_bytes != 0).then(|| format!("memory {} MiB", spec.memory_bytes >> 20)),
     ];
@@ -50,7 +53,7 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("project", runner.project.as_str().into()),
         ("state", Cell::styled(style::of_state(state), format!("{}{beneath}", state_word(state)))),
         ("reason", runner.reason.as_str().into()),
-        ("exit", runner.exit.as_ref().map(exit_text).unwrap_or_default().into()),
+        ("exit", runner.exit.as_ref().map(exit_detail).unwrap_or_default().into()),
         ("leftovers", exit.leftovers.join(", ").into()),
         ("usage", usage_text(&exit).into()),
         ("host", runner.host.as_str().into()),
@@ -59,6 +62,8 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("command", command_text(runner).into()),
         ("directory", spec.workdir.as_str().into()),
         ("terminal", if spec.tty { "yes".into() } else { "no (pipes)".into() }),
+        ("input", input_text(runner, &spec).into()),
+        ("priority", if spec.priority == 0 { "".into() } else { spec.priority.to_string().into() }),
         ("slots", spec.slots.to_string().into()),
         ("limits", limits.into_iter().flatten().collect::<Vec<_>>().join(", ").into()),
         ("only on", spec.host.as_str().into()),
@@ -90,7 +95,7 @@ pub(super) fn restart_text(runner: &v1::Runner, policy: &str) -> String {
 /// The start that the policy last followed; its output is still to be had.
 pub(super) fn last_start_text(runner: &v1::Runner) -> String {
     let Some(last) = &runner.last_start else { return String::new() };
-    let how = last.exit.as_ref().map(exit_text).unwrap_or_default();
+    let how = last.exit.as_ref().map(exit_detail).unwrap_or_default();
     let epoch = last.epoch.as_ref().map(epoch_text).unwrap_or_default();
     let host = if last.host.is_empty() { String::new() } else { format!(" on {}", last.host) };
     format!("{how}; it was {epoch}{host} (logs --previous)")
@@ -116,4 +121,15 @@ fn usage_text(exit: &v1::Exit) -> String {
     let seconds = |ms: u64| ms as f64 / 1000.0;
     let (user, system) = (seconds(exit.user_cpu_ms), seconds(exit.system_cpu_ms));
     format!("cpu {user:.2}s user, {system:.2}s system; memory {} MiB at most", exit.max_rss_bytes >> 20)
+}
+
+fn input_text(runner: &v1::Runner, spec: &v1::RunnerSpec) -> String {
+    if spec.no_stdin {
+        "none".into()
+    } else if spec.tty || super::is_ended(runner) {
+        String::new()
+    } else {
+        "the command may wait for input; attach <FILE feeds and ends it, launch --stdin none gives none"
+            .into()
+    }
 }

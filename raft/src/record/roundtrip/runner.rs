@@ -56,6 +56,8 @@ pub(super) fn full_row() -> model::RunnerRecord {
             moves: true,
             killed_in: Some(18),
             boot: Some(model::EarlierBoot { host_epoch: EPOCH, widened_ms: 19 }),
+            deadline: Some(Millis(21)),
+            overdue: true,
         },
     }
 }

@@ -73,8 +73,9 @@ fn run(input: &[u8]) -> u64 {
     };
     let node = Config::load(sources());
     if let Ok(loaded) = &node {
-        let hidden =
-            |row: &Row| !row.path.ends_with("password") || row.value == "\"...\"" || row.value == "null";
+        let hidden = |row: &Row| {
+            !row.path.ends_with("password") || ["\"...\"", "\"\"", "null"].contains(&row.value.as_str())
+        };
         assert!(loaded.rows().iter().all(hidden), "a password is shown: {}", loaded.show(true));
     }
     let agent = load::<AgentConfig>(sources());

@@ -1,9 +1,10 @@
-//! The agent's configuration: defaults suffice.
+//! The agent's configuration. It is here because `stratavored --config-check` checks the whole file.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use stratavore_settings::log::LogOptions;
+
+use crate::log::LogOptions;
 
 /// Sections that the agent reads.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

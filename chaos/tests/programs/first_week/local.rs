@@ -1,0 +1,38 @@
+//! The cluster of `up`, from one login to the next.
+
+use std::fs;
+
+use stratavore_chaos::eventually::{SOON, eventually_true};
+use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::ran::run;
+
+use super::words;
+
+#[test]
+fn what_was_removed_stays_down_and_a_purge_from_another_login_leaves_nothing() {
+    let mut farm = LocalFarm::empty();
+    let unset = ["CONTEXT", "CLUSTER", "OUTPUT", "DETACH_KEYS", "LOG_LEVEL", "DAEMON__GRPC_PORT"];
+    farm.environment.extend(unset.map(|name| (format!("STRATAVORE_{name}").into(), "".into())));
+    farm.up(&words("--nodes 3 --agents 2")).ok();
+    for line in [
+        "cluster remove 3 --allow-even",
+        "hosts remove agent-2",
+        "new web",
+        "launch web -- cat",
+        "wait web-1 --for running",
+    ] {
+        farm.bare(&words(line)).ok();
+    }
+    let state = farm.path("home/.local/state/stratavore/local");
+    eventually_true("the supervisor to let both go", SOON, || {
+        fs::read_to_string(state.join("logs/supervisor.log")).unwrap().matches("is not started again").count()
+            == 2
+    });
+    farm.up(&[]).ok().says(&["2 nodes, 1 agent", "node-3 was removed"]);
+
+    let sockets =
+        ["agent-1", "agent-2"].map(|agent| fs::read_to_string(state.join(agent).join("sockets")).unwrap());
+    run(farm.bare_command(&words("down --purge")).env_remove("XDG_RUNTIME_DIR")).ok();
+    farm.leaves_no_process();
+    assert!(sockets.iter().all(|dir| !fs::exists(dir).unwrap()), "{sockets:?}");
+}

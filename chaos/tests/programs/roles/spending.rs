@@ -1,0 +1,41 @@
+//! Roles over budgets, the bill and history.
+
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::sessions::SessionFarm;
+
+use super::{by, person, words};
+
+#[test]
+fn what_a_project_spends_and_did_is_shown_only_to_its_people() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    for project in ["web", "api", "docs"] {
+        farm.project(project);
+    }
+    person(&farm, "inside", "--as viewer --project web");
+    person(&farm, "outside", "--as operator --project api --project docs");
+    for scope in ["global", "project:web", "user:admin", "user:outside"] {
+        farm.cli(&["budget", "set", "daily", "9M", "--scope", scope]).ok();
+        by(&farm, "outside", &format!("budget set daily 1G --scope {scope}")).refused(4, &["operator"]);
+    }
+    by(&farm, "outside", "budget set daily 1G --scope project:api").ok();
+    farm.put("go", "");
+    farm.light(1, 1, &[]);
+    farm.await_sessions(1, "resting");
+    let bill = farm.exact_bill("project");
+
+    assert_eq!(by(&farm, "inside", "tokens --by project -o json").items("UsageList"), bill);
+    assert!(by(&farm, "outside", "tokens -o json").items("UsageList").is_empty());
+    let budgets = by(&farm, "outside", "budget -o json").items("BudgetList");
+    let scopes: Vec<_> = budgets.iter().map(|budget| text(budget, "scope")).collect();
+    assert_eq!(scopes, ["global", "project:api", "user:outside"]);
+
+    for line in ["history", "audit list"] {
+        by(&farm, "outside", line).refused(4, &["--project"]);
+        let own = by(&farm, "inside", &format!("{line} -o json")).ok().stdout;
+        assert!(own.contains("\"web\"") && !own.contains("\"docs\""), "{own}");
+    }
+
+    farm.cli(&words("projects remove api")).ok();
+    assert!(!farm.cli(&["budget"]).ok().stdout.contains("project:api"));
+}

@@ -1,0 +1,184 @@
+//! `launch -f FILE`. An entry's keys are put behind the options that were typed, so one grammar reads both.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches, Parser};
+use serde_json::Value;
+use stratavore_adapter::{Kind, recognise};
+use stratavore_settings::{file, tilde};
+use uuid::Uuid;
+
+use super::OK;
+use super::launch::{self, LaunchArgs};
+use crate::app::App;
+use crate::args::Globals;
+use crate::errors::{Failure, Result};
+use crate::{read, view};
+
+const ENTRIES_MAX: usize = 1000;
+
+/// Options that are about the whole call.
+const NOT_KEYS: [&str; 6] = ["file", "at", "cron", "time-zone", "request-id", "detach"];
+
+type Entry = BTreeMap<String, Value>;
+
+#[derive(Parser)]
+#[command(args_override_self = true)]
+struct Line {
+    /// `launch`, or the project.
+    first: String,
+    #[command(flatten)]
+    globals: Globals,
+    #[command(flatten)]
+    launch: LaunchArgs,
+}
+
+/// Reads all entries before it launches the first.
+pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<ExitCode> {
+    let wrong = |why: String| {
+        Failure::usage(format!("cannot use {}", path.display()))
+            .cause(why)
+            .next("correct it; nothing was launched")
+    };
+    let line: Vec<_> = tilde::arguments().into_iter().take_while(|word| word != "--").collect();
+    let mut all = Vec::new();
+    for (number, entry) in (1_u128..).zip(entries(path).map_err(wrong)?) {
+        let wrong = |why| wrong(format!("entry {number}: {why}"));
+        let (mut args, task) = arguments(typed, &line, entry).map_err(wrong)?;
+        args.name_project()?;
+        if args.project.is_empty() {
+            return Err(wrong("neither it nor the command line names a project".into()));
+        }
+        launch::spec(&args, Default::default())?;
+        let project = read::project_for_launch(app, &args.project).await?;
+        if project.is_none() && args.session.from.is_none() {
+            return Err(wrong(format!("there is no project {}", args.project)));
+        }
+        if let Some(task) = task {
+            add_task(&mut args, project.unwrap_or_default().command, task).map_err(wrong)?;
+        }
+        all.push((number, args));
+    }
+    let (id, mut launched) = (typed.request_id.unwrap_or_else(Uuid::now_v7), Vec::new());
+    for (number, args) in all {
+        let args = LaunchArgs {
+            request_id: Some(Uuid::from_u128(id.as_u128() ^ (number << 48))),
+            detach: true,
+            ..args
+        };
+        let answer = launch::commit(app, &args).await.inspect_err(|_| {
+            view::tell(&format!("entry {number} has failed, and those before it are launched; repeat with --request-id {id} to launch only the rest"));
+        });
+        launched.extend(answer?.runners);
+    }
+    view::runner::print(app.output(), &launched, false)?;
+    OK
+}
+
+fn entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
+    let path = if path == "-" { Path::new("/dev/stdin") } else { path };
+    let text = file::read(path).map_err(|error| error.to_string())?.ok_or("it is larger than 1 MiB")?;
+    // `yes` is a program, and `007` a name.
+    let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, leading_zero_numbers_as_strings: true, underscored_numbers_as_strings: true };
+    let read = serde_saphyr::from_str_with_options(&text, options)
+        .map_err(|error| error.render_with_formatter(&serde_saphyr::UserMessageFormatter))?;
+    let entries: Vec<Option<Entry>> = serde_json::from_value(read)
+        .map_err(|_| "a list is expected, with entries like `- task: fix the tests`")?;
+    let entries: Vec<_> = entries.into_iter().flatten().collect();
+    match entries.len() {
+        1..=ENTRIES_MAX => Ok(entries),
+        count => Err(format!("it has {count} entries; 1 to {ENTRIES_MAX} are possible")),
+    }
+}
+
+/// The launch of one entry, and its task.
+fn arguments(
+    typed: &LaunchArgs,
+    line: &[OsString],
+    entry: Entry,
+) -> std::result::Result<(LaunchArgs, Option<String>), String> {
+    let (mut project, mut command, mut task, mut line) =
+        (typed.project.clone(), typed.command.clone(), None, line.to_vec());
+    let own = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
+    for (key, value) in entry.into_iter().filter(|(_, value)| !value.is_null()) {
+        let key = key.to_lowercase().replace('_', "-");
+        let texts = texts(&key, &value)?;
+        let option =
+            own.get_arguments().find(|arg| arg.get_long() == Some(&key) && !NOT_KEYS.contains(&key.as_str()));
+        match (key.as_str(), option) {
+            ("project", _) => project = texts.concat(),
+            ("task", _) => {
+                task = Some(value.as_str().ok_or("the task must be text; put it in quotes")?.to_owned())
+            }
+            ("command", _) if value.is_array() => command = texts,
+            ("command", _) => return Err("the command must be a list, like [make, test]".into()),
+            (_, Some(option)) if option.get_action().takes_values() => {
+                line.extend(texts.iter().map(|text| format!("--{key}={text}").into()))
+            }
+            (_, Some(_)) => match texts.concat().to_lowercase().as_str() {
+                "true" | "yes" => line.push(format!("--{key}").into()),
+                "false" | "no" => line.retain(|word| *word != *format!("--{key}")),
+                _ => return Err(format!("{key} is true or false")),
+            },
+            (_, None) => {
+                return Err(format!(
+                    "{key} is no key of an entry; `stratavore launch --help` has the options"
+                ));
+            }
+        }
+    }
+    let grammar =
+        Line::command().mut_arg("file", |file| file.conflicts_with(clap::builder::Resettable::Reset));
+    let parsed = grammar
+        .try_get_matches_from(tilde::in_options(line))
+        .and_then(|matches| LaunchArgs::from_arg_matches(&matches));
+    let parsed = parsed
+        .map_err(|error| error.to_string().split("\n\n").next().unwrap_or_default().replace("error: ", ""))?;
+    Ok((LaunchArgs { project, command, ..parsed }, task))
+}
+
+/// A map gives `KEY=VALUE`, as `env` and `label` take it.
+fn texts(key: &str, value: &Value) -> std::result::Result<Vec<String>, String> {
+    let text = |value: &Value| match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Bool(_) => Ok(value.to_string()),
+        // 3.10 would become 3.1.
+        Value::Number(number) if !number.is_f64() || key == "cpu" => Ok(number.to_string()),
+        _ => Err(format!("a value of {key} needs quotes")),
+    };
+    match value {
+        Value::Array(items) => items.iter().map(text).collect(),
+        Value::Object(pairs) => {
+            pairs.iter().map(|(name, value)| Ok(format!("{name}={}", text(value)?))).collect()
+        }
+        one => Ok(vec![text(one)?]),
+    }
+}
+
+/// The task is the command's last argument. An agent is told to do it and end.
+fn add_task(args: &mut LaunchArgs, of_project: Vec<String>, task: String) -> std::result::Result<(), String> {
+    let command = &mut args.command;
+    if command.is_empty() {
+        *command = args.session.agent.map_or(of_project, Kind::default_command);
+    }
+    if command.is_empty() {
+        return Err("a task needs an agent or a command, and the project has none".into());
+    }
+    let words: &[&str] = match recognise(command) {
+        Kind::Claude => &["-p", "--print"],
+        Kind::Codex => &["exec", "e"],
+        _ => &[],
+    };
+    if let Some(word) = words.first() {
+        if !command.iter().any(|given| words.contains(&given.as_str())) {
+            command.push((*word).into());
+        }
+        // A task may begin with a hyphen.
+        command.push("--".into());
+    }
+    command.push(task);
+    Ok(())
+}

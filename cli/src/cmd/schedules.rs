@@ -1,0 +1,159 @@
+//! `schedules`, and the options of `launch` that make one.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use jiff::civil::{DateTime, Time};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+use stratavore_proto::v1::{
+    CreateScheduleRequest, LaunchRunnersRequest, ListSchedulesRequest, RemoveScheduleRequest,
+};
+use uuid::Uuid;
+
+use super::OK;
+use crate::app::App;
+use crate::errors::{Failure, Result};
+use crate::{client, complete, view};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct WhenArgs {
+    /// Launch later: 03:00, '2027-01-31 03:00', an RFC 3339 time, or 2h (from now).
+    #[arg(long, value_name = "TIME", group = "later", conflicts_with = "from")]
+    at: Option<String>,
+    /// Launch again and again: '0 3 * * mon-fri', @daily.
+    #[arg(long, value_name = "PATTERN", group = "later", conflicts_with = "from")]
+    cron: Option<String>,
+    /// Of --at and --cron, like Europe/Berlin; by default this machine's.
+    #[arg(long, value_name = "ZONE", requires = "later")]
+    time_zone: Option<String>,
+}
+
+impl WhenArgs {
+    pub(super) fn is_later(&self) -> bool {
+        self.at.is_some() || self.cron.is_some()
+    }
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SchedulesArgs {
+    #[command(subcommand)]
+    command: Option<SchedulesCommand>,
+    /// Only this project's.
+    #[arg(long, add = complete::projects())]
+    project: Option<String>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum SchedulesCommand {
+    /// Remove one; what it has launched goes on.
+    Remove {
+        schedule: String,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+}
+
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn run(app: &App, args: SchedulesArgs) -> Result<ExitCode> {
+    if let Some(SchedulesCommand::Remove { schedule, request_id }) = args.command {
+        let call = async |channel, request_id| {
+            client::schedules(channel)
+                .remove_schedule(RemoveScheduleRequest { request_id, schedule: schedule.clone() })
+                .await
+        };
+        app.client()?.mutate(&format!("remove schedule {schedule}"), request_id, call).await?;
+        view::tell(&format!("schedule {schedule} is removed"));
+        return OK;
+    }
+    let request = ListSchedulesRequest { project: args.project.unwrap_or_default() };
+    let call = async |channel| client::schedules(channel).list_schedules(request.clone()).await;
+    let mut schedules = app.client()?.read("list the schedules", call).await?.schedules;
+    schedules.sort_by_key(|schedule| schedule.next_at_unix_ms);
+    view::schedule::print(app.output(), &schedules)?;
+    OK
+}
+
+pub(super) async fn create(
+    app: &App,
+    when: &WhenArgs,
+    id: Option<Uuid>,
+    launch: LaunchRunnersRequest,
+) -> Result<ExitCode> {
+    let unknown = |why: &str| {
+        Failure::usage("the time zone is not known")
+            .cause(why)
+            .next("give one like --time-zone Europe/Berlin")
+    };
+    let zone = match &when.time_zone {
+        Some(name) => {
+            TimeZone::get(name).map_err(|_| unknown(&format!("this machine has no zone {name:?}")))?
+        }
+        None => TimeZone::try_system().unwrap_or(TimeZone::UTC),
+    };
+    let name = when
+        .cron
+        .as_ref()
+        .map(|_| zone.iana_name().ok_or_else(|| unknown("this machine's zone has no name")))
+        .transpose()?;
+    let at = when
+        .at
+        .as_ref()
+        .map(|text| instant(text, &Timestamp::now().to_zoned_datetime(zone.clone())))
+        .transpose()?;
+    let call = async |channel, request_id| {
+        let request = CreateScheduleRequest {
+            launch: Some(LaunchRunnersRequest { request_id, ..launch.clone() }),
+            at_unix_ms: at.map_or(0, |at| at.as_millisecond().unsigned_abs()),
+            cron: when.cron.clone().unwrap_or_default(),
+            time_zone: name.unwrap_or_default().into(),
+        };
+        client::schedules(channel).create_schedule(request).await
+    };
+    let answer =
+        Box::pin(app.client()?.mutate(&format!("schedule a launch in {}", launch.project), id, call)).await?;
+    view::schedule::print(app.output(), answer.schedule.as_slice())?;
+    OK
+}
+
+fn instant(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
+    let local =
+        |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp());
+    let of_day = || {
+        // A bare number could be an hour or a length.
+        let time: Time = format!("{text:0>5}").parse().ok().filter(|_| text.contains(':'))?;
+        local(now.date().to_datetime(time))
+            .filter(|at| *at > now.timestamp())
+            .or_else(|| local(now.date().tomorrow().ok()?.to_datetime(time)))
+    };
+    let from_now =
+        || now.timestamp().checked_add(humantime::parse_duration(text.trim_start_matches('+')).ok()?).ok();
+    let wrong = |why| {
+        Failure::usage(format!("--at {text} cannot be used"))
+            .cause(why)
+            .next("write it like 03:00, '2027-01-31 03:00' or 2h")
+    };
+    match text.parse().ok().or_else(|| local(text.parse().ok()?)).or_else(of_day).or_else(from_now) {
+        Some(at) if at >= now.timestamp() => Ok(at),
+        Some(_) => Err(wrong("that time is over")),
+        None => Err(wrong("it is no time that can be read in one way only")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_the_next_one_in_the_persons_zone() {
+        let now: ZonedDateTime = "2027-01-30T22:00[Europe/Berlin]".parse().unwrap();
+        for text in ["03:00", "3:00", "2027-01-31 03:00", "2027-01-31T02:00:00Z", "5h", "+5h"] {
+            assert_eq!(instant(text, &now).unwrap().to_string(), "2027-01-31T02:00:00Z", "{text}");
+        }
+        for text in ["3", "0300", "01/02/2027", "2027-01-30 21:00", "25:00"] {
+            assert!(instant(text, &now).is_err(), "{text}");
+        }
+    }
+}

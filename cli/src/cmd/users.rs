@@ -1,0 +1,92 @@
+//! `users`: who may do what.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use stratavore_proto::v1::{ListUsersRequest, RemoveUserRequest, SetRolesRequest};
+use uuid::Uuid;
+
+use super::{OK, sure};
+use crate::app::App;
+use crate::errors::Result;
+use crate::{client, complete, view};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct UsersArgs {
+    #[command(subcommand)]
+    command: Option<UsersCommand>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum UsersCommand {
+    /// Show everybody with their roles.
+    List,
+    /// Give somebody a role, in place of all that they have.
+    Set {
+        user: String,
+        /// Each includes those before it.
+        #[arg(long = "as", ignore_case = true, value_parser = ["none", "viewer", "developer", "operator", "admin"])]
+        role: String,
+        /// Only in these projects.
+        #[arg(long = "project", value_name = "PROJECT", value_delimiter = ',', add = complete::projects())]
+        projects: Vec<String>,
+        /// Leave their other roles as they are.
+        #[arg(long)]
+        keep: bool,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+    /// Shut somebody out for good, and delete their secrets. Their runners and sessions stay.
+    Remove {
+        user: String,
+        /// Do not ask.
+        #[arg(short = 'y', long)]
+        yes: bool,
+        /// Idempotency key.
+        #[arg(long, value_name = "UUID")]
+        request_id: Option<Uuid>,
+    },
+}
+
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
+    match args.command.unwrap_or(UsersCommand::List) {
+        UsersCommand::List => {
+            let call = async |channel| client::users(channel).list_users(ListUsersRequest {}).await;
+            view::user::print(app.output(), &app.client()?.read("list the users", call).await?.users)?;
+        }
+        UsersCommand::Set { user, role, projects, keep, request_id } => {
+            let doing = format!("set the roles of {user}");
+            let request = SetRolesRequest {
+                request_id: String::new(),
+                user: name(&user),
+                role: role.to_lowercase(),
+                projects,
+                keeps_others: keep,
+            };
+            let call = async |channel, request_id| {
+                client::users(channel).set_roles(SetRolesRequest { request_id, ..request.clone() }).await
+            };
+            view::user::print(
+                app.output(),
+                app.client()?.mutate(&doing, request_id, call).await?.user.as_slice(),
+            )?;
+        }
+        UsersCommand::Remove { user, yes, request_id } => {
+            sure(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;
+            let call = async |channel, request_id| {
+                client::users(channel).remove_user(RemoveUserRequest { request_id, user: name(&user) }).await
+            };
+            app.client()?.mutate(&format!("remove {user}"), request_id, call).await?;
+            view::tell(&format!("{user} is removed; their runners and sessions stay with their projects"));
+        }
+    }
+    OK
+}
+
+/// The audit log and `runners --verbose` write `user/NAME`.
+fn name(typed: &str) -> String {
+    typed.strip_prefix("user/").unwrap_or(typed).to_lowercase()
+}

@@ -1,0 +1,59 @@
+//! Schedules, as table and as JSON.
+
+use serde::Serialize;
+use stratavore_proto::v1::Schedule;
+
+use super::json::known;
+use super::runner::command_line;
+use super::table::Table;
+use super::time;
+use crate::args::Output;
+use crate::errors::Result;
+
+#[derive(Debug, Serialize)]
+struct ScheduleJson {
+    id: String,
+    project: String,
+    command: Vec<String>,
+    count: u32,
+    cron: Option<String>,
+    time_zone: Option<String>,
+    next_at: Option<String>,
+    created_by: String,
+    skipped: Option<String>,
+}
+
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
+    let json =
+        |Schedule { id, project, command, count, cron, time_zone, next_at_unix_ms, created_by, skipped }| {
+            ScheduleJson {
+                id,
+                project,
+                command,
+                count,
+                cron: known(&cron),
+                time_zone: known(&time_zone),
+                next_at: time::rfc3339(next_at_unix_ms),
+                created_by,
+                skipped: known(&skipped),
+            }
+        };
+    super::list(output, "ScheduleList", schedules.iter().cloned().map(json).collect(), || {
+        let mut table = Table::new(&["SCHEDULE", "PROJECT", "WHEN", "NEXT IN", "SKIPPED", "COMMAND"]);
+        for one in schedules {
+            let when =
+                if one.cron.is_empty() { "once".into() } else { format!("{} {}", one.cron, one.time_zone) };
+            let next =
+                if one.next_at_unix_ms == 0 { "never".into() } else { time::until(one.next_at_unix_ms) };
+            let skipped = known(&one.skipped).unwrap_or_else(|| "-".into());
+            table.row(
+                [&one.id, &one.project, &when, &next, &skipped, &command_line(&one.command)]
+                    .map(Into::into)
+                    .into(),
+            );
+        }
+        table
+    })
+}

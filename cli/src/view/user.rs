@@ -1,0 +1,60 @@
+//! People and their roles, as table and as JSON.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use stratavore_proto::v1;
+
+use super::json::known;
+use super::table::Table;
+use super::time;
+use crate::args::Output;
+use crate::errors::Result;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct RolesJson {
+    global: Option<String>,
+    projects: BTreeMap<String, String>,
+}
+
+impl From<&v1::Roles> for RolesJson {
+    fn from(roles: &v1::Roles) -> Self {
+        Self { global: known(&roles.global), projects: roles.projects.clone() }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct UserJson {
+    name: String,
+    roles: Option<RolesJson>,
+    created_at: Option<String>,
+}
+
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
+    let json = |user: &v1::User| UserJson {
+        name: user.name.clone(),
+        roles: user.roles.as_ref().map(RolesJson::from),
+        created_at: time::rfc3339(user.created_at_unix_ms),
+    };
+    super::list(output, "UserList", users.iter().map(json).collect(), || {
+        let mut table = Table::new(&["USER", "AGE", "ROLES"]).wrapping();
+        for user in users {
+            let roles = user.roles.as_ref().map(text).unwrap_or_default();
+            table.row(vec![
+                user.name.as_str().into(),
+                time::age(user.created_at_unix_ms).into(),
+                roles.into(),
+            ]);
+        }
+        table
+    })
+}
+
+/// `viewer, developer in web`.
+pub(crate) fn text(roles: &v1::Roles) -> String {
+    let in_projects = roles.projects.iter().map(|(project, role)| format!("{role} in {project}"));
+    known(&known(&roles.global).into_iter().chain(in_projects).collect::<Vec<_>>().join(", "))
+        .unwrap_or_else(|| "-".into())
+}

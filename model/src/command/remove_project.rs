@@ -1,0 +1,91 @@
+//! `stratavore projects remove`.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::id::ProjectName;
+use crate::query::known_project;
+use crate::reply::{Code, Rejected, Reply};
+use crate::row::RowKey;
+use crate::secret::holder;
+use crate::state::State;
+use crate::tx::Tx;
+
+/// Removes a project with its ended runners, secrets and budgets, which a later project of that name must not inherit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RemoveProject {
+    pub project: ProjectName,
+}
+
+impl Body for RemoveProject {
+    const NAME: &'static str = "remove_project";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn project(&self) -> Option<&ProjectName> {
+        Some(&self.project)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.add("project", &self.project);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let (state, project) = (tx.state(), &self.project);
+        known_project(state, project)?;
+        check_unused(state, project)?;
+        let runners = state
+            .runners()
+            .filter(|runner| runner.project == *project)
+            .map(|runner| RowKey::Runner(runner.id));
+        let secrets = state.secrets_of(holder(tx.actor, Some(project)));
+        let budgets = crate::spending::budgets(state, Some(&format!("project:{project}")));
+        let rows: Vec<_> = runners
+            .chain(secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())))
+            .chain(budgets.map(|budget| RowKey::Spending(budget.key())))
+            .collect();
+        rows.into_iter().for_each(|row| tx.remove(row));
+        tx.remove(RowKey::Project(project.clone()));
+        tx.project_event(EventKind::ProjectRemoved, project, "");
+        super::set_roles::forget_project(tx, project)?;
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
+    // P30: the row is what tells a host that returns to end it.
+    let awaits_hosts = state.unlisted_hosts().len() > 0;
+    let mut runners = state.runners().filter(|runner| runner.project == *project);
+    if let Some(runner) = runners.find(|runner| {
+        runner.is_live() || !runner.settled || (awaits_hosts && runner.marks.killed_in.is_some())
+    }) {
+        let message = format!("runner {} has not ended, or its host has not confirmed that", runner.name);
+        return Err(Rejected::new(
+            Code::ProjectInUse,
+            message,
+            format!("end its runners first; `stratavore runners {project}` lists them"),
+        ));
+    }
+    if let Some(schedule) = state.schedules().find(|schedule| schedule.project == *project) {
+        let next = "remove its schedules first; `stratavore schedules` lists them";
+        return Err(Rejected::new(
+            Code::ProjectInUse,
+            format!("schedule {} belongs to it", schedule.id),
+            next,
+        ));
+    }
+    match state.sessions().find(|session| session.project == *project && !session.deleted) {
+        None => Ok(()),
+        Some(session) => Err(Rejected::new(
+            Code::ProjectInUse,
+            format!("session {} belongs to it", session.name),
+            "pull what you need of its sessions and delete them; `stratavore sessions` lists them",
+        )),
+    }
+}

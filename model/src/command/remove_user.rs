@@ -1,0 +1,50 @@
+//! `stratavore users remove`.
+
+use serde::Serialize;
+
+use super::set_roles::{assign, known_user};
+use crate::audit::Arguments;
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::id::UserName;
+use crate::identity::{Actor, KeyRecord, UserRecord};
+use crate::reply::Reply;
+use crate::role::Roles;
+use crate::row::{Row, RowKey};
+use crate::secret::holder;
+use crate::tx::Tx;
+
+/// Cuts a person's keys and deletes their secrets. Runners and sessions stay with their projects, and the name is never
+/// given again, so that the audit log means one person by it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RemoveUser {
+    pub user: UserName,
+}
+
+impl Body for RemoveUser {
+    const NAME: &'static str = "remove_user";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.add("user", &self.user);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let (user, actor) = (known_user(tx.state(), &self.user)?.clone(), Actor::User(self.user.clone()));
+        tx.event(EventKind::UserRemoved, &format!("user {}", user.name));
+        assign(tx, user.clone(), Roles::default())?;
+        tx.put(Row::User(UserRecord { removed: true, ..user }));
+        let keys: Vec<_> = tx.state().keys_of(&actor).cloned().collect();
+        keys.into_iter().for_each(|key| tx.put(Row::Key(KeyRecord { removed: true, ..key })));
+        let secrets = tx.state().secrets_of(holder(&actor, None));
+        let secrets: Vec<_> =
+            secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())).collect();
+        secrets.into_iter().for_each(|secret| tx.remove(secret));
+        Ok(Success::done(Reply::Done))
+    }
+}

@@ -1,0 +1,120 @@
+//! `stratavore users set`.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::id::{ProjectName, UserName};
+use crate::identity::{Actor, UserRecord};
+use crate::query::known_project;
+use crate::reply::{Code, Rejected, Reply};
+use crate::role::{Roles, UserRole};
+use crate::row::Row;
+use crate::state::State;
+use crate::token::{TokenRecord, TokenState};
+use crate::tx::Tx;
+
+/// Gives a person a role, or takes one away.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SetRoles {
+    pub user: UserName,
+    pub role: Option<UserRole>,
+    /// Empty = for the whole cluster.
+    pub projects: Vec<ProjectName>,
+    /// Else this is all that the person has afterwards.
+    pub keeps_others: bool,
+}
+
+impl Body for SetRoles {
+    const NAME: &'static str = "set_roles";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.add("user", &self.user);
+        audit.add("as", self.role.map_or("none", UserRole::as_str));
+        audit.words("project", self.projects.iter().map(ProjectName::as_str));
+        audit.add("keep", self.keeps_others);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let user = known_user(tx.state(), &self.user)?.clone();
+        let mut roles = if self.keeps_others { user.roles().clone() } else { Roles::default() };
+        if self.projects.is_empty() {
+            roles.global = self.role;
+        }
+        for project in &self.projects {
+            known_project(tx.state(), project)?;
+            roles.projects.remove(project);
+            roles.projects.extend(self.role.map(|role| (project.clone(), role)));
+        }
+        tx.event(EventKind::UserChanged, &format!("user {}: {roles}", user.name));
+        assign(tx, user, roles)?;
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+pub(super) fn known_user<'a>(state: &'a State, name: &UserName) -> Result<&'a UserRecord, Rejected> {
+    let unknown = || {
+        Rejected::new(
+            Code::UserNotFound,
+            format!("there is no user {name}"),
+            "list them with `stratavore users`",
+        )
+    };
+    state.user(name).filter(|user| !user.removed).ok_or_else(unknown)
+}
+
+/// The one way in which a person's roles change.
+pub(super) fn assign(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<(), Rejected> {
+    let is_admin = |roles: &Roles| roles.has(UserRole::Admin, None);
+    if is_admin(user.roles()) && !is_admin(&roles) {
+        let state = tx.state();
+        if !state
+            .users()
+            .any(|other| other.name != user.name && is_admin(other.roles()) && other.is_present(state))
+        {
+            let next = "make somebody else one first: `stratavore users set USER --as admin`";
+            return Err(Rejected::new(Code::LastAdmin, format!("{} is the last admin", user.name), next));
+        }
+        // Else a token that was kept would bring the rights back.
+        let actor = Actor::User(user.name.clone());
+        revoke_tokens(tx, |token| token.created_by == actor);
+    }
+    let demotions = user.demotions.saturating_add((!roles.include(user.roles())).into());
+    tx.put(Row::User(UserRecord { roles: Some(Arc::new(roles)), demotions, ..user }));
+    Ok(())
+}
+
+/// Nobody keeps a role in a project that is removed, or gets one from a token.
+pub(super) fn forget_project(tx: &mut Tx<'_>, project: &ProjectName) -> Result<(), Rejected> {
+    let members: Vec<_> =
+        tx.state().users().filter(|user| user.roles().projects.contains_key(project)).cloned().collect();
+    for user in members {
+        let mut roles = user.roles().clone();
+        roles.projects.remove(project);
+        assign(tx, user, roles)?;
+    }
+    revoke_tokens(tx, |token| token.roles.as_ref().is_some_and(|roles| roles.projects.contains_key(project)));
+    Ok(())
+}
+
+fn revoke_tokens(tx: &mut Tx<'_>, is_meant: impl Fn(&TokenRecord) -> bool) {
+    let tokens: Vec<_> = tx
+        .state()
+        .tokens()
+        .filter(|token| token.state == TokenState::Unused && is_meant(token))
+        .cloned()
+        .collect();
+    for token in tokens {
+        tx.event(EventKind::TokenRevoked, &format!("token {}", token.id));
+        tx.put(TokenRecord { state: TokenState::Revoked { at: tx.now() }, ..token }.into());
+    }
+}

@@ -1,0 +1,70 @@
+//! `stratavore projects set`.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::id::ProjectName;
+use crate::limits::{bounded, check_command, check_path};
+use crate::project::WEIGHT_MAX;
+use crate::query::known_project;
+use crate::reply::Rejected;
+use crate::tx::Tx;
+
+/// Changes the defaults of later launches. Runners and sessions keep what they were launched with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct UpdateProject {
+    pub project: ProjectName,
+    pub path: Option<String>,
+    /// Whether the next two count: an empty command is the host's shell.
+    pub sets_command: bool,
+    pub command: Vec<String>,
+    pub agent: String,
+    pub weight: Option<u32>,
+}
+
+impl Body for UpdateProject {
+    const NAME: &'static str = "update_project";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+    const GROWTH: Growth = Growth::Wish;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn project(&self) -> Option<&ProjectName> {
+        Some(&self.project)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.add("project", &self.project);
+        audit.words("path", &self.path);
+        self.weight.iter().for_each(|weight| audit.add("weight", weight));
+        audit.words("command", &self.command);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let mut project = known_project(tx.state(), &self.project)?.clone();
+        if let Some(path) = &self.path {
+            check_path("path", path)?;
+            project.path.clone_from(path);
+        }
+        if self.weight.is_some_and(|weight| !(1..=WEIGHT_MAX).contains(&weight)) {
+            return Err(Rejected::bad_argument(
+                "weight",
+                format!("a weight is between 1 and {WEIGHT_MAX}"),
+                "choose one between",
+            ));
+        }
+        project.weight = self.weight.unwrap_or(project.weight);
+        if self.sets_command {
+            check_command(tx.state(), "command", &self.command)?;
+            (project.command, project.agent) = (self.command.clone(), bounded(&self.agent));
+        }
+        tx.put(project.into());
+        tx.project_event(EventKind::ProjectUpdated, &self.project, "");
+        Ok(Success::project(self.project.clone()))
+    }
+}

@@ -1,0 +1,40 @@
+//! Puts into the audit chain that a person has reached into a runner. What was typed is never part of it.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::id::RunnerId;
+use crate::reply::Reply;
+use crate::tx::Tx;
+
+/// Proposed by the node that has let it happen.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct UseTerminal {
+    pub runner: RunnerId,
+    /// `send`, `attach`, `steal` or `exec`.
+    pub how: String,
+}
+
+impl Body for UseTerminal {
+    const NAME: &'static str = "use_terminal";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.add("runner", self.runner);
+        audit.words("how", [&self.how]);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        if let Some(runner) = tx.state().runner(self.runner).cloned() {
+            tx.runner_event(EventKind::TerminalUsed, &runner, &self.how);
+        }
+        Ok(Success::done(Reply::Done))
+    }
+}

@@ -1,0 +1,115 @@
+//! The order in which the runners of one project start, and batches that start together.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::id::RunnerId;
+use crate::project::ProjectRecord;
+use crate::reply::{Code, Rejected};
+use crate::runner::{QueuePlace, RunnerRecord, RunnerSpec, RunnerState};
+use crate::state::State;
+
+/// Priorities go from minus this to this.
+pub const PRIORITY_MAX: i32 = 9;
+
+/// One step of priority is worth this much waiting, so a low one is overtaken only for a bounded time.
+pub const PRIORITY_STEP_MS: u64 = 60 * 60_000;
+
+/// Pending runners of a project: one lane for each priority, each in the order of arrival.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Lanes(BTreeMap<i32, BTreeSet<(QueuePlace, RunnerId)>>);
+
+impl Lanes {
+    pub(crate) fn insert(&mut self, runner: &RunnerRecord) {
+        self.0.entry(runner.spec.priority).or_default().insert((runner.queued, runner.id));
+    }
+
+    pub(crate) fn remove(&mut self, runner: &RunnerRecord) {
+        let Some(lane) = self.0.get_mut(&runner.spec.priority) else { return };
+        lane.remove(&(runner.queued, runner.id));
+        if lane.is_empty() {
+            self.0.remove(&runner.spec.priority);
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The first of each lane.
+    pub(crate) fn heads(&self) -> impl Iterator<Item = RunnerId> {
+        self.0.values().filter_map(|lane| Some(lane.first()?.1))
+    }
+
+    /// All lanes merged.
+    pub(crate) fn in_order<'a>(&'a self, state: &'a State) -> impl Iterator<Item = RunnerId> {
+        let mut lanes: Vec<_> = self.0.values().map(|lane| lane.iter().peekable()).collect();
+        let turn = |runner: &RunnerRecord| {
+            (
+                i128::from(runner.created_at.0)
+                    - i128::from(runner.spec.priority) * i128::from(PRIORITY_STEP_MS),
+                runner.queued,
+            )
+        };
+        std::iter::from_fn(move || {
+            let first = match lanes.len() {
+                1 => 0,
+                _ => {
+                    lanes
+                        .iter_mut()
+                        .enumerate()
+                        .filter_map(|(at, lane)| Some((turn(state.runner(lane.peek()?.1)?), at)))
+                        .min()?
+                        .1
+                }
+            };
+            lanes[first].next().map(|(_, id)| *id)
+        })
+    }
+
+    /// Those of the same batch as `runner`, which stand side by side.
+    pub(crate) fn batch_of<'a>(
+        &'a self,
+        state: &'a State,
+        runner: &RunnerRecord,
+    ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
+        let (batch, lowest) = (runner.batch(), RunnerId::from_random([0; RunnerId::LENGTH]));
+        let behind = self
+            .0
+            .get(&runner.spec.priority)
+            .zip(batch)
+            .into_iter()
+            .flat_map(move |(lane, first)| lane.range((first, lowest)..));
+        behind.filter_map(|(_, id)| state.runner(*id)).take_while(move |other| other.batch() == batch)
+    }
+}
+
+impl RunnerRecord {
+    /// Names the batch that it must start with, by the place of that one's first runner. A later start is its own.
+    #[must_use]
+    pub fn batch(&self) -> Option<QueuePlace> {
+        let waits = self.spec.together && self.state == RunnerState::Pending && self.restarts == 0;
+        waits.then(|| QueuePlace { ordinal: self.queued.ordinal.saturating_sub(self.ordinal), ..self.queued })
+    }
+}
+
+impl RunnerSpec {
+    /// Slots, milli CPU and bytes.
+    #[must_use]
+    pub fn resources(&self) -> [u128; 3] {
+        [self.slots.into(), self.cpu_milli.into(), self.memory_bytes.into()]
+    }
+}
+
+/// A batch above the quota would hold its places for ever.
+pub(crate) fn check_batch(project: &ProjectRecord, spec: &RunnerSpec, count: usize) -> Result<(), Rejected> {
+    let ProjectRecord { name, max_runners, .. } = project;
+    if !spec.together || count <= *max_runners as usize {
+        return Ok(());
+    }
+    let message = format!("{count} runners cannot start together: project {name} may have {max_runners}");
+    Err(Rejected::new(
+        Code::QuotaReached,
+        message,
+        format!("raise it with `stratavore quotas set {name} max-runners {count}`"),
+    ))
+}

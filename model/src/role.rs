@@ -1,0 +1,187 @@
+//! What people may do. A role holds everywhere or in one project, and includes the lower ones.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::command::{Command, Launch, Selector};
+use crate::id::ProjectName;
+use crate::identity::{Actor, UserRecord};
+use crate::query::resolve_runner;
+use crate::reply::{Code, Rejected};
+use crate::state::State;
+
+/// From the lowest up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub enum UserRole {
+    Viewer,
+    Developer,
+    Operator,
+    Admin,
+}
+
+impl UserRole {
+    pub const ALL: [Self; 4] = [Self::Viewer, Self::Developer, Self::Operator, Self::Admin];
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Developer => "developer",
+            Self::Operator => "operator",
+            Self::Admin => "admin",
+        }
+    }
+}
+
+/// All roles of one person.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Roles {
+    pub global: Option<UserRole>,
+    pub projects: BTreeMap<ProjectName, UserRole>,
+}
+
+static NONE: Roles = Roles { global: None, projects: BTreeMap::new() };
+static VIEWER: Roles = Roles::everywhere(UserRole::Viewer);
+/// Of whoever was given none: the founder, and the users and tokens of the first release.
+pub static ADMIN: Roles = Roles::everywhere(UserRole::Admin);
+
+impl Roles {
+    #[must_use]
+    pub const fn everywhere(role: UserRole) -> Self {
+        Self { global: Some(role), projects: BTreeMap::new() }
+    }
+
+    /// Nodes ask each other how they are.
+    #[must_use]
+    pub fn of<'a>(state: &'a State, actor: &Actor) -> &'a Self {
+        match actor {
+            Actor::User(name) => state.user(name).map_or(&NONE, UserRecord::roles),
+            Actor::Node(_) => &VIEWER,
+            Actor::Host(_) => &NONE,
+            Actor::System => &ADMIN,
+        }
+    }
+
+    /// Without a project: for the whole cluster.
+    #[must_use]
+    pub fn has(&self, role: UserRole, project: Option<&ProjectName>) -> bool {
+        self.global >= Some(role) || project.and_then(|project| self.projects.get(project)) >= Some(&role)
+    }
+
+    #[must_use]
+    pub fn has_somewhere(&self, role: UserRole) -> bool {
+        self.has(role, None) || self.projects.values().any(|held| *held >= role)
+    }
+
+    /// Whether these allow all that `other` does.
+    #[must_use]
+    pub fn include(&self, other: &Self) -> bool {
+        self.global >= other.global
+            && other.projects.iter().all(|(project, role)| self.has(*role, Some(project)))
+    }
+
+    /// # Errors
+    /// `not_allowed`, unless [`Self::has`].
+    pub fn require(&self, role: UserRole, project: Option<&ProjectName>) -> Result<(), Rejected> {
+        if self.has(role, project) {
+            return Ok(());
+        }
+        Err(self.refusal(
+            role,
+            &project
+                .map_or_else(|| " for the whole cluster".into(), |project| format!(" in project {project}")),
+        ))
+    }
+
+    /// `place` follows the role's name.
+    #[must_use]
+    pub fn refusal(&self, role: UserRole, place: &str) -> Rejected {
+        let message = format!("that takes the role {}{place}; yours: {self}", role.as_str());
+        Rejected::new(Code::NotAllowed, message, "ask an admin for it; `stratavore users` lists them")
+    }
+}
+
+impl fmt::Display for Roles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let in_projects =
+            self.projects.iter().map(|(project, role)| format!("{} in {project}", role.as_str()));
+        let all: Vec<_> =
+            self.global.map(|role| role.as_str().to_owned()).into_iter().chain(in_projects).collect();
+        f.write_str(&if all.is_empty() { "none".into() } else { all.join(", ") })
+    }
+}
+
+impl UserRecord {
+    #[must_use]
+    pub fn roles(&self) -> &Roles {
+        if self.removed { &NONE } else { self.roles.as_deref().unwrap_or(&ADMIN) }
+    }
+
+    /// Whether this person can still connect: a restore may have cut the keys of somebody whom its backup knows.
+    #[must_use]
+    pub fn is_present(&self, state: &State) -> bool {
+        !self.removed && state.keys_of(&Actor::User(self.name.clone())).any(|key| !key.removed)
+    }
+}
+
+/// Decided in apply, and not only by the API: a name may mean another runner by then, and a role may be gone.
+/// A command that is not listed is an admin's.
+pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(), Rejected> {
+    use UserRole::{Admin, Developer, Operator};
+    let roles = Roles::of(state, actor);
+    if !matches!(actor, Actor::User(_)) || roles.has(Admin, None) {
+        return Ok(());
+    }
+    // What is not there is for the command to refuse.
+    let of_runner = |role, name: &str| {
+        resolve_runner(state, name).map_or(Ok(()), |runner| roles.require(role, Some(&runner.project)))
+    };
+    let of_session =
+        |id| state.session(id).map_or(Ok(()), |session| roles.require(Developer, Some(&session.project)));
+    let of_launch = |launch: &Launch| match launch.spec.priority {
+        ..=0 => roles.require(Developer, Some(&launch.project)),
+        _ => roles.require(Operator, None),
+    };
+    let of_budget = |scope| roles.require(Operator, crate::spending::project_of(state, scope).as_ref());
+    match command {
+        Command::UseTerminal(_) | Command::RegisterKey(_) => Ok(()),
+        Command::SetSecret(secret) if secret.project.is_none() => Ok(()),
+        Command::Launch(launch) => of_launch(launch),
+        Command::CreateSchedule(schedule) => of_launch(&schedule.launch),
+        Command::RemoveSchedule(wish) => {
+            state.schedule(&wish.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
+        }
+        // It is taken from the other projects.
+        Command::UpdateProject(update) if update.weight.is_some() => roles.require(Operator, None),
+        Command::CreateProject(_) | Command::SetSecret(_) => roles.require(Developer, command.project()),
+        Command::Kill(kill) => match &kill.selector {
+            Selector::Runners(names) => names.iter().try_for_each(|name| of_runner(Developer, name)),
+            Selector::Project(project) => roles.require(Developer, Some(project)),
+            // It takes those that the person may end.
+            Selector::All => Ok(()),
+        },
+        Command::Restart(restart) => of_runner(Developer, &restart.runner),
+        Command::MoveSession(wish) => of_session(wish.session),
+        Command::DeleteSession(wish) => of_session(wish.session),
+        Command::AdoptSession(found) => {
+            of_session(found.session.id).and_then(|()| roles.require(Developer, Some(&found.session.project)))
+        }
+        Command::SetBudget(set) => of_budget(&set.scope),
+        Command::ResetBudget(reset) => of_budget(&reset.scope),
+        Command::DeclareRunnerDead(dead) => of_runner(Operator, &dead.runner),
+        Command::SetQuota(_) | Command::UpdateProject(_) => roles.require(Operator, command.project()),
+        Command::AdoptRunner(_)
+        | Command::CordonHost(_)
+        | Command::DrainHost(_)
+        | Command::LabelHost(_)
+        | Command::DeclareHostDead(_)
+        | Command::SetMaintenance(_) => roles.require(Operator, None),
+        Command::RemoveProject(_) => roles.require(Admin, command.project()),
+        Command::SetRoles(set) if set.keeps_others && !set.projects.is_empty() => {
+            set.projects.iter().try_for_each(|project| roles.require(Admin, Some(project)))
+        }
+        _ => roles.require(Admin, None),
+    }
+}

@@ -1,0 +1,54 @@
+//! Reads of what waits: for a host, for quota, for a time.
+
+use super::State;
+use crate::id::{ProjectName, RunnerId};
+use crate::runner::RunnerRecord;
+use crate::schedule::ScheduleRecord;
+use crate::time::Millis;
+
+impl State {
+    /// Projects with runners that wait for a host: what their placed ones take, and the waiting ones in their order.
+    pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, [u128; 3], impl Iterator<Item = RunnerId>)> {
+        let waiting = self.index.projects.iter().filter(|(_, uses)| !uses.queued.is_empty());
+        waiting.map(|(name, uses)| (name, uses.placed, uses.queued.in_order(self)))
+    }
+
+    /// Who waits for a quota place, in their order.
+    pub fn waiting<'a>(&'a self, project: &ProjectName) -> impl Iterator<Item = RunnerId> + use<'a> {
+        self.index.projects.get(project).into_iter().flat_map(|uses| uses.waiting.in_order(self))
+    }
+
+    /// Who gets the next quota place. A batch that has some gets the rest first, or two could block each other.
+    pub(crate) fn next_to_admit(&self, project: &ProjectName) -> Option<&RunnerRecord> {
+        let uses = self.index.projects.get(project)?;
+        let mut heads = uses.waiting.heads().filter_map(|id| self.runner(id));
+        heads
+            .find(|head| uses.queued.batch_of(self, head).next().is_some())
+            .or_else(|| self.runner(self.waiting(project).next()?))
+    }
+
+    /// All that must be placed together with `runner`, itself included; none if it is in no batch.
+    pub fn batch_of<'a>(&'a self, runner: &'a RunnerRecord) -> impl Iterator<Item = &'a RunnerRecord> {
+        let lanes = self
+            .index
+            .projects
+            .get(&runner.project)
+            .into_iter()
+            .flat_map(|uses| [&uses.queued, &uses.waiting]);
+        lanes.flat_map(|lanes| lanes.batch_of(self, runner))
+    }
+
+    /// Whose longest run time is over at `now`.
+    pub fn overdue(&self, now: Millis) -> impl Iterator<Item = RunnerId> {
+        self.index.deadlines.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
+    }
+
+    pub fn schedules(&self) -> impl ExactSizeIterator<Item = &ScheduleRecord> {
+        self.schedules.values().map(|row| &**row)
+    }
+
+    #[must_use]
+    pub fn schedule(&self, id: &str) -> Option<&ScheduleRecord> {
+        self.schedules.get(id).map(|row| &**row)
+    }
+}

@@ -1,0 +1,67 @@
+//! Records who has sent input to a runner, or taken its keyboard.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use stratavore_model::command::{REVISED_SINCE, UseTerminal};
+use stratavore_model::{Actor, Command, Entry, RunnerId};
+use stratavore_proto::v1::AttachResponse;
+use stratavore_proto::v1::attach_response::Message;
+
+use crate::api::{Api, MUTATION_PATIENCE};
+use crate::convert::id;
+use crate::leader::ahead::Ahead;
+use crate::server::tasks::{TaskKind, Tasks};
+
+/// One person at one runner.
+pub(super) struct TerminalAudit {
+    ahead: Ahead,
+    tasks: Tasks,
+    actor: Actor,
+    /// None in a cluster that is not finalized, which cannot record it (P22).
+    runner: Option<RunnerId>,
+    drives: AtomicBool,
+}
+
+impl TerminalAudit {
+    pub(super) fn new(api: &Api, actor: &Actor, runner: Option<RunnerId>) -> Self {
+        let runner = runner.filter(|_| api.raft.read(|state| state.is_at(REVISED_SINCE)));
+        Self {
+            ahead: api.ahead.clone(),
+            tasks: api.tasks.clone(),
+            actor: actor.clone(),
+            runner,
+            drives: false.into(),
+        }
+    }
+
+    /// In a task of its own: a caller who hangs up is recorded too, and typing does not wait for a quorum.
+    pub(super) fn record(&self, how: &'static str) {
+        let Some(runner) = self.runner else { return };
+        let entry = Entry {
+            actor: self.actor.clone(),
+            request_id: id::random().ok().map(|bytes| uuid::Builder::from_random_bytes(bytes).into_uuid()),
+            at: id::now(),
+            term: None,
+            command: Command::UseTerminal(UseTerminal { runner, how: how.into() }),
+        };
+        let (ahead, actor, stop) = (self.ahead.clone(), self.actor.clone(), self.tasks.token().clone());
+        self.tasks.spawn_infallible(TaskKind::Relay, async move {
+            let proposed = stop.run_until_cancelled(Box::pin(ahead.propose(entry, MUTATION_PATIENCE))).await;
+            if !matches!(proposed, Some(Ok(done)) if done.reply.rejected().is_none()) {
+                tracing::warn!(%actor, %runner, how, "this use of a terminal may be missing from the audit log");
+            }
+        });
+    }
+
+    /// Records each time that the viewer becomes the driver.
+    pub(super) fn watch(&self, response: &AttachResponse, how: &'static str) {
+        let drives = match &response.message {
+            Some(Message::Ready(ready)) => ready.driver,
+            Some(Message::Driver(change)) => change.driver,
+            _ => return,
+        };
+        if !self.drives.swap(drives, Ordering::Relaxed) && drives {
+            self.record(how);
+        }
+    }
+}

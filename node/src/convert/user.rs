@@ -1,0 +1,44 @@
+//! People and their roles.
+
+use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::{Rejected, UserRecord};
+use stratavore_proto::v1;
+
+use crate::convert::id;
+
+/// As somebody with the roles `caller` may see them.
+pub(crate) fn to_proto(record: &UserRecord, caller: &Roles) -> v1::User {
+    let mut roles = record.roles().clone();
+    roles.projects.retain(|project, _| caller.has(UserRole::Viewer, Some(project)));
+    v1::User {
+        name: record.name.to_string(),
+        roles: Some(roles_to_proto(&roles)),
+        created_at_unix_ms: id::millis(record.created_at),
+    }
+}
+
+pub(crate) fn roles_to_proto(roles: &Roles) -> v1::Roles {
+    v1::Roles {
+        global: roles.global.map_or("", UserRole::as_str).into(),
+        projects: roles
+            .projects
+            .iter()
+            .map(|(project, role)| (project.to_string(), role.as_str().into()))
+            .collect(),
+    }
+}
+
+pub(crate) fn roles_of(message: &v1::Roles) -> Result<Roles, Rejected> {
+    let projects =
+        message.projects.iter().map(|(project, role)| Ok((id::parse("project", project)?, role_of(role)?)));
+    Ok(Roles {
+        global: (!message.global.is_empty()).then(|| role_of(&message.global)).transpose()?,
+        projects: projects.collect::<Result<_, Rejected>>()?,
+    })
+}
+
+pub(crate) fn role_of(word: &str) -> Result<UserRole, Rejected> {
+    let unknown =
+        || Rejected::bad_argument("role", "that is no role", "choose viewer, developer, operator or admin");
+    UserRole::ALL.into_iter().find(|role| role.as_str() == word).ok_or_else(unknown)
+}

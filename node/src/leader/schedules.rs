@@ -1,0 +1,49 @@
+//! Fires schedules, and stops runners whose time is over.
+
+use std::time::Duration;
+
+use stratavore_model::command::{FireSchedule, StopOverdue};
+use stratavore_model::schedule::ScheduleRecord;
+use stratavore_model::{Command, Millis, RunnerId, State};
+use tokio_util::sync::CancellationToken;
+
+use crate::convert::id;
+use crate::cron;
+use crate::leader::Term;
+
+const LOOK: Duration = Duration::from_secs(1);
+
+/// The loop of one term.
+pub(crate) async fn run(term: Term, stop: CancellationToken) {
+    let work = async {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let now = term.now();
+            for command in term.raft.read(|state| due(state, now)) {
+                if let Err(error) = term.propose(command).await {
+                    tracing::info!(%error, "what is due was not committed, and is proposed again");
+                    break;
+                }
+            }
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+fn due(state: &State, now: Millis) -> Vec<Command> {
+    let overdue = state.overdue(now.max(state.now())).next().map(|_| Command::StopOverdue(StopOverdue {}));
+    overdue.into_iter().chain(state.schedules().filter_map(|schedule| fire(schedule, now))).collect()
+}
+
+/// The next time counts from now: all that an outage has missed fires once.
+fn fire(schedule: &ScheduleRecord, now: Millis) -> Option<Command> {
+    let due_at = schedule.next_at.filter(|at| *at <= now)?;
+    let next_at = match schedule.cron.as_str() {
+        "" => None,
+        pattern => cron::next(pattern, &schedule.time_zone, now)
+            .inspect_err(|error| tracing::error!(schedule = schedule.id, %error, next = error.next, "it cannot fire while this node leads")).ok()?,
+    };
+    let runners =
+        (0..schedule.count).map(|_| id::random().ok().map(RunnerId::from_random)).collect::<Option<_>>()?;
+    Some(Command::FireSchedule(FireSchedule { id: schedule.id.clone(), due_at, next_at, runners }))
+}

@@ -1,0 +1,33 @@
+//! A person with roles, and a schedule of theirs.
+
+use std::sync::Arc;
+
+use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::{self as model, Actor, Millis, Row};
+
+pub(super) fn rows() -> [Row; 2] {
+    let roles =
+        Roles { global: Some(UserRole::Viewer), projects: [("p".parse().unwrap(), UserRole::Admin)].into() };
+    let user = model::UserRecord {
+        name: "u".parse().unwrap(),
+        created_at: Millis(1),
+        removed: true,
+        roles: Some(Arc::new(roles)),
+        demotions: 2,
+    };
+    let schedule = model::schedule::ScheduleRecord {
+        id: "s".into(),
+        project: "p".parse().unwrap(),
+        count: 2,
+        name: Some("n".parse().unwrap()),
+        spec: super::spec(),
+        no_queue: true,
+        created_by: Actor::User(user.name.clone()),
+        cron: "0 3 * * *".into(),
+        time_zone: "UTC".into(),
+        next_at: Some(Millis(3)),
+        runners: vec![super::runner()],
+        skipped: "why".into(),
+    };
+    [Row::User(user), schedule.into()]
+}

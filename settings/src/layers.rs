@@ -1,0 +1,223 @@
+//! Puts defaults, files, variables and flags together. A value is read in the same way wherever it comes from.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::error::ConfigError;
+use crate::loaded::{Loaded, Origin, is_hidden, is_secret};
+use crate::sources::{Environment, Flag, Sources};
+use crate::yaml::{Leaf, Place};
+use crate::{file, interpolate, sections, tilde, tree, yaml};
+
+/// Keys that end so name a file or a directory.
+const PATHS: [&str; 3] = ["_file", "_dir", "_socket"];
+
+/// Puts the layers of `sources` together.
+///
+/// # Errors
+/// [`ConfigError`] for the first thing that is wrong, with its place.
+pub fn load<T: DeserializeOwned + Serialize + Default>(sources: Sources) -> Result<Loaded<T>, ConfigError> {
+    let defaults = serde_json::to_value(T::default())?;
+    let loaded = Loaded {
+        value: T::default(),
+        files: Vec::new(),
+        warnings: BTreeSet::new(),
+        tree: defaults.clone(),
+        origins: BTreeMap::new(),
+    };
+    let mut layers =
+        Layers { own: tree::sections(&defaults), defaults, environment: &sources.environment, loaded };
+    match &sources.config {
+        Some(path) if path.try_exists().is_ok_and(|exists| !exists) => {
+            return Err(ConfigError::Missing { path: path.clone() });
+        }
+        Some(path) => layers.add_file(path)?,
+        None => sources.search.iter().rev().try_for_each(|path| layers.look_for(path))?,
+    }
+    layers.add_variables()?;
+    sources.flags.into_iter().try_for_each(|flag| layers.add_flag(flag))?;
+    Ok(Loaded { value: serde_json::from_value(layers.loaded.tree.clone())?, ..layers.loaded })
+}
+
+struct Layers<'a, T> {
+    defaults: Value,
+    own: BTreeSet<String>,
+    environment: &'a Environment,
+    loaded: Loaded<T>,
+}
+
+impl<T: DeserializeOwned> Layers<'_, T> {
+    fn look_for(&mut self, path: &Path) -> Result<(), ConfigError> {
+        let short = path.with_extension("yml");
+        if path.exists() && short.exists() {
+            self.loaded.warnings.insert(format!(
+                "{} is not read, since there is {}",
+                short.display(),
+                path.display()
+            ));
+        }
+        [path, &short].into_iter().find(|path| path.exists()).map_or(Ok(()), |path| self.add_file(path))
+    }
+
+    fn add_file(&mut self, path: &Path) -> Result<(), ConfigError> {
+        let text = file::read(path)
+            .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?
+            .ok_or_else(|| ConfigError::TooLarge { path: path.to_owned(), limit: file::FILE_BYTES_MAX })?;
+        let wrong =
+            |((line, column), message)| ConfigError::File { path: path.to_owned(), line, column, message };
+        let mut leaves = yaml::leaves(&text).map_err(wrong)?;
+        // Today's name of a key wins over its old one.
+        leaves.sort_by_key(|leaf| sections::renamed(&leaf.path).is_none());
+        for mut leaf in leaves {
+            let renamed = sections::renamed(&leaf.path).map(|(old, new)| {
+                leaf.path = leaf.path.replacen(old, new, 1);
+                format!("{old} is called {new} now; rename it")
+            });
+            if sections::is_foreign(tree::section_of(&leaf.path), &self.own) {
+                continue;
+            }
+            let retired = sections::retired(&leaf.path);
+            self.loaded
+                .warnings
+                .extend(renamed.as_deref().or(retired).map(|text| format!("{}: {text}", path.display())));
+            if retired.is_none() {
+                self.add_leaf(path, leaf).map_err(wrong)?;
+            }
+        }
+        self.loaded.files.push(path.to_owned());
+        Ok(())
+    }
+
+    fn add_leaf(&mut self, file: &Path, leaf: Leaf) -> Result<(), (Place, String)> {
+        let Leaf { path, keys_at, value_at, mut value } = leaf;
+        self.check_keys(&path)
+            .map_err(|(depth, message)| (keys_at.get(depth).copied().unwrap_or(value_at), message))?;
+        let wrong = |message| (value_at, format!("{path}: {message}"));
+        let (environment, warnings, was_empty) = (self.environment, &mut self.loaded.warnings, value == "");
+        let mut warn =
+            |text| _ = warnings.insert(format!("{}:{}: {path}: {text}", file.display(), value_at.0));
+        tree::map_strings(&mut value, &mut |text| {
+            interpolate::fill(text, is_secret(&path), environment, &mut warn)
+        })
+        .map_err(wrong)?;
+        let default = tree::get(&self.defaults, &path).cloned().unwrap_or_default();
+        let is_unset = value.is_null() || (value == "" && !(was_empty && default.is_string()));
+        // An empty section says nothing, and an empty variable takes nothing back that a weaker file has said.
+        if is_unset
+            && (default.is_object() || (value == "" && !was_empty && self.loaded.origins.contains_key(&path)))
+        {
+            return Ok(());
+        }
+        let value = if is_unset { default } else { self.typed(&path, value).map_err(wrong)? };
+        self.put(&path, value, &Origin::File(file.to_owned()));
+        Ok(())
+    }
+
+    /// Names the first part of `path` that its section does not have, with its depth.
+    fn check_keys(&self, path: &str) -> Result<(), (usize, String)> {
+        let mut section = &self.defaults;
+        for (depth, key) in path.split('.').enumerate() {
+            if section.is_string() {
+                return Err((depth, "text is expected here; put it in quotes".into()));
+            }
+            // An empty map by default has keys of the person's choice.
+            let Some(known) = section.as_object().filter(|known| !known.is_empty()) else { break };
+            section = known.get(key).ok_or_else(|| {
+                let known = known.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+                let above: String = path.split_inclusive('.').take(depth).collect();
+                let message = match key.split_once([':', '=']) {
+                    // What follows may be a password.
+                    Some((key, _)) => format!("{above}{key} must be followed by a colon and a space"),
+                    None => format!("{above}{key}: unknown field `{key}`, expected one of {known}"),
+                };
+                (depth, message)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn add_variables(&mut self) -> Result<(), ConfigError> {
+        for (name, path, text) in self.environment.overrides() {
+            if sections::is_foreign(tree::section_of(&path), &self.own) {
+                continue;
+            }
+            let wrong = |message| ConfigError::Variable { name: name.to_owned(), message };
+            self.check_keys(&path).map_err(|(_, message)| wrong(message))?;
+            let is_null =
+                matches!(text, "null" | "~") && tree::get(&self.defaults, &path).is_some_and(Value::is_null);
+            let value = if is_null { Value::Null } else { self.typed(&path, text.into()).map_err(wrong)? };
+            self.put(&path, value, &Origin::Variable(name.to_owned()));
+        }
+        self.warn_of_single_underscores();
+        Ok(())
+    }
+
+    /// Such a variable sets nothing: it may be there for a `${NAME}`, or for another program.
+    fn warn_of_single_underscores(&mut self) {
+        let mut warnings = Vec::new();
+        tree::leaves(&self.loaded.tree, "", &mut |path, value| {
+            let right = Environment::name_of(path);
+            let similar = self.environment.variables().filter(|(name, text)| {
+                **name == right.replace("__", "_")
+                    && !text.is_empty()
+                    && self.environment.get(&right).is_none()
+            });
+            for (name, text) in similar {
+                if self.typed(path, text.as_str().into()).as_ref() != Ok(value) {
+                    warnings.push(format!("the variable {name} sets nothing; {right} sets {path}"));
+                }
+            }
+        });
+        self.loaded.warnings.extend(warnings);
+    }
+
+    fn add_flag(&mut self, flag: Flag) -> Result<(), ConfigError> {
+        let value = flag.value.and_then(|value| self.typed(flag.path, value));
+        let value = value.map_err(|message| ConfigError::Flag { name: flag.name.to_owned(), message })?;
+        self.put(flag.path, value, &Origin::Flag(flag.name));
+        Ok(())
+    }
+
+    /// The first reading that the key takes: the text itself, that in lower case, the number or truth value that it spells.
+    fn typed(&self, path: &str, mut value: Value) -> Result<Value, String> {
+        if let Some(text) = value.as_str().filter(|_| PATHS.iter().any(|end| path.ends_with(end))) {
+            value = tilde::expand(text, self.environment.get("HOME")).into();
+        }
+        let default = tree::get(&self.defaults, path).unwrap_or(&Value::Null);
+        let lower = value.as_str().map(|text| text.trim().to_lowercase().into());
+        let spelled = value.as_str().filter(|_| !default.is_string()).and_then(yaml::scalar);
+        let mut refusal = String::new();
+        for reading in [Some(value.clone()), lower, spelled].into_iter().flatten() {
+            let mut trial = self.defaults.clone();
+            tree::set(&mut trial, path, reading.clone());
+            match serde_json::from_value::<T>(trial) {
+                Ok(_) => return Ok(reading),
+                Err(error) => refusal = error.to_string(),
+            }
+        }
+        Err(match default {
+            Value::Object(_) => {
+                "this is a section: write `key: value` below it, with a space after the colon".into()
+            }
+            _ if is_hidden(path, &value) => "it is not of the right kind; put text in quotes".into(),
+            _ => refusal
+                .replace("expected u16", "expected a whole number up to 65535")
+                .replace("expected u32", "expected a whole number")
+                .replace("expected u64", "expected a whole number"),
+        })
+    }
+
+    fn put(&mut self, path: &str, value: Value, origin: &Origin) {
+        // A weaker layer may have said something inside of what is now replaced.
+        let inside = format!("{path}.");
+        self.loaded.origins.retain(|known, _| !known.starts_with(&inside));
+        tree::leaves(&value, path, &mut |leaf, _| {
+            self.loaded.origins.insert(leaf.to_owned(), origin.clone());
+        });
+        tree::set(&mut self.loaded.tree, path, value);
+    }
+}
