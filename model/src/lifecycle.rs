@@ -128,7 +128,7 @@ pub(crate) fn note_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) -> R
 /// Makes an ended, settled runner pending again: same id, and a new epoch once it is placed. `why` is for the event.
 pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     let runner = if tx.state().is_at(REVISED_SINCE) { with_last_start(runner) } else { runner };
-    let admitted = has_quota_place(tx, &runner.project);
+    let admitted = !runner.spec.god.is_empty() || has_quota_place(tx, &runner.project);
     let queued = tx.next_place();
     let waits = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
     let reason = match (admitted, waits) {

@@ -165,6 +165,9 @@ pub fn spec_bytes(spec: &RunnerSpec) -> usize {
     argv + env + spec.session.as_ref().map_or(0, |session| session.message.len())
 }
 
+/// Of the reason for `--god`, so that the audit log has all of it.
+const GOD_BYTES_MAX: usize = 200;
+
 /// A spec with its project's defaults filled in.
 pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejected> {
     check_command(state, "spec.command", &spec.command)?;
@@ -184,6 +187,10 @@ pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejecte
     if spec.slots > SLOTS_MAX {
         let message = format!("{} slots are more than {SLOTS_MAX}", spec.slots);
         return Err(Rejected::bad_argument("spec.slots", message, "ask for fewer slots"));
+    }
+    if spec.god.len() > GOD_BYTES_MAX {
+        let message = format!("the reason is longer than {GOD_BYTES_MAX} bytes");
+        return Err(Rejected::bad_argument("spec.god", message, "shorten it"));
     }
     if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&spec.priority) {
         let message = format!("a priority is between -{PRIORITY_MAX} and {PRIORITY_MAX}");

@@ -103,7 +103,7 @@ impl RunnerSpec {
 /// A batch above the quota would hold its places for ever.
 pub(crate) fn check_batch(project: &ProjectRecord, spec: &RunnerSpec, count: usize) -> Result<(), Rejected> {
     let ProjectRecord { name, max_runners, .. } = project;
-    if !spec.together || count <= *max_runners as usize {
+    if !spec.together || !spec.god.is_empty() || count <= *max_runners as usize {
         return Ok(());
     }
     let message = format!("{count} runners cannot start together: project {name} may have {max_runners}");

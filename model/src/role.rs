@@ -141,7 +141,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
     let of_session =
         |id| state.session(id).map_or(Ok(()), |session| roles.require(Developer, Some(&session.project)));
     let of_launch = |launch: &Launch| match launch.spec.priority {
-        ..=0 => roles.require(Developer, Some(&launch.project)),
+        ..=0 if launch.spec.god.is_empty() => roles.require(Developer, Some(&launch.project)),
         _ => roles.require(Operator, None),
     };
     let of_budget = |scope| roles.require(Operator, crate::spending::project_of(state, scope).as_ref());
@@ -162,7 +162,10 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
             // It takes those that the person may end.
             Selector::All => Ok(()),
         },
-        Command::Restart(restart) => of_runner(Developer, &restart.runner),
+        Command::Restart(restart) => match resolve_runner(state, &restart.runner) {
+            Ok(runner) if !runner.spec.god.is_empty() => roles.require(Operator, None),
+            _ => of_runner(Developer, &restart.runner),
+        },
         Command::MoveSession(wish) => of_session(wish.session),
         Command::DeleteSession(wish) => of_session(wish.session),
         Command::AdoptSession(found) => {

@@ -228,6 +228,9 @@ pub struct RunnerSpec {
     /// Of each start, from its placement; 0 = no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_runtime_ms: u64,
+    /// An operator's reason why no quota or budget holds it back; empty = they do. It counts in them all the same.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub god: String,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.

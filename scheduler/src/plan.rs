@@ -106,7 +106,10 @@ fn lend(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis) {
     let state = view.state;
     let mut lenders: BTreeMap<&ProjectName, usize> = BTreeMap::new();
     for runner in plan.unplaced.iter().filter_map(|unplaced| state.runner(unplaced.runner)) {
-        if state.waiting(&runner.project).next().is_some() && planner.fits_nowhere(&Need::of(runner)) {
+        if runner.spec.god.is_empty()
+            && state.waiting(&runner.project).next().is_some()
+            && planner.fits_nowhere(&Need::of(runner))
+        {
             *lenders.entry(&runner.project).or_default() += 1;
         }
     }

@@ -51,8 +51,10 @@ pub(crate) struct Globals {
     #[arg(long, global = true, env = "STRATAVORE_NO_INPUT", value_parser = FalseyValueParser::new())]
     #[arg(hide_env_values = true)]
     pub(crate) no_input: bool,
-    #[arg(long, global = true, hide = true)]
-    pub(crate) god: bool,
+    /// Launch or resume beyond quotas and budgets. For operators; the reason is audited.
+    #[arg(long, global = true, value_name = "REASON", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "")]
+    pub(crate) god: Option<String>,
 }
 
 impl Globals {
@@ -84,7 +86,7 @@ impl Globals {
             config: later.config.or(self.config),
             debug: self.debug || later.debug,
             no_input: self.no_input || later.no_input,
-            god: self.god || later.god,
+            god: later.god.or(self.god),
         }
     }
 }

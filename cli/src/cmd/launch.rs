@@ -174,6 +174,7 @@ pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunners
 async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
     let window = raw::window_size().filter(|_| attaches(app, args) && args.has_terminal());
     let mut spec = spec(args, window.unwrap_or_default())?;
+    spec.god = god(app)?;
     // A request that is repeated from another terminal must stay the same request.
     if window.is_some() && args.request_id.is_none() {
         spec.env.splice(..0, kind::variables(crate::session::variable));
@@ -190,6 +191,16 @@ async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
         spec: Some(spec),
         no_queue: args.no_queue,
     })
+}
+
+/// The reason of `--god`; empty without the flag.
+pub(super) fn god(app: &App) -> Result<String> {
+    match app.globals.god.as_deref().map(str::trim) {
+        Some("") => Err(Failure::usage("--god needs a reason")
+            .cause("going beyond quotas and budgets is audited")
+            .next("give one, such as --god=\"the release is blocked\"")),
+        reason => Ok(reason.unwrap_or_default().to_owned()),
+    }
 }
 
 /// Commits a request.
@@ -274,6 +285,7 @@ pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSp
         restart: restart.into(),
         priority: args.priority,
         together: args.together,
+        god: String::new(),
         max_runtime_ms: args
             .max_runtime
             .map_or(0, |most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),

@@ -198,11 +198,6 @@ pub(crate) enum Action {
 /// # Errors
 /// The command's failure.
 pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
-    if app.globals.god {
-        return Err(Failure::usage("--god is not available in this release")
-            .cause("overriding quotas and budgets arrives with a later release")
-            .next("stratavore quotas set PROJECT max-runners N"));
-    }
     if app.globals.wants_csv() && !matches!(action, Action::Command(Command::Tokens(_))) {
         return Err(Failure::usage("this command has no -o csv")
             .cause("only `tokens` has")

@@ -151,6 +151,7 @@ async fn start(app: &App, session: &Session, mut wanted: SessionSpec, how: &GoOn
     }
     // Whoever goes on with it need not be an operator.
     spec.priority = spec.priority.min(0);
+    spec.god = launch::god(app)?;
     spec.session = Some(wanted);
     let (project, name) = (session.project.clone(), how.name.clone().unwrap_or_default());
     let request = LaunchRunnersRequest { project, name, spec: Some(spec), ..Default::default() };

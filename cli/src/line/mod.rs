@@ -79,7 +79,7 @@ pub(crate) fn command_names() -> Vec<String> {
 /// # Errors
 /// clap's own error; `--help` and `--version` come this way too.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocation, clap::Error> {
-    let Cli { globals, command } = Cli::try_parse_from(line)?;
+    let Cli { globals, command } = Cli::try_parse_from(with_reason(line))?;
     let Command::Smart(rest) = command else {
         return Ok(Invocation { globals, action: Action::Command(command) });
     };
@@ -87,8 +87,21 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocati
         .try_get_matches_from(std::iter::once(OsString::from("stratavore")).chain(rest))?;
     let later = Globals::from_arg_matches(&typed)?;
     let mut smart = SmartArgs::from_arg_matches(&typed)?;
-    smart.new |= !smart.is_bare(&typed);
+    smart.new |= !smart.is_bare(&typed) || globals.god.is_some() || later.god.is_some();
     Ok(Invocation { globals: globals.merged(later, &typed), action: Action::Smart(Box::new(smart)) })
+}
+
+/// `--god REASON` as one word: clap alone would take the command of `--god kill all` for a reason.
+fn with_reason(line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut line = Vec::from_iter(line);
+    let is_reason = |word: &str| !word.starts_with('-') && !command_names().iter().any(|name| name == word);
+    if let Some(at) = line.iter().take_while(|word| *word != "--").position(|word| word == "--god")
+        && let Some(reason) = line.get(at + 1).and_then(|word| word.to_str()).filter(|word| is_reason(word))
+    {
+        line[at] = format!("--god={reason}").into();
+        line.remove(at + 1);
+    }
+    line
 }
 
 #[cfg(test)]

@@ -147,7 +147,9 @@ fn lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     }
     let queued = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
     let mut queued = state.runners_of(project).filter(queued);
-    queued.find(|runner| fits_nowhere(state.hosts(), &Need::of(runner))).cloned()
+    queued
+        .find(|runner| runner.spec.god.is_empty() && fits_nowhere(state.hosts(), &Need::of(runner)))
+        .cloned()
 }
 
 #[cfg(test)]

@@ -81,6 +81,7 @@ impl Body for Launch {
 
     fn tell(&self, audit: &mut Arguments) {
         audit.add("project", &self.project);
+        audit.words("god", Some(&self.spec.god).filter(|reason| !reason.is_empty()));
         audit.add("count", self.ids.len());
         self.name.iter().for_each(|name| audit.add("name", name));
         audit.words("env", self.spec.env.iter().map(|(name, _)| name));
@@ -201,6 +202,9 @@ impl Launch {
 
     /// How many of the runners get a quota place.
     fn admit(&self, tx: &Tx<'_>) -> Result<usize, Rejected> {
+        if !self.spec.god.is_empty() {
+            return Ok(self.ids.len());
+        }
         let places = quota_places(tx, &self.project) as usize;
         if self.no_queue && places < self.ids.len() {
             let (project, wanted) = (&self.project, self.ids.len());

@@ -59,7 +59,9 @@ impl SetQuota {
     /// Takes back the places above the quota that are not used yet, from who came last.
     fn withdraw(&self, tx: &mut Tx<'_>) {
         let surplus = tx.state().admitted(&self.project).saturating_sub(self.max_runners) as usize;
-        let unused = |runner: &&RunnerRecord| runner.admitted && runner.state == RunnerState::Pending;
+        let unused = |runner: &&RunnerRecord| {
+            runner.admitted && runner.state == RunnerState::Pending && runner.spec.god.is_empty()
+        };
         let mut unused: Vec<_> = tx.state().runners_of(&self.project).filter(unused).cloned().collect();
         unused.sort_by_key(|runner| Reverse((runner.queued, runner.id)));
         for runner in unused.into_iter().take(surplus) {

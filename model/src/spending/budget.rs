@@ -217,6 +217,12 @@ impl Meter {
         self.scopes().iter().flat_map(|scope| budgets(state, Some(scope))).collect()
     }
 
+    /// Whether the budget can hold it back.
+    pub(super) fn obeys(&self, state: &State, budget: &Budget) -> bool {
+        let runner = self.runner.and_then(|id| state.runner(id));
+        budget.action != Action::Warn && runner.is_none_or(|runner| runner.spec.god.is_empty())
+    }
+
     /// One for each budget that can hold it back.
     #[must_use]
     pub fn allowances(&self, state: &State) -> Vec<Allowance> {
@@ -231,11 +237,7 @@ impl Meter {
                 recalled: left > 0 && (overdrawn || budget.free() < budget.awaited()),
             }
         };
-        self.budgets(state)
-            .into_iter()
-            .filter(|budget| budget.action != Action::Warn)
-            .map(allowance)
-            .collect()
+        self.budgets(state).into_iter().filter(|budget| self.obeys(state, budget)).map(allowance).collect()
     }
 }
 
@@ -247,7 +249,9 @@ pub(crate) fn check_launch(
     spec: &RunnerSpec,
     no_queue: bool,
 ) -> Result<(), Rejected> {
-    let Some(session) = spec.session.as_ref().filter(|session| session.agent != "command") else {
+    let Some(session) =
+        spec.session.as_ref().filter(|session| session.agent != "command" && spec.god.is_empty())
+    else {
         return Ok(());
     };
     let may_be_covered = || {

@@ -177,7 +177,7 @@ impl Settlement<'_> {
                 grant.left = grant.left.saturating_sub(amount);
             }
             self.effects.warn(budget, false);
-            if unproxied && amount > 0 && budget.unspent() == 0 && budget.action != Action::Warn {
+            if unproxied && amount > 0 && budget.unspent() == 0 && self.meter.obeys(self.state, budget) {
                 let runner = self.meter.runner.filter(|_| self.meter.is_live(self.state));
                 self.effects.stop = runner.map(|runner| (runner, format!("{budget} is spent")));
             }

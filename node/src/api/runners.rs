@@ -85,9 +85,13 @@ impl Api {
             self.require_scope(who, &origin.scope, true).await?;
         }
         if request.spec.as_ref().is_some_and(|spec| {
-            spec.no_stdin || spec.priority != 0 || spec.together || spec.max_runtime_ms > 0
+            spec.no_stdin
+                || spec.priority != 0
+                || spec.together
+                || spec.max_runtime_ms > 0
+                || !spec.god.is_empty()
         }) {
-            self.check_finalized("each of --stdin, --priority, --together and --max-runtime").await?;
+            self.check_finalized("each of --stdin, --priority, --together, --max-runtime and --god").await?;
         }
         Ok(())
     }

@@ -177,6 +177,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         no_stdin: spec.no_stdin,
         priority: spec.priority,
         together: spec.together,
+        god: spec.god.clone(),
         max_runtime_ms: spec.max_runtime_ms,
         session: spec.session.as_deref().map(session::spec_to_proto),
         slots: spec.slots,
@@ -224,6 +225,7 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
         no_stdin: message.no_stdin,
         priority: message.priority,
         together: message.together,
+        god: message.god,
         max_runtime_ms: message.max_runtime_ms,
         session: message.session.map(session::spec_of).transpose()?,
         slots: message.slots,
@@ -366,6 +368,7 @@ mod tests {
             no_stdin: false,
             priority: 0,
             together: false,
+            god: "why".into(),
             max_runtime_ms: 0,
         };
         assert_eq!(spec_to_proto(&spec_of(message.clone()).unwrap()), message);

@@ -35,7 +35,7 @@ message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
-    rows, cols, session, no_stdin, priority, together, max_runtime_ms
+    rows, cols, session, no_stdin, priority, together, max_runtime_ms, god
 });
 message!(model::SessionSpec as SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin });
 message!(model::session::Origin as Origin { scope, end, turn });

@@ -64,6 +64,7 @@ fn spec() -> model::RunnerSpec {
         no_stdin: true,
         priority: -3,
         together: true,
+        god: "why".into(),
         max_runtime_ms: 4,
     }
 }

@@ -140,9 +140,11 @@ fn values_out_of_bounds_are_usage_errors() {
         assert_eq!(ran.code, Some(2), "{ran}");
     }
     let long = "x".repeat(LONG_BYTES);
-    farm.cli(&["launch", "demo", "--detach", "--", "echo", &long, &long, &long, &long, &long]).refused(2, &["524288"]);
+    farm.cli(&["launch", "demo", "--detach", "--", "echo", &long, &long, &long, &long, &long])
+        .refused(2, &["524288"]);
     let variable = format!("A={long}");
-    farm.cli(&["launch", "demo", "--detach", "-e", &variable, "--", "echo", &long, &long, &long, &long]).refused(2, &["524288"]);
+    farm.cli(&["launch", "demo", "--detach", "-e", &variable, "--", "echo", &long, &long, &long, &long])
+        .refused(2, &["524288"]);
     assert!(farm.runners().is_empty(), "a refused launch left a runner");
 }
 

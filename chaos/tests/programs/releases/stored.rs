@@ -132,7 +132,8 @@ fn goes_on(release: &Path, later_s: i64) {
     farm.cli(&["audit", "verify"]).ok();
     farm.cli(&["health", "database"]).ok();
     let schema = postgres.number("SELECT max(version) FROM _sqlx_migrations");
-    assert_eq!(schema, 3, "the first release may lead again until the cluster is finalized");farm.cli(&["token", "create", "--role", "user"]).ok().says(&["gives all rights"]);
+    assert_eq!(schema, 3, "the first release may lead again until the cluster is finalized");
+    farm.cli(&["token", "create", "--role", "user"]).ok().says(&["gives all rights"]);
 
     // The host is back. Its machine was off: work that may start again does, and what was written can be read.
     farm.start_agent(0);

@@ -39,3 +39,34 @@ fn what_a_project_spends_and_did_is_shown_only_to_its_people() {
     farm.cli(&words("projects remove api")).ok();
     assert!(!farm.cli(&["budget"]).ok().stdout.contains("project:api"));
 }
+
+#[test]
+fn god_goes_beyond_quota_and_budget_but_not_beyond_a_role() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.cli(&words("new web --path /")).ok();
+    person(&farm, "local", "--as admin --project web");
+    for line in ["quotas set web max-runners 1", "launch web -- cat", "budget set daily 0 --action stop"] {
+        farm.cli(&words(line)).ok();
+    }
+    by(&farm, "local", "launch web --god urgent -- cat").refused(4, &["operator"]);
+    farm.cli(&words("web --god")).refused(2, &["needs a reason"]);
+    farm.cli(&["launch", "web", "--god", &"x".repeat(201)]).refused(2, &["200 bytes"]);
+
+    farm.put("go", "");
+    farm.light(1, 2, &["--god", "the release is blocked"]);
+    farm.await_sessions(1, "resting");
+    assert_eq!(farm.exact_bill("project")[0]["requests"], 2);
+    for line in ["audit list", "describe web-2"] {
+        assert!(farm.cli(&words(line)).ok().stdout.contains("the release is blocked"), "{line}");
+    }
+    by(&farm, "local", "restart web-2").refused(4, &["operator"]);
+    farm.cli(&words("resume web-2 -m more")).refused(6, &["is spent"]);
+
+    // Its place is not for others, even when it cannot use it.
+    farm.cli(&words("launch web --god urgent --name nowhere --label no=host -- cat")).ok();
+    farm.cli(&words("launch web --name waits -- cat")).ok();
+    let exempt = farm.running("web", &["--god=urgent"], &["cat"]);
+    farm.cli(&["--god", "kill", &exempt]).ok();
+    assert!(farm.cli(&words("explain waits")).ok().stdout.contains("quota_reached"));
+}

@@ -63,6 +63,7 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("directory", spec.workdir.as_str().into()),
         ("terminal", if spec.tty { "yes".into() } else { "no (pipes)".into() }),
         ("input", input_text(runner, &spec).into()),
+        ("god", spec.god.clone().into()),
         ("priority", if spec.priority == 0 { "".into() } else { spec.priority.to_string().into() }),
         ("slots", spec.slots.to_string().into()),
         ("limits", limits.into_iter().flatten().collect::<Vec<_>>().join(", ").into()),
