@@ -67,15 +67,15 @@ impl Api {
             Ok(Ok(applied_index)) if !stale_wanted => v1::ReadInfo { applied_index, stale: false, ..seen },
             _ => self.stale(),
         };
-        let figures = self.raft.metrics();
+        let own = self.own();
         let (digest_index, digest) = self.raft.digest();
         let unheard = self.raft.confirmed().map(|at| at.elapsed());
         let mut response = self.raft.read(|state| GetStatusResponse {
             self_stop_ms: if quorum { None } else { self_stop_ms(state, unheard) },
-            ..self.counts(state, &figures, &survey)
+            ..self.counts(state, &own, &survey)
         });
         response.quorum = quorum;
-        response.alarms = self.alarms(&figures, quorum, &response.nodes);
+        response.alarms = self.alarms(&own.figures, quorum, &response.nodes);
         response.digest = data_encoding::HEXLOWER.encode(&digest);
         response.info = Some(v1::ReadInfo { applied_index: digest_index, ..info });
         response.whoami = who.actor().to_string();
@@ -95,12 +95,13 @@ impl Api {
         if !staying.is_empty() {
             self.sessions.store.hand_over(&staying).await?;
         }
+        let own = self.own();
         let show = |state: &State, reply: &Reply| {
             // Whoever asks again under the same request id is told no more than that it is done.
             if !matches!(reply, Reply::Node(_) | Reply::Done) {
                 return None;
             }
-            let shown = |record| self.node_of(record, &self.raft.metrics(), &Survey::default());
+            let shown = |record| self.node_of(record, &own, &Survey::default());
             // Of one that a backup was made for there is no record.
             let reserved = || v1::Node { id: node.0, ..Default::default() };
             let changes_ca = state.cluster().is_some_and(|cluster| cluster.ca_lost_at != 0);
@@ -196,13 +197,13 @@ impl Api {
 
     /// What one node tells another: itself, and as the leader the leases.
     fn own_status(&self) -> GetStatusResponse {
-        let figures = self.raft.metrics();
-        let leads = figures.leader == Some(self.node);
+        let own = self.own();
+        let leads = own.figures.leader == Some(self.node);
         self.raft.read(|state| GetStatusResponse {
             answered_by: self.node.0,
             nodes: state
                 .node(self.node)
-                .map(|own| self.node_of(own, &figures, &Survey::default()))
+                .map(|node| self.node_of(node, &own, &Survey::default()))
                 .into_iter()
                 .collect(),
             hosts: self
@@ -219,7 +220,7 @@ impl Api {
         state.hosts().filter(|host| host.state != HostState::Removed)
     }
 
-    fn counts(&self, state: &State, figures: &RaftMetrics, survey: &Survey) -> GetStatusResponse {
+    fn counts(&self, state: &State, own: &survey::Own, survey: &Survey) -> GetStatusResponse {
         let count = |shown: ShownState| (shown.as_str().to_owned(), state.count(shown));
         let runners_by_state: BTreeMap<String, u32> =
             ShownState::ALL.into_iter().map(count).filter(|(_, n)| *n > 0).collect();
@@ -228,7 +229,7 @@ impl Api {
             cluster_id: state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
             incarnation: state.incarnation(),
             answered_by: self.node.0,
-            nodes: nodes.map(|node| self.node_of(node, figures, survey)).collect(),
+            nodes: nodes.map(|node| self.node_of(node, own, survey)).collect(),
             hosts: self
                 .hosts_present(state)
                 .map(|host| self.host(host, state, survey.lease_ms_left(host.id)))
@@ -245,14 +246,19 @@ impl Api {
         }
     }
 
-    fn node_of(&self, node: &NodeRecord, figures: &RaftMetrics, survey: &Survey) -> v1::Node {
-        let own = (node.id == self.node).then(|| survey::Own {
-            figures: figures.clone(),
+    /// It reads the state, so it comes before a read and not within.
+    fn own(&self) -> Box<survey::Own> {
+        Box::new(survey::Own {
+            figures: self.raft.metrics(),
             quarantined: self.quarantine.why().unwrap_or_default(),
             clock_ahead_ms: self.clock.ahead_ms(),
             alarms: [self.history.alarms(), self.sessions.alarms()].concat(),
-        });
-        survey::shown(node, own, survey.node(node.id), figures.leader, &self.raft.membership())
+        })
+    }
+
+    fn node_of(&self, node: &NodeRecord, own: &survey::Own, survey: &Survey) -> v1::Node {
+        let known = (node.id == self.node).then(|| own.clone());
+        survey::shown(node, known, survey.node(node.id), own.figures.leader, &self.raft.membership())
     }
 }
 

@@ -60,6 +60,7 @@ impl Api {
 }
 
 /// What this node knows about itself.
+#[derive(Clone)]
 pub(super) struct Own {
     pub(super) figures: RaftMetrics,
     pub(super) quarantined: String,

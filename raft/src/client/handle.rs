@@ -149,9 +149,9 @@ impl Handle {
         self.shared.core.fatal.get()
     }
 
-    /// Reads the state applied on this node. The state is locked meanwhile: keep `f` short.
+    /// Reads the state applied on this node. The state is locked meanwhile: keep `f` short, and read nothing again within it.
     pub fn read<R>(&self, f: impl FnOnce(&model::State) -> R) -> R {
-        f(&self.shared.state.image().state)
+        self.read_with_index(|state, _| f(state))
     }
 
     /// As [`Self::read`], with the index the state is at.
@@ -161,6 +161,7 @@ impl Handle {
 
     /// As [`Self::read`], for what needs the index that the state is at while it reads.
     pub fn read_with_index<R>(&self, f: impl FnOnce(&model::State, u64) -> R) -> R {
+        let _reading = super::reading::Reading::begin();
         let image = self.shared.state.image();
         f(&image.state, applied_of(&image))
     }

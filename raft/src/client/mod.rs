@@ -8,4 +8,5 @@ pub(crate) mod linearize;
 pub(crate) mod pair;
 pub(crate) mod propose;
 pub(crate) mod read_rounds;
+mod reading;
 pub(crate) mod together;
