@@ -207,7 +207,7 @@ impl Api {
             part.set_health(Health::Bad);
             part.message =
                 format!("node {} has the section {}, and the leader does not", self.node, part.name);
-            "give every node the same settings; events wait until a node that has them leads"
+            "give every node the same settings; nothing gets there until a node that has them leads"
                 .clone_into(&mut part.next);
         }
     }
