@@ -229,7 +229,7 @@ async fn first_open(
 /// How far a runner must be before a call goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wait {
-    /// On a host, whatever its state there.
+    /// Known to its host, even if the start is held there.
     Placed,
     /// Started there, or ended.
     Started,
@@ -330,6 +330,12 @@ fn look(record: &RunnerRecord, epoch: Option<Epoch>, wait: Wait) -> Result<Look,
     let before = record.retry.as_ref().and_then(|retry| retry.last.as_ref());
     if let Some(start) = record.earlier.iter().chain(before).find(|start| Some(start.epoch) == epoch) {
         return Ok(Look::Ready { runner: id, epoch: start.epoch, host: start.host });
+    }
+    // The stream could overtake the order to start, and the host would know no such runner.
+    let is_on_its_way =
+        record.state == RunnerState::Starting && record.reason.is_empty() && record.lost.is_none();
+    if is_on_its_way && (epoch.is_none() || epoch == record.epoch) {
+        return Ok(Look::NotYet);
     }
     if let (Some(epoch), Some(host)) = (epoch, record.host)
         && record.epoch.is_some_and(|current| current >= epoch)
