@@ -80,7 +80,7 @@ async fn a_late_viewer_sees_what_an_early_one_sees() {
 #[tokio::test]
 async fn full_screen_programs_redraw_at_another_size() {
     for (argv, sign) in
-        [(&["vim", "-u", "NONE", "-N", "/etc/passwd"][..], "root:"), (&["top", "-d", "60"][..], "PID")]
+        [(&["vim", "-u", "NONE", "-N", "-n", "/etc/passwd"][..], "root:"), (&["top", "-d", "60"][..], "PID")]
     {
         if !std::path::Path::new("/usr/bin").join(argv[0]).exists() {
             eprintln!("skipped: no {} here", argv[0]);
