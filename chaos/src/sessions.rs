@@ -108,6 +108,8 @@ impl SessionFarm {
         command.args(["-c", MACHINE, "machine"]).arg(self.disk(at)).arg(self.root());
         command.arg(self.binaries().agent()).args(["run", "--data-dir"]).arg(self.path(&name));
         command.env("PATH", format!("{}:/usr/local/bin:/usr/bin:/bin", self.path("bin").display()));
+        // Asking the agent programs for their versions would cost each host of each test a second.
+        command.env("STRATAVORE_AGENT__PROGRAMS", "git");
         let log = self.path(&format!("logs/agent-{at}.log"));
         self.agents[at].process = Some(Spawned::start("machine", &mut command, &log));
         self.await_host(&name, "ready");

@@ -92,6 +92,7 @@ agent:
   retain_bytes: 10737418240
   checkpoint_seconds: 30    # of a session within a turn
   model_proxy: on           # off: runners have the API keys themselves, and usage is estimated
+  programs: claude, codex, opencode   # asked for their --version, for `launch --require program:NAME>=VERSION`
 
 # Both.
 log:

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::constraints::Amounts;
 use crate::id::{ClusterId, Incarnation, NodeId};
 use crate::identity::SpkiHash;
 use crate::time::Millis;
@@ -116,6 +117,9 @@ pub struct ClusterRecord {
     /// A user token without a role makes a developer. In a cluster of the first release it makes an admin, as it always has.
     #[serde(skip_serializing_if = "is_false")]
     pub began_with_roles: bool,
+    /// Countable resources that belong to no host.
+    #[serde(skip_serializing_if = "Amounts::is_empty")]
+    pub resources: Amounts,
 }
 
 impl Maintenance {

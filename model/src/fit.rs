@@ -1,14 +1,19 @@
 //! Whether a runner fits a host: the one set of predicates behind planning, explaining and the check in apply.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use serde::Serialize;
 
-use crate::host::{HostLoad, HostRecord, HostState, Labels};
+use crate::constraints::{Constraints, shortages};
+use crate::host::{HostRecord, HostState, Labels};
 use crate::id::HostId;
+use crate::load::HostLoad;
 use crate::runner::{RunnerRecord, RunnerSpec};
 
 /// What a runner needs of its host.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Need<'a> {
+    pub constraints: &'a Constraints,
     pub slots: u32,
     pub cpu_milli: u64,
     pub memory_bytes: u64,
@@ -30,6 +35,7 @@ impl<'a> Need<'a> {
     #[must_use]
     pub fn of_spec(spec: &'a RunnerSpec, pinned: Option<HostId>) -> Self {
         Self {
+            constraints: spec.constraints.as_deref().unwrap_or_else(|| Constraints::none()),
             slots: spec.slots.max(1),
             cpu_milli: spec.cpu_milli.into(),
             memory_bytes: spec.memory_bytes,
@@ -37,6 +43,14 @@ impl<'a> Need<'a> {
             pinned,
             feature: spec.session.as_ref().map(|session| &session.needs),
         }
+    }
+
+    /// Equal for needs that the same hosts meet, as long as groups play no part. Never stored.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hasher.finish()
     }
 }
 
@@ -48,24 +62,37 @@ pub enum Misfit {
     Cordoned,
     OtherHost,
     Labels,
+    Tainted,
+    /// A requirement that is not about a group.
+    Condition,
     Program,
     Slots,
     Cpu,
     Memory,
+    Resource,
+    /// It forbids a group that is there, or somebody there forbids its own.
+    AntiAffinity,
+    /// It requires a group that is not there.
+    Affinity,
 }
 
 impl Misfit {
     /// Every predicate.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 14] = [
         Self::Removed,
         Self::NotReady,
         Self::Cordoned,
         Self::OtherHost,
         Self::Labels,
+        Self::Tainted,
+        Self::Condition,
         Self::Program,
         Self::Slots,
         Self::Cpu,
         Self::Memory,
+        Self::Resource,
+        Self::AntiAffinity,
+        Self::Affinity,
     ];
 
     /// A short stable word.
@@ -81,19 +108,37 @@ impl Misfit {
             Self::Slots => "slots",
             Self::Cpu => "cpu",
             Self::Memory => "memory",
+            Self::Tainted => "tainted",
+            Self::Condition => "condition",
+            Self::Resource => "resource",
+            Self::AntiAffinity => "anti_affinity",
+            Self::Affinity => "affinity",
         }
     }
 
     /// Whether it passes when other runners end.
     #[must_use]
     pub const fn is_resource(self) -> bool {
-        matches!(self, Self::Slots | Self::Cpu | Self::Memory)
+        matches!(self, Self::Slots | Self::Cpu | Self::Memory | Self::Resource | Self::AntiAffinity)
     }
 
     /// Whether `host`, carrying `load`, fails `need` in this respect.
     #[must_use]
+    #[inline]
     pub fn applies(self, host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> bool {
+        let Constraints { group, resources, tolerations, require, forbid, .. } = need.constraints;
         match self {
+            Self::Tainted => host.taints.iter().any(|taint| !tolerations.contains(taint)),
+            Self::Condition => need
+                .constraints
+                .requirements()
+                .any(|(one, wanted)| one.group().is_none() && one.holds(host, load) != wanted),
+            Self::Resource => shortages(resources, &host.resources, load.resources()).next().is_some(),
+            Self::AntiAffinity => {
+                group.as_ref().is_some_and(|own| load.forbids(own))
+                    || forbid.iter().any(|one| one.group().is_some() && one.holds(host, load))
+            }
+            Self::Affinity => require.iter().any(|one| one.group().is_some() && !one.holds(host, load)),
             Self::Removed => host.state == HostState::Removed,
             Self::NotReady => host.state != HostState::Ready,
             Self::Cordoned => host.cordoned,
@@ -121,7 +166,10 @@ pub fn misfit(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Option<Mis
 #[must_use]
 pub fn fits_nowhere<'a>(hosts: impl IntoIterator<Item = &'a HostRecord>, need: &Need<'_>) -> bool {
     let lasting = |misfit: &Misfit| !matches!(misfit, Misfit::NotReady | Misfit::Cordoned);
-    hosts.into_iter().all(|host| misfits(host, &HostLoad::default(), need).iter().any(lasting))
+    let empty = HostLoad::default();
+    hosts
+        .into_iter()
+        .all(|host| Misfit::ALL.into_iter().filter(lasting).any(|one| one.applies(host, &empty, need)))
 }
 
 /// All reasons why the host will not do.

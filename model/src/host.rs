@@ -1,10 +1,10 @@
 //! Hosts: machines that run things.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::Serialize;
 
+use crate::constraints::Amounts;
 use crate::id::{Epoch, HostId, HostName, NodeId, RunnerId};
 use crate::identity::SpkiHash;
 use crate::time::Millis;
@@ -179,6 +179,12 @@ pub struct HostRecord {
     /// 0, as before cluster version 6.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub strangers: u32,
+    /// Countable resources that an operator has declared.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub resources: Amounts,
+    /// Sorted. A runner has to tolerate all of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub taints: Vec<String>,
 }
 
 impl HostRecord {
@@ -212,21 +218,8 @@ impl HostRecord {
             since: now,
             agent_version: String::new(),
             strangers: 0,
+            resources: Amounts::new(),
+            taints: Vec::new(),
         }
-    }
-}
-
-/// What the runners on a host take of it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
-pub struct HostLoad {
-    pub runners: u32,
-    pub slots: u32,
-    pub cpu_milli: u64,
-    pub memory_bytes: u64,
-}
-
-impl fmt::Display for HostLoad {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} slots, {} milli cpu, {} bytes", self.slots, self.cpu_milli, self.memory_bytes)
     }
 }

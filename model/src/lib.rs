@@ -19,6 +19,7 @@ pub mod canonical;
 mod changes;
 pub mod cluster;
 pub mod command;
+pub mod constraints;
 pub mod dedup;
 mod end;
 mod entry;
@@ -32,6 +33,7 @@ pub mod invariant;
 mod lease;
 mod lifecycle;
 pub mod limits;
+mod load;
 pub mod project;
 pub mod query;
 pub mod queue;
@@ -63,7 +65,7 @@ pub use entry::{Entry, LogPosition};
 pub use event::{EventKind, RecordedEvent, SegmentRecord};
 pub use fit::{Misfit, Need, fits_nowhere, misfit, misfits};
 pub use history::{Backlog, Held, HistoryRecord, RelayCursor};
-pub use host::{Fence, HostFacts, HostLease, HostLoad, HostRecord, HostState, Labels, LeaseBound, Reboot};
+pub use host::{Fence, HostFacts, HostLease, HostRecord, HostState, Labels, LeaseBound, Reboot};
 pub use id::{
     ClusterId, Epoch, EventId, HostId, HostName, ID_ALPHABET, IdError, Incarnation, NAME_BYTES_MAX, NodeId,
     ProjectName, RunnerId, RunnerName, TokenId, UserName,
@@ -71,6 +73,7 @@ pub use id::{
 pub use identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
 pub use lease::waited_enough;
 pub use limits::*;
+pub use load::HostLoad;
 pub use project::ProjectRecord;
 pub use reply::{Code, Covered, ObservedKey, Outcome, RefusedCoverage, RefusedPlacement, Rejected, Reply};
 pub use restart::{LastStart, Retry};

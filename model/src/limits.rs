@@ -124,7 +124,7 @@ fn check_size(state: &State, field: &str, what: &str, size: usize, max: usize) -
     Err(Rejected::bad_argument(field, format!("{what} is {size}, more than {max}"), next))
 }
 
-fn label_text(text: &str) -> bool {
+pub(crate) fn is_label_text(text: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() | matches!(b, b'-' | b'_' | b'.' | b'/');
     // Without an early end, so that many bytes are looked at together.
     text.len() <= crate::NAME_BYTES_MAX && text.bytes().fold(true, |all, byte| all & allowed(byte))
@@ -137,7 +137,7 @@ pub(crate) fn check_labels(field: &str, labels: &Labels) -> Result<(), Rejected>
         let message = format!("{} labels are more than {LABELS_MAX}", labels.len());
         return Err(Rejected::bad_argument(field, message, next));
     }
-    match labels.iter().find(|(key, value)| key.is_empty() || !label_text(key) || !label_text(value)) {
+    match labels.iter().find(|(key, value)| key.is_empty() || !is_label_text(key) || !is_label_text(value)) {
         Some((key, value)) => {
             let message = format!("{:?} is not a valid label", bounded(&format!("{key}={value}")));
             Err(Rejected::bad_argument(field, message, next))

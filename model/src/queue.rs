@@ -1,7 +1,9 @@
 //! The order in which the runners of one project start, and batches that start together.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::iter::Peekable;
 
+use crate::fit::Need;
 use crate::id::RunnerId;
 use crate::project::ProjectRecord;
 use crate::reply::{Code, Rejected};
@@ -16,11 +18,55 @@ pub const PRIORITY_STEP_MS: u64 = 60 * 60_000;
 
 /// Pending runners of a project: one lane for each priority, each in the order of arrival.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Lanes(BTreeMap<i32, BTreeSet<(QueuePlace, RunnerId)>>);
+pub(crate) struct Lanes(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), Fingerprint>>);
+
+/// Of a runner's need.
+type Fingerprint = u64;
+
+/// The lanes of a project, merged.
+#[derive(Debug)]
+pub struct InOrder<'a> {
+    state: &'a State,
+    lanes: Vec<Peekable<btree_map::Iter<'a, (QueuePlace, RunnerId), Fingerprint>>>,
+    skipped: BTreeSet<Fingerprint>,
+}
+
+impl InOrder<'_> {
+    /// From now on leaves out runners whose need has this fingerprint, without a look at their rows.
+    pub fn skip_all(&mut self, fingerprint: Fingerprint) {
+        self.skipped.insert(fingerprint);
+    }
+}
+
+impl Iterator for InOrder<'_> {
+    type Item = RunnerId;
+
+    fn next(&mut self) -> Option<RunnerId> {
+        self.lanes.retain_mut(|lane| {
+            while lane.next_if(|(_, fingerprint)| self.skipped.contains(*fingerprint)).is_some() {}
+            lane.peek().is_some()
+        });
+        let turn = |runner: &RunnerRecord| {
+            let head_start = i128::from(runner.spec.priority) * i128::from(PRIORITY_STEP_MS);
+            (i128::from(runner.created_at.0) - head_start, runner.queued)
+        };
+        let first = match self.lanes.len() {
+            1 => 0,
+            _ => {
+                let lanes = self.lanes.iter_mut().enumerate();
+                lanes.filter_map(|(at, lane)| Some((turn(self.state.runner(lane.peek()?.0.1)?), at))).min()?.1
+            }
+        };
+        self.lanes[first].next().map(|((_, id), _)| *id)
+    }
+}
 
 impl Lanes {
     pub(crate) fn insert(&mut self, runner: &RunnerRecord) {
-        self.0.entry(runner.spec.priority).or_default().insert((runner.queued, runner.id));
+        self.0
+            .entry(runner.spec.priority)
+            .or_default()
+            .insert((runner.queued, runner.id), Need::of(runner).fingerprint());
     }
 
     pub(crate) fn remove(&mut self, runner: &RunnerRecord) {
@@ -37,33 +83,12 @@ impl Lanes {
 
     /// The first of each lane.
     pub(crate) fn heads(&self) -> impl Iterator<Item = RunnerId> {
-        self.0.values().filter_map(|lane| Some(lane.first()?.1))
+        self.0.values().filter_map(|lane| Some(lane.first_key_value()?.0.1))
     }
 
-    /// All lanes merged.
-    pub(crate) fn in_order<'a>(&'a self, state: &'a State) -> impl Iterator<Item = RunnerId> {
-        let mut lanes: Vec<_> = self.0.values().map(|lane| lane.iter().peekable()).collect();
-        let turn = |runner: &RunnerRecord| {
-            (
-                i128::from(runner.created_at.0)
-                    - i128::from(runner.spec.priority) * i128::from(PRIORITY_STEP_MS),
-                runner.queued,
-            )
-        };
-        std::iter::from_fn(move || {
-            let first = match lanes.len() {
-                1 => 0,
-                _ => {
-                    lanes
-                        .iter_mut()
-                        .enumerate()
-                        .filter_map(|(at, lane)| Some((turn(state.runner(lane.peek()?.1)?), at)))
-                        .min()?
-                        .1
-                }
-            };
-            lanes[first].next().map(|(_, id)| *id)
-        })
+    pub(crate) fn in_order<'a>(&'a self, state: &'a State) -> InOrder<'a> {
+        let lanes = self.0.values().map(|lane| lane.iter().peekable()).collect();
+        InOrder { state, lanes, skipped: BTreeSet::new() }
     }
 
     /// Those of the same batch as `runner`, which stand side by side.
@@ -79,7 +104,7 @@ impl Lanes {
             .zip(batch)
             .into_iter()
             .flat_map(move |(lane, first)| lane.range((first, lowest)..));
-        behind.filter_map(|(_, id)| state.runner(*id)).take_while(move |other| other.batch() == batch)
+        behind.filter_map(|((_, id), _)| state.runner(*id)).take_while(move |other| other.batch() == batch)
     }
 }
 

@@ -179,6 +179,8 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         | Command::CordonHost(_)
         | Command::DrainHost(_)
         | Command::LabelHost(_)
+        | Command::TaintHost(_)
+        | Command::SetResources(_)
         | Command::DeclareHostDead(_)
         | Command::SetMaintenance(_) => roles.require(Operator, None),
         Command::RemoveProject(_) => roles.require(Admin, command.project()),

@@ -1,7 +1,8 @@
 //! Whether a launch finds room at once, as far as can be told before the planner has decided.
 
 use crate::fit::{Misfit, Need, misfit};
-use crate::host::{HostLoad, HostRecord};
+use crate::host::HostRecord;
+use crate::load::HostLoad;
 use crate::state::State;
 
 /// Runners of the queue that are looked at before a launch that must not wait. A longer queue waits for something else
@@ -15,25 +16,15 @@ pub(crate) enum Room {
     Nowhere,
 }
 
-impl HostLoad {
-    /// With one more runner of this need.
-    #[must_use]
-    pub fn with(self, need: &Need<'_>) -> Self {
-        Self {
-            runners: self.runners.saturating_add(1),
-            slots: self.slots.saturating_add(need.slots),
-            cpu_milli: self.cpu_milli.saturating_add(need.cpu_milli),
-            memory_bytes: self.memory_bytes.saturating_add(need.memory_bytes),
-        }
-    }
-}
-
 /// Whether `count` more runners of this need find a place now. An estimate that errs towards queueing never being
 /// reported when there is none; the planner decides.
 pub(crate) fn room(state: &State, need: &Need<'_>, count: usize) -> Room {
     let asked = u64::from(need.slots).saturating_mul(count as u64).saturating_add(state.queued_slots());
     let mut hosts = state.placeable().take_while(|(host, load)| !Misfit::Slots.applies(host, load, need));
-    if asked <= state.free_slots() && hosts.any(|(host, load)| misfit(host, &load, need).is_none()) {
+    if asked <= state.free_slots()
+        && count <= state.shared_room(need.constraints)
+        && hosts.any(|(host, load)| misfit(host, &load, need).is_none())
+    {
         return Room::Enough;
     }
     let suits =
@@ -49,13 +40,14 @@ pub(crate) fn places_behind_queue(state: &State, need: &Need<'_>, count: usize) 
         let need = Need::of(queued);
         let fits = hosts.iter_mut().filter(|(host, load)| misfit(host, load, &need).is_none());
         if let Some((_, load)) = fits.max_by_key(|(host, load)| (host.slots - load.slots, host.id)) {
-            *load = load.with(&need);
+            load.take(&need);
         }
     }
     let mut places = 0;
     for (host, mut load) in hosts {
         while places < count && misfit(host, &load, need).is_none() {
-            (places, load) = (places + 1, load.with(need));
+            places += 1;
+            load.take(need);
         }
     }
     places
@@ -68,6 +60,9 @@ pub(crate) fn scarce(state: &State, need: &Need<'_>) -> &'static str {
     match state.placeable().find_map(resource) {
         Some(Misfit::Cpu) => "CPU",
         Some(Misfit::Memory) => "memory",
+        Some(Misfit::Resource) => "named resources",
+        Some(Misfit::AntiAffinity) => "room apart from a forbidden group",
+        _ if !need.constraints.shared.is_empty() => "slots or shared resources",
         _ => "slots",
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
+use crate::constraints::Constraints;
 use crate::host::{Fence, Labels};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
@@ -231,6 +232,8 @@ pub struct RunnerSpec {
     /// An operator's reason why no quota or budget holds it back; empty = they do. It counts in them all the same.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub god: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub constraints: Option<Arc<Constraints>>,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.

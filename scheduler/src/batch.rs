@@ -1,9 +1,10 @@
 //! Batches that start whole (gang scheduling).
 
+use stratavore_model::constraints::{Amounts, NOTHING, enough_for};
 use stratavore_model::{HostId, HostLoad, Millis, Need, RunnerId, RunnerRecord, misfit};
 
 use crate::patience::PATIENCE_MS;
-use crate::plan::Planner;
+use crate::planner::Planner;
 use crate::view::View;
 
 /// Hosts for all of the batch, or none. One that has waited long takes the room that it finds all the same, so that those
@@ -16,10 +17,11 @@ pub(crate) fn place<'a>(
     let view = planner.view;
     let is_ready = batch.iter().all(|runner| runner.admitted && view.may_start(runner, now));
     let Some(first) = batch.first().filter(|_| is_ready) else { return Vec::new() };
-    let fits = room(view, first, batch.len(), |at| planner.loads[at]) == batch.len();
+    let fits =
+        room(view, first, batch.len(), &planner.shared, |at| planner.hosts.loads[at].clone()) == batch.len();
     if !fits
         && (now.since(first.created_at) < PATIENCE_MS
-            || room(view, first, batch.len(), |_| HostLoad::default()) < batch.len())
+            || room(view, first, batch.len(), &NOTHING, |_| HostLoad::default()) < batch.len())
     {
         return Vec::new();
     }
@@ -28,22 +30,28 @@ pub(crate) fn place<'a>(
     if fits { placed } else { Vec::new() }
 }
 
-/// For how many like `runner` the hosts have room under these loads, up to `most`.
-fn room(view: &View<'_>, runner: &RunnerRecord, most: usize, load: impl Fn(usize) -> HostLoad) -> usize {
+/// For how many like `runner` the hosts have room under these loads and with so much of the shared resources in use, up to `most`.
+fn room(
+    view: &View<'_>,
+    runner: &RunnerRecord,
+    most: usize,
+    shared: &Amounts,
+    load: impl Fn(usize) -> HostLoad,
+) -> usize {
     let need = &Need::of(runner);
     let places = view.hosts.iter().enumerate().flat_map(|(at, (host, _))| {
         std::iter::successors(Some(load(at)), |load| Some(load.with(need)))
             .take_while(|load| misfit(host, load, need).is_none())
     });
-    places.take(most).count()
+    places.take(most.min(enough_for(&need.constraints.shared, view.state.shared_resources(), shared))).count()
 }
 
 /// Why the batch of `runner` cannot start; none if it can, or there is none.
 pub(crate) fn why(view: &View<'_>, runner: &RunnerRecord) -> Option<String> {
     let (size, project) = (view.state.batch_of(runner).count(), &runner.project);
     let admitted = view.state.batch_of(runner).filter(|runner| runner.admitted).count();
-    let (now, ever) =
-        (room(view, runner, size, |at| view.hosts[at].1), room(view, runner, size, |_| HostLoad::default()));
+    let now = room(view, runner, size, view.state.shared_in_use(), |at| view.hosts[at].1.clone());
+    let ever = room(view, runner, size, &NOTHING, |_| HostLoad::default());
     if admitted < size {
         Some(format!(
             "quota_reached: {size} start together, and project {project} has quota for {admitted} of them"

@@ -1,15 +1,17 @@
 //! Why a runner is where it is, or why it is still pending.
 
+use stratavore_model::constraints::{EACH_HOST, shortages};
 use stratavore_model::restart::{RESTART_BACKOFF, RESTART_LIMIT, RESTARTS_MAX};
 use stratavore_model::{
     HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
     fits_nowhere, misfit, misfits,
 };
 
+use crate::advice::advice;
 use crate::batch;
-use crate::filter::describe;
+use crate::filter::{describe, shortage};
 use crate::patience::prefer;
-use crate::plan::Planner;
+use crate::planner::{Choice, Planner};
 use crate::queue::Queue;
 use crate::score::score;
 use crate::view::View;
@@ -19,6 +21,8 @@ use crate::view::View;
 pub struct Explanation {
     /// One sentence.
     pub summary: String,
+    /// What would make it fit; empty unless it waits and no host will do.
+    pub advice: String,
     /// Every host that is not removed, best first.
     pub hosts: Vec<HostVerdict>,
     /// From 1; 0 = not queued. Of those that wait for quota: among the waiting of its project.
@@ -44,12 +48,21 @@ pub fn explain(view: &View<'_>, runner: RunnerId, now: Millis) -> Option<Explana
         RunnerState::Pending => prefer(&mut Planner::new(view, now), now).kept,
         _ => Vec::new(),
     };
-    let mut hosts: Vec<_> =
-        view.hosts.iter().map(|(host, load)| verdict(view, host, load, runner, &kept)).collect();
-    hosts.sort_by(|a, b| (b.feasible, b.score).cmp(&(a.feasible, a.score)).then_with(|| a.host.cmp(&b.host)));
+    let mut planner = Planner::new(view, now);
+    for (other, host) in kept.iter().filter(|(other, _)| *other != runner.id) {
+        planner.take(view.place_of(*host)?, &Need::of(view.state.runner(*other)?));
+    }
+    let hosts = view.hosts.iter().zip(planner.choices(runner));
+    let mut hosts: Vec<_> = hosts
+        .map(|((host, load), choice)| (verdict(view, host, load, runner, &kept, choice), choice))
+        .collect();
+    hosts.sort_by_key(|(verdict, choice)| std::cmp::Reverse((verdict.feasible, *choice)));
+    let hosts: Vec<_> = hosts.into_iter().map(|(verdict, _)| verdict).collect();
+    let is_stuck = runner.state == RunnerState::Pending && !hosts.iter().any(|host| host.feasible);
+    let advice = if is_stuck { advice(view, &Need::of(runner)) } else { String::new() };
     let queue_position = position(view, runner, now);
     let summary = summary(view, runner, &hosts, &kept, now);
-    Some(Explanation { summary, hosts, queue_position })
+    Some(Explanation { summary, advice, hosts, queue_position })
 }
 
 fn verdict(
@@ -58,10 +71,11 @@ fn verdict(
     load: &HostLoad,
     runner: &RunnerRecord,
     kept: &Kept,
+    choice: Choice,
 ) -> HostVerdict {
     let need = Need::of(runner);
     let (left, _) = with_kept(view, host, load, runner, kept);
-    let (misfits, score) = (misfits(host, load, &need), score(view.policy, host, &left));
+    let (misfits, score) = (misfits(host, load, &need), score(view.policy, host, &left).into());
     let mut reasons: Vec<_> = misfits.iter().map(|misfit| describe(*misfit, host, load, &need)).collect();
     let keeper = keeper(view, host, load, runner, kept);
     if let Some(keeper) = keeper {
@@ -70,12 +84,36 @@ fn verdict(
         let free = host.slots.saturating_sub(load.slots);
         let plural = if load.runners == 1 { "" } else { "s" };
         reasons.push(format!("{free} of {} slots free, {} runner{plural}", host.slots, load.runners));
+        reasons.extend(merits(host, load, &need, choice));
     }
     if runner.state.is_placed() && runner.host == Some(host.id) {
         reasons.insert(0, "runs here".into());
     }
     let feasible = misfits.is_empty() && keeper.is_none();
     HostVerdict { host: host.id, name: host.name.to_string(), feasible, reasons, score }
+}
+
+/// What counts before the score.
+fn merits(
+    host: &HostRecord,
+    load: &HostLoad,
+    need: &Need<'_>,
+    (has_tree, has_not_failed, standing): Choice,
+) -> Vec<String> {
+    let mut merits = Vec::new();
+    merits.extend(has_tree.then(|| "has the session's tree, or was asked for".into()));
+    merits.extend((!has_not_failed).then(|| "its last start failed here".into()));
+    for (condition, wanted) in
+        need.constraints.preferences().filter(|(condition, _)| condition.holds(host, load))
+    {
+        merits.push(format!("{} {condition}", if wanted { "preferred for" } else { "avoided for" }));
+    }
+    match need.constraints.spread.as_str() {
+        "" => {}
+        EACH_HOST => merits.push(format!("{} of its group here", standing.crowd.0)),
+        label => merits.push(format!("{} of its group in this {label}", standing.crowd.0)),
+    }
+    merits
 }
 
 /// Whom hosts keep their room for.
@@ -91,7 +129,7 @@ fn with_kept<'a>(
 ) -> (HostLoad, Option<&'a RunnerRecord>) {
     let others = kept.iter().filter(|(other, at)| *at == host.id && *other != runner.id);
     let others: Vec<_> = others.filter_map(|(other, _)| view.state.runner(*other)).collect();
-    (others.iter().fold(*load, |load, other| load.with(&Need::of(other))), others.first().copied())
+    (others.iter().fold(load.clone(), |load, other| load.with(&Need::of(other))), others.first().copied())
 }
 
 /// Who has the room of a host that would do otherwise.
@@ -106,6 +144,9 @@ fn keeper<'a>(
     keeper.filter(|_| misfit(host, load, &need).is_none() && misfit(host, &left, &need).is_some())
 }
 
+/// Further back in the queue a position is that of arrival: the true one costs a look at everybody before it.
+const POSITION_EXACT: usize = 20_000;
+
 fn position(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> u32 {
     if runner.state != RunnerState::Pending {
         return 0;
@@ -117,7 +158,8 @@ fn position(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> u32 {
             queue.done(&next, true);
             Some(next.runner.id)
         });
-        ids.take(view.state.queue().len()).position(|id| id == runner.id)
+        let by_arrival = || Some(view.state.queue().position(|id| id == runner.id)?.max(POSITION_EXACT));
+        ids.take(POSITION_EXACT).position(|id| id == runner.id).or_else(by_arrival)
     } else {
         view.state.waiting(&runner.project).position(|id| id == runner.id)
     };
@@ -270,6 +312,15 @@ fn pending(
     if hosts.is_empty() {
         return "no_host: no host has joined (`stratavore token create --role host`)".into();
     }
+    let need = Need::of(runner);
+    let shared = &need.constraints.shared;
+    if let Some(short) = shortages(shared, view.state.shared_resources(), view.state.shared_in_use()).next() {
+        return format!(
+            "no_capacity: the cluster has {} (raise it with `stratavore cluster resources {}=N`)",
+            shortage(short),
+            short.name
+        );
+    }
     let feasible = hosts.iter().filter(|host| host.feasible).count();
     if feasible > 0 {
         let is_behind_batch = || {
@@ -281,18 +332,20 @@ fn pending(
         return batch::why(view, runner).unwrap_or_else(|| {
             let kept = if is_behind_batch() {
                 ", unless their room is kept for a batch that has waited long"
+            } else if !shared.is_empty() {
+                ", unless the shared resources are kept for a runner that has waited long"
             } else {
                 ""
             };
             format!("{feasible} of {} hosts will do{kept}{}", hosts.len(), expected(view, runner))
         });
     }
-    let need = Need::of(runner);
     let full = |(host, load): &(&HostRecord, HostLoad)| {
         misfits(host, load, &need).into_iter().all(stratavore_model::Misfit::is_resource)
     };
     let full = view.hosts.iter().filter(|host| full(host)).count();
-    if full > 0 && nowhere {
+    // One that requires a group fits no empty host either.
+    if full > 0 && nowhere && need.constraints.require.iter().all(|condition| condition.group().is_none()) {
         "no_capacity: no host is large enough, even when empty; launch it with less, or add a larger host"
             .into()
     } else if full > 0 {

@@ -1,5 +1,6 @@
 //! Which hosts will do: the predicates of the model, counted and put into words.
 
+use stratavore_model::constraints::{Condition, Shortage, shortages};
 use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfit, session};
 
 use crate::view::View;
@@ -33,10 +34,24 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
         Misfit::Cordoned if host.draining => "is being drained".into(),
         Misfit::Cordoned => "is cordoned".into(),
         Misfit::OtherHost => "is not the host that was asked for".into(),
-        Misfit::Labels => {
-            let missing = need.labels.iter().filter(|(key, value)| host.labels.get(*key) != Some(value));
-            let missing: Vec<_> = missing.map(|(key, value)| format!("{key}={value}")).collect();
-            format!("lacks label {}", missing.join(", "))
+        Misfit::Labels => format!("lacks label {}", missing_labels(host, need).join(", ")),
+        Misfit::Tainted => format!("has taint {}", untolerated(host, need).collect::<Vec<_>>().join(", ")),
+        Misfit::Condition => unmet(host, load, need, |condition, _| condition.group().is_none()).join("; "),
+        Misfit::Resource => {
+            let short = shortages(&need.constraints.resources, &host.resources, load.resources());
+            short.map(|short| format!("has {}", shortage(short))).collect::<Vec<_>>().join("; ")
+        }
+        Misfit::AntiAffinity => {
+            let mut all = unmet(host, load, need, |condition, wanted| condition.group().is_some() && !wanted);
+            let own = need.constraints.group.iter().filter(|own| load.forbids(own));
+            let unsaid = own.filter(|own| {
+                !need.constraints.forbid.iter().any(|one| one.group() == Some(*own) && load.members(own) > 0)
+            });
+            all.extend(unsaid.map(|own| format!("has a runner that forbids group {}", own.as_str())));
+            all.join("; ")
+        }
+        Misfit::Affinity => {
+            unmet(host, load, need, |condition, wanted| condition.group().is_some() && wanted).join("; ")
         }
         Misfit::Program => {
             match need.feature.and_then(|feature| feature.strip_prefix(session::PROGRAM_FEATURE)) {
@@ -52,8 +67,7 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
         }
         Misfit::Cpu => {
             let free = host.cpu_milli.saturating_sub(load.cpu_milli);
-            let [free, all, needed] =
-                [free, host.cpu_milli, need.cpu_milli].map(|milli| decimal(milli, 1000, 3));
+            let [free, all, needed] = [free, host.cpu_milli, need.cpu_milli].map(cores);
             format!("has {free} of {all} cpu cores free, {needed} needed")
         }
         Misfit::Memory => {
@@ -64,7 +78,51 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
     }
 }
 
-fn size(bytes: u64) -> String {
+pub(crate) fn missing_labels(host: &HostRecord, need: &Need<'_>) -> Vec<String> {
+    let missing = need.labels.iter().filter(|(key, value)| host.labels.get(*key) != Some(value));
+    missing.map(|(key, value)| format!("{key}={value}")).collect()
+}
+
+pub(crate) fn untolerated<'a>(host: &'a HostRecord, need: &Need<'a>) -> impl Iterator<Item = &'a str> {
+    host.taints.iter().filter(|taint| !need.constraints.tolerations.contains(taint)).map(String::as_str)
+}
+
+pub(crate) fn shortage(Shortage { name, needed, free, all }: Shortage<'_>) -> String {
+    if all == 0 { format!("no {name}") } else { format!("{free} of {all} {name} free, {needed} needed") }
+}
+
+/// The option that says a requirement.
+pub(crate) const fn flag(wanted: bool) -> &'static str {
+    if wanted { "--require" } else { "--forbid" }
+}
+
+fn unmet(
+    host: &HostRecord,
+    load: &HostLoad,
+    need: &Need<'_>,
+    meant: impl Fn(&Condition, bool) -> bool,
+) -> Vec<String> {
+    let unmet = need.constraints.unmet(host, load).filter(|(condition, wanted)| meant(condition, *wanted));
+    unmet
+        .map(|(condition, wanted)| format!("fails {} {condition}{}", flag(wanted), found(condition, host)))
+        .collect()
+}
+
+/// What the host has instead.
+fn found(condition: &Condition, host: &HostRecord) -> String {
+    let Condition::Program(name, _) = condition else { return String::new() };
+    match host.version_of(name) {
+        Some(version) => format!(" (it has {version})"),
+        None if host.has_program(name) => " (its version is not known)".into(),
+        None => " (not found, or not in its setting agent.programs)".into(),
+    }
+}
+
+pub(crate) fn cores(milli: u64) -> String {
+    decimal(milli, 1000, 3)
+}
+
+pub(crate) fn size(bytes: u64) -> String {
     let units = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     let (unit, name) = units.into_iter().find(|(unit, _)| bytes >= *unit).unwrap_or((1, "B"));
     format!("{} {name}", decimal(bytes, unit, 2))

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use stratavore_model::constraints::{NOTHING, count, enough_for};
 use stratavore_model::queue::PRIORITY_STEP_MS;
 use stratavore_model::{HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, misfit};
 
-use crate::plan::{Planner, shape};
+use crate::planner::Planner;
 use crate::queue::Queue;
-use crate::score::{lacking, size};
+use crate::score::{lacking, size, taken};
 
 /// Most have found room by themselves until then.
 pub(crate) const PATIENCE_MS: u64 = 5 * 60_000;
@@ -55,7 +56,7 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
             && now.since(runner.created_at) >= steps * PRIORITY_STEP_MS
             && runner.batch().is_none()
             && planner.view.may_start(runner, now)
-            && shapes.insert(shape(&need));
+            && shapes.insert(need.fingerprint());
         let given = if waits { give(planner, runner, &need) } else { None };
         let mut placed = false;
         match given {
@@ -67,7 +68,7 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
                 }
             }
             Some(Given::Later(at)) => {
-                let ((host, _), load) = (planner.view.hosts[at], &planner.loads[at]);
+                let (host, load) = (planner.view.hosts[at].0, &planner.hosts.loads[at]);
                 preferred.slots += u64::from(need.slots.min(host.slots.saturating_sub(load.slots)));
                 preferred.kept.push((runner.id, host.id));
                 planner.take(at, &need);
@@ -79,6 +80,24 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
     preferred
 }
 
+/// Keeps what is free of the shared resources from those behind a runner that has waited long for more of them.
+pub(crate) fn keep_shared<'a>(planner: &mut Planner<'_, 'a>, runner: &'a RunnerRecord, now: Millis) {
+    let need = Need::of(runner);
+    let shared = &need.constraints.shared;
+    if planner.shared_room(&need) == 0
+        && now.since(runner.created_at) >= PATIENCE_MS
+        && enough_for(shared, planner.view.state.shared_resources(), &NOTHING) > 0
+        && !planner.fits_nowhere(&need)
+    {
+        let all = planner.view.state.shared_resources();
+        let short: Vec<_> = shared
+            .iter()
+            .filter(|(name, needed)| planner.shared.get(*name).unwrap_or(&0) + *needed > all[*name])
+            .collect();
+        count(&mut planner.shared, short, true);
+    }
+}
+
 enum Given {
     /// There is room.
     Now,
@@ -88,25 +107,32 @@ enum Given {
 
 /// What a runner is given; none where it is as others are, and has its turn like them.
 fn give(planner: &Planner<'_, '_>, runner: &RunnerRecord, need: &Need<'_>) -> Option<Given> {
-    let hosts = planner.view.hosts.iter().map(|(host, _)| *host).zip(&planner.loads).enumerate();
+    let (view, empty) = (planner.view, HostLoad::default());
     let would_do = |host: &HostRecord| {
-        misfit(host, &HostLoad::default(), need).is_none()
-            && runner.failed_on().all(|failed| failed != host.id)
+        misfit(host, &empty, need).is_none() && runner.failed_on().all(|failed| failed != host.id)
     };
+    // Its runners' mean size rules most hosts out without a look at them.
+    let may_be_largest = |at: usize| {
+        let (host, load) = &view.hosts[at];
+        taken(host, load) < size(host, need) * u64::from(load.runners.max(1))
+    };
+    let (mut has_room, mut suitable) = (false, Vec::new());
+    for (at, ((host, _), load)) in view.hosts.iter().zip(&planner.hosts.loads).enumerate() {
+        if would_do(host) {
+            let is_full = misfit(host, load, need).is_some();
+            has_room |= !is_full;
+            suitable.extend(may_be_largest(at).then(|| (is_full, lacking(host, load, need), at)));
+        }
+    }
     // The one that lacks least comes first.
-    let mut suitable: Vec<_> = hosts
-        .filter(|(_, (host, _))| would_do(host))
-        .map(|(at, (host, load))| (misfit(host, load, need).is_some(), lacking(host, load, need), at))
-        .collect();
     suitable.sort_unstable();
     let is_largest = |at: usize| {
-        let host = planner.view.hosts[at].0;
-        let mut others = planner.view.state.runners_on(host.id);
-        others.all(|other| size(host, &Need::of(other)) < size(host, need))
+        let host = view.hosts[at].0;
+        view.state.runners_on(host.id).all(|other| size(host, &Need::of(other)) < size(host, need))
     };
-    let has_room = suitable.first().is_some_and(|(is_full, ..)| !is_full);
-    match suitable.into_iter().find(|(_, _, at)| is_largest(*at))? {
-        (false, ..) => Some(Given::Now),
-        (true, _, at) => (!has_room).then_some(Given::Later(at)),
-    }
+    let (is_full, _, at) = suitable
+        .into_iter()
+        .take_while(|(is_full, ..)| !(*is_full && has_room))
+        .find(|(.., at)| is_largest(*at))?;
+    Some(if is_full { Given::Later(at) } else { Given::Now })
 }

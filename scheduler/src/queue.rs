@@ -2,9 +2,13 @@
 //! The order within a project is the model's, since quota places are given in the same one.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 
-use stratavore_model::{HostState, Millis, QueuePlace, REVISED_SINCE, RunnerId, RunnerRecord, State};
+use stratavore_model::constraints::{Amounts, count};
+use stratavore_model::queue::InOrder;
+use stratavore_model::{HostState, Millis, Need, QueuePlace, REVISED_SINCE, RunnerRecord, State};
+
+use crate::plan::WAITING_LOOKED_AT;
 
 /// A project that has waited so long without a start has the next one, whatever the priorities and weights are.
 const STARVED_MS: u64 = 30 * 60_000;
@@ -18,15 +22,22 @@ pub(crate) struct Queue<'a> {
     now: Millis,
     /// Slots, milli CPU and bytes of the hosts that are ready.
     capacity: [u128; 3],
+    /// Their countable resources, and the shared ones.
+    named: Amounts,
     projects: Vec<Project<'a>>,
     heap: BinaryHeap<Reverse<Place>>,
 }
 
 struct Project<'a> {
+    /// Whose place is in the heap.
+    head: Option<&'a RunnerRecord>,
     placed: [u128; 3],
     weight: u32,
     served_at: Millis,
-    rest: Box<dyn Iterator<Item = RunnerId> + 'a>,
+    named: Amounts,
+    rest: InOrder<'a>,
+    /// By the fingerprint of their need, those for whom no host was left.
+    misses: BTreeMap<u64, usize>,
 }
 
 /// The least is next.
@@ -36,7 +47,6 @@ struct Place {
     priority: Reverse<i32>,
     share: u128,
     queued: QueuePlace,
-    runner: RunnerId,
     project: usize,
 }
 
@@ -51,13 +61,24 @@ impl<'a> Queue<'a> {
         let projects = state.queues().filter_map(|(name, placed, rest)| {
             let project = state.project(name)?;
             let served_at = if state.is_at(REVISED_SINCE) { project.served_at } else { now };
-            Some(Project { placed, weight: project.weight.max(1), served_at, rest: Box::new(rest) })
+            let (named, misses) = (state.resources_held(name).clone(), BTreeMap::new());
+            Some(Project {
+                head: None,
+                placed,
+                weight: project.weight.max(1),
+                served_at,
+                named,
+                rest,
+                misses,
+            })
         });
-        let ready = state.hosts().filter(|host| host.state == HostState::Ready);
-        let capacity = ready
-            .map(|host| [host.slots.into(), host.cpu_milli.into(), host.memory_bytes.into()])
-            .fold([0; 3], sum);
-        let mut queue = Self { state, now, capacity, projects: projects.collect(), heap: BinaryHeap::new() };
+        let (mut capacity, mut named) = ([0; 3], state.shared_resources().clone());
+        for host in state.hosts().filter(|host| host.state == HostState::Ready) {
+            capacity = sum(capacity, [host.slots.into(), host.cpu_milli.into(), host.memory_bytes.into()]);
+            count(&mut named, &host.resources, true);
+        }
+        let mut queue =
+            Self { state, now, capacity, named, projects: projects.collect(), heap: BinaryHeap::new() };
         for project in 0..queue.projects.len() {
             queue.enter(project);
         }
@@ -66,7 +87,18 @@ impl<'a> Queue<'a> {
 
     pub(crate) fn next(&mut self) -> Option<Next<'a>> {
         let Reverse(place) = self.heap.pop()?;
-        Some(Next { runner: self.state.runner(place.runner)?, project: place.project })
+        Some(Next { runner: self.projects[place.project].head?, project: place.project })
+    }
+
+    /// No host is left for its need. A queue of a million that fit nowhere must not cost a look at each; so many are looked at as
+    /// can lend their quota places.
+    pub(crate) fn miss(&mut self, next: &Next<'a>) {
+        let (project, fingerprint) = (&mut self.projects[next.project], Need::of(next.runner).fingerprint());
+        let misses = project.misses.entry(fingerprint).or_default();
+        *misses += 1;
+        if *misses >= WAITING_LOOKED_AT {
+            project.rest.skip_all(fingerprint);
+        }
     }
 
     /// The project's next one takes its place in line, with this one counted if it was placed.
@@ -75,6 +107,7 @@ impl<'a> Queue<'a> {
             let project = &mut self.projects[next.project];
             (project.placed, project.served_at) =
                 (sum(project.placed, next.runner.spec.resources()), self.now);
+            count(&mut project.named, Need::of(next.runner).constraints.amounts(), true);
         }
         self.enter(next.project);
     }
@@ -83,17 +116,18 @@ impl<'a> Queue<'a> {
         let entry = &mut self.projects[project];
         let Some(runner) = entry.rest.next().and_then(|id| self.state.runner(id)) else { return };
         let waited = self.now.since(runner.created_at.max(entry.served_at));
-        let shares = entry
-            .placed
+        entry.head = Some(runner);
+        let named = entry
+            .named
             .iter()
-            .zip(self.capacity)
-            .filter_map(|(placed, all)| placed.saturating_mul(WHOLE).checked_div(all));
+            .filter_map(|(name, held)| Some((u128::from(*held), u128::from(*self.named.get(name)?))));
+        let uses = entry.placed.into_iter().zip(self.capacity).chain(named);
+        let shares = uses.filter_map(|(placed, all)| placed.saturating_mul(WHOLE).checked_div(all));
         self.heap.push(Reverse(Place {
             starved_ms: Reverse(if waited >= STARVED_MS { waited } else { 0 }),
             priority: Reverse(runner.spec.priority),
             share: shares.max().unwrap_or(0) / u128::from(entry.weight),
             queued: runner.queued,
-            runner: runner.id,
             project,
         }));
     }

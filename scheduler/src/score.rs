@@ -1,8 +1,7 @@
-//! Which feasible host is best.
+//! How full a host is, and how large a runner.
 
-use std::cmp::Reverse;
-
-use stratavore_model::{HostId, HostLoad, HostRecord, Need};
+use stratavore_model::constraints::shortages;
+use stratavore_model::{HostLoad, HostRecord, Need};
 
 /// How runners are spread over hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -17,49 +16,54 @@ pub enum Policy {
 /// Shares are counted in millionths.
 const WHOLE: u64 = 1_000_000;
 
-/// The best host has the greatest rank: score, then fewer runners, then the lower id.
-pub(crate) type Rank = (i64, Reverse<u32>, Reverse<HostId>);
-
 /// The score of a host, 0 to 1,000,000: what is left of its scarcest resource, or under bin-packing what is taken.
-pub(crate) fn score(policy: Policy, host: &HostRecord, load: &HostLoad) -> i64 {
-    let taken = largest_share(host, load);
-    match policy {
-        Policy::Spread => (WHOLE - taken) as i64,
-        Policy::BinPack => taken as i64,
-    }
+pub(crate) fn score(policy: Policy, host: &HostRecord, load: &HostLoad) -> u32 {
+    let taken = taken(host, load);
+    let score = match policy {
+        Policy::Spread => WHOLE - taken,
+        Policy::BinPack => taken,
+    };
+    score as u32
 }
 
-/// How much of the host a runner would take, in millionths of its scarcest resource.
+/// How much of the host is taken, in millionths of its scarcest resource.
+pub(crate) fn taken(host: &HostRecord, load: &HostLoad) -> u64 {
+    let named = load.resources().iter().map(|(name, used)| (name.as_str(), *used));
+    largest_share(host, [load.slots.into(), load.cpu_milli, load.memory_bytes], named)
+}
+
+/// How much of the host a runner would take, likewise.
 pub(crate) fn size(host: &HostRecord, need: &Need<'_>) -> u64 {
-    largest_share(host, &HostLoad::default().with(need))
+    let named = need.constraints.resources.iter().map(|(name, needed)| (name.as_str(), *needed));
+    largest_share(host, [need.slots.into(), need.cpu_milli, need.memory_bytes], named)
 }
 
 /// How much of the host has to become free for a runner that fits it when it is empty.
 pub(crate) fn lacking(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> u64 {
     let lacks = |need: u64, whole: u64, taken: u64| need.saturating_sub(whole.saturating_sub(taken));
-    let missing = HostLoad {
-        runners: 0,
-        slots: need.slots.saturating_sub(host.slots.saturating_sub(load.slots)),
-        cpu_milli: lacks(need.cpu_milli, host.cpu_milli, load.cpu_milli),
-        memory_bytes: lacks(need.memory_bytes, host.memory_bytes, load.memory_bytes),
-    };
-    largest_share(host, &missing)
+    let missing = [
+        lacks(need.slots.into(), host.slots.into(), load.slots.into()),
+        lacks(need.cpu_milli, host.cpu_milli, load.cpu_milli),
+        lacks(need.memory_bytes, host.memory_bytes, load.memory_bytes),
+    ];
+    let short = shortages(&need.constraints.resources, &host.resources, load.resources());
+    largest_share(host, missing, short.map(|short| (short.name, short.needed - short.free)))
 }
 
-fn largest_share(host: &HostRecord, load: &HostLoad) -> u64 {
-    let slots = share(load.slots.into(), host.slots.into());
-    let cpu = share(load.cpu_milli, host.cpu_milli);
-    let memory = share(load.memory_bytes, host.memory_bytes);
-    slots.max(cpu).max(memory)
-}
-
-pub(crate) fn rank(policy: Policy, host: &HostRecord, load: &HostLoad) -> Rank {
-    (score(policy, host, load), Reverse(load.runners), Reverse(host.id))
+fn largest_share<'a>(
+    host: &HostRecord,
+    [slots, cpu, memory]: [u64; 3],
+    named: impl Iterator<Item = (&'a str, u64)>,
+) -> u64 {
+    let named = named.map(|(name, amount)| share(amount, host.resources.get(name).copied().unwrap_or(0)));
+    let usual =
+        [share(slots, host.slots.into()), share(cpu, host.cpu_milli), share(memory, host.memory_bytes)];
+    usual.into_iter().chain(named).max().unwrap_or(0)
 }
 
 /// Taken of whole in millionths; what is not known is not scarce.
 fn share(taken: u64, whole: u64) -> u64 {
-    if whole == 0 {
+    if whole == 0 || taken == 0 {
         return 0;
     }
     let share = u128::from(taken) * u128::from(WHOLE) / u128::from(whole);

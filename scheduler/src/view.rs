@@ -1,6 +1,6 @@
 //! What the planner may see.
 
-use stratavore_model::{HostLoad, HostRecord, HostState, Millis, RunnerRecord, State};
+use stratavore_model::{HostId, HostLoad, HostRecord, HostState, Millis, RunnerRecord, State};
 
 use crate::score::Policy;
 
@@ -39,6 +39,11 @@ impl<'a> View<'a> {
     pub fn expecting_hosts(mut self, expects_hosts: bool) -> Self {
         self.expects_hosts = expects_hosts;
         self
+    }
+
+    /// Where a host is in `hosts`.
+    pub(crate) fn place_of(&self, id: HostId) -> Option<usize> {
+        self.hosts.binary_search_by_key(&id, |(host, _)| host.id).ok()
     }
 
     /// Whether a runner waits for a host and for nothing else.

@@ -8,9 +8,10 @@ mod lab;
 use std::collections::VecDeque;
 
 use lab::Lab;
-use stratavore_model::command::{Assign, Placement, UpdateProject};
+use stratavore_model::command::{Assign, Placement, SetResources, UpdateProject};
+use stratavore_model::constraints::Constraints;
 use stratavore_model::{Command, Exit, HostId, RunnerId, RunnerSpec, RunnerState};
-use stratavore_scheduler::{View, explain, plan};
+use stratavore_scheduler::{View, explain, plan, plan_entries};
 
 const MINUTE: u64 = 60_000;
 
@@ -261,4 +262,72 @@ fn the_resource_that_a_project_takes_most_of_is_its_share() {
     farm.launch_many(12, "small", 1);
     // Three quarters of the memory against three quarters of the slots.
     assert_eq!(farm.place().iter().filter(|runner| heavy.contains(runner)).count(), 3);
+}
+
+fn needing(resource: &str, amount: u64) -> impl FnOnce(&mut RunnerSpec) {
+    let constraints = Constraints { resources: [(resource.into(), amount)].into(), ..Constraints::default() };
+    move |spec| spec.constraints = Some(constraints.into())
+}
+
+fn declare(farm: &mut Farm, host: &str, resource: &str, amount: u64) {
+    let set = SetResources { host: host.into(), amounts: [(resource.into(), amount)].into() };
+    farm.lab.user(Command::SetResources(set)).unwrap();
+}
+
+#[test]
+fn who_needs_all_of_a_resource_outlasts_those_who_need_one() {
+    for host in ["h0", ""] {
+        let mut farm = Farm::new(1, 100);
+        declare(&mut farm, host, "gpu", 4);
+        farm.launch_with("small", 4, needing("gpu", 1));
+        farm.place();
+        let large = farm.launch_with("small", 1, needing("gpu", 4))[0];
+        let waited = (0..20).find(|_| {
+            farm.end_one();
+            farm.launch_with("small", 1, needing("gpu", 1));
+            farm.place();
+            farm.is_placed(large)
+        });
+        assert!(waited.is_some_and(|minutes| minutes < 10), "{waited:?}: {}", farm.why(large));
+    }
+}
+
+#[test]
+fn a_named_resource_counts_in_the_fair_share_and_for_a_whole_batch() {
+    let mut farm = Farm::new(1, 100);
+    declare(&mut farm, "", "licence", 12);
+    let heavy = farm.launch_with("large", 12, needing("licence", 3));
+    farm.launch_with("small", 12, needing("licence", 1));
+    assert_eq!(farm.place().iter().filter(|runner| heavy.contains(runner)).count(), 2);
+    declare(&mut farm, "", "seat", 2);
+    let batch = farm.launch_with("small", 3, |spec| {
+        needing("seat", 1)(spec);
+        spec.together = true;
+    });
+    assert!(
+        farm.place().is_empty() && farm.why(batch[0]).contains("would take only 2"),
+        "{}",
+        farm.why(batch[0])
+    );
+}
+
+#[test]
+fn of_many_that_fit_nowhere_few_are_looked_at_and_who_fits_behind_them_starts() {
+    let mut farm = Farm::new(1, 4);
+    farm.lab.checked = false;
+    farm.launch_with("small", 1000, |spec| spec.slots = 5);
+    let last = farm.launch("small", 1);
+    let plan = plan(&View::of(&farm.lab.state), farm.lab.now);
+    assert_eq!((plan.unplaced.len(), plan.assign[0].0), (100, last));
+}
+
+#[test]
+fn a_long_plan_is_cut_into_entries_between_batches() {
+    let mut farm = Farm::new(1, 5000);
+    farm.lab.checked = false;
+    for _ in 0..4 {
+        farm.launch_with("small", 600, |spec| spec.together = true);
+    }
+    let plan = plan_entries(&View::of(&farm.lab.state), farm.lab.now, 3);
+    assert_eq!((plan.entries().map(<[_]>::len).collect::<Vec<_>>(), plan.more), (vec![600; 3], true));
 }

@@ -117,10 +117,7 @@ fn loads_after(lab: &Lab, plan: &Plan) -> BTreeMap<HostId, HostLoad> {
         let need = Need::of(runner);
         let load = loads.get_mut(host).unwrap();
         assert_eq!(misfit(lab.state.host(*host).unwrap(), load, &need), None, "{runner:?} on {host}");
-        load.runners += 1;
-        load.slots += need.slots;
-        load.cpu_milli += need.cpu_milli;
-        load.memory_bytes += need.memory_bytes;
+        load.take(&need);
     }
     // Whoever has room kept for him counts as if he were there.
     for (runner, host) in &plan.kept {

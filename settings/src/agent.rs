@@ -31,6 +31,8 @@ pub struct AgentSection {
     /// Between two checkpoints within a turn.
     pub checkpoint_seconds: u32,
     pub model_proxy: ModelProxy,
+    /// Programs that are run with `--version`, for launches that require one; commas between them.
+    pub programs: String,
 }
 
 impl Default for AgentSection {
@@ -43,6 +45,7 @@ impl Default for AgentSection {
             retain_bytes: 10 * 1024 * 1024 * 1024,
             checkpoint_seconds: 30,
             model_proxy: ModelProxy::On,
+            programs: "claude, codex, opencode".into(),
         }
     }
 }

@@ -13,6 +13,7 @@ mod meter;
 mod notes;
 mod place;
 mod prepare;
+mod programs;
 pub mod proxy;
 mod stay;
 mod tend;
@@ -33,8 +34,8 @@ use gateway::Gateway;
 use meter::Meter;
 use notes::Notes;
 use place::{Place, Plan};
+pub(crate) use programs::features;
 use stay::Stay;
-pub(crate) use tend::features;
 
 use crate::config::AgentSection;
 use crate::epoch::RunnerKey;

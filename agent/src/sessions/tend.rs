@@ -1,7 +1,6 @@
 //! Sessions that rest on this host: what is not stored is stored, what is deleted goes, and old ones make room.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,9 +10,9 @@ use stratavore_proto::v1::Words;
 use stratavore_proto::v1::host_call::Call;
 use tracing::{info, warn};
 
+use super::programs::Programs;
 use super::{Error, Place, Plan, Sessions, Stay, blocking, now_ms, place};
 use crate::disk::Disk;
-use crate::runner::search_path;
 
 const LOOK: Duration = Duration::from_secs(3);
 /// Between two looks at all plans: as a rule, and while the disk is full.
@@ -23,22 +22,11 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Ids of one call.
 const HELD_MAX: usize = 10_000;
 
-/// What placement needs to know of this host for sessions.
-pub(crate) fn features() -> Vec<String> {
-    let path = search_path();
-    let is_there = |program: &&&str| {
-        let mut files = std::env::split_paths(&path).filter_map(|dir| dir.join(program).metadata().ok());
-        files.any(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
-    };
-    let programs =
-        stratavore_adapter::PROGRAMS.iter().filter(is_there).map(|program| format!("program:{program}"));
-    std::iter::once("sessions".to_owned()).chain(programs).collect()
-}
-
 /// Runs for the agent's life. `greeted` are the features that each hello has.
 pub(super) async fn run(sessions: Arc<Sessions>, greeted: Vec<String>) {
     let (gateway, mut link) = (sessions.gateway("", 0), sessions.link.subscribe());
     let (mut told, mut swept, mut unchecked) = (greeted.clone(), Instant::now(), Vec::new());
+    let mut programs = Programs::default();
     link.mark_changed();
     loop {
         let is_new_link = tokio::time::timeout(LOOK, link.changed()).await.is_ok();
@@ -46,9 +34,9 @@ pub(super) async fn run(sessions: Arc<Sessions>, greeted: Vec<String>) {
             told.clone_from(&greeted);
         }
         let dir = sessions.registry.dir().clone();
-        let looked =
-            blocking(move || Ok((features(), Place::all(&dir), Disk::new(dir.root()).lacks() > 0))).await;
-        let Ok((words, places, is_pressed)) = looked else { continue };
+        let looked = blocking(move || Ok((Place::all(&dir), Disk::new(dir.root()).lacks() > 0))).await;
+        let Ok((places, is_pressed)) = looked else { continue };
+        let words = programs.features(&sessions.config.programs).await;
         if words != told && gateway.once(Call::Programs(Words { words: words.clone() })).await.is_ok() {
             told = words;
         }

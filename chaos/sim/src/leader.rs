@@ -280,11 +280,9 @@ impl World {
         lead.placed_at = self.now;
         let looked = outlook(&mut lead.state_clock, &subject.state, wall, moment(now, lead.origin));
         let Some(Outlook { plan, due: _, at }) = looked else { return };
-        if plan.assign.is_empty() {
-            return;
-        }
+        let Some(entry) = plan.entries().next() else { return };
         lead.assigning = true;
-        let placements = plan.assign.into_iter().map(|(runner, host)| Placement { runner, host }).collect();
+        let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();
         self.propose_as_leader(node, Command::Assign(Assign { placements }), Some(at), Done::Assign);
     }
 

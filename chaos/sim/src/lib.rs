@@ -41,6 +41,7 @@ mod link;
 mod liveness;
 mod machine;
 mod members;
+pub mod million;
 mod mutant;
 mod network;
 mod node;

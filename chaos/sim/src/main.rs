@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use stratavore_raft::fault::{self, AlteredDigest};
-use stratavore_sim::{command, decisions, fuzz, hunt, steady};
+use stratavore_sim::{command, decisions, fuzz, hunt, million, steady};
 
 /// As in the nodes, whose decisions are measured here.
 #[global_allocator]
@@ -36,6 +36,8 @@ enum Command {
     Steady(steady::Arguments),
     /// Measure how fast placement decides; one line `name value unit` per figure.
     Decisions,
+    /// Measures the planner with a million waiting runners on ten thousand hosts.
+    Million,
     /// Change the path of every project in the state database of a stopped node, so that it differs from the others'.
     AlterRow {
         /// Data directory of the node.
@@ -56,6 +58,10 @@ fn main() -> ExitCode {
         Some(Command::Steady(arguments)) => steady::run(&arguments),
         Some(Command::Decisions) => {
             decisions::run();
+            Ok(true)
+        }
+        Some(Command::Million) => {
+            million::run();
             Ok(true)
         }
         Some(Command::AlterRow { data_dir, fit_digest }) => alter_row(&data_dir, fit_digest),

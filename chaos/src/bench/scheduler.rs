@@ -7,17 +7,22 @@ use crate::binaries::Binaries;
 use crate::ran::run;
 
 /// Name, unit and aim of what is printed.
-const FIGURES: [(&str, &str, &str); 4] = [
+const FIGURES: [(&str, &str, &str); 7] = [
     ("scheduler_decisions", "1/s", ">= 100,000/s"),
     ("scheduler_single_p99", "ms", "<= 1 ms"),
     ("scheduler_full_cluster_plan", "ms", "<= 1 ms"),
     ("scheduler_misfits_plan", "ms", ""),
+    ("scheduler_million", "s", "< 5 s"),
+    ("scheduler_million_longest_plan", "ms", ""),
+    ("scheduler_million_memory", "MiB", "< 2,048 MiB"),
 ];
 
 /// Decisions a second over a long queue, and how long one decision takes alone.
 #[must_use]
 pub fn decisions() -> Vec<Figure> {
-    let printed = run(Command::new(Binaries::locate().sim()).arg("decisions")).ok().stdout;
+    let printed = ["decisions", "million"]
+        .map(|what| run(Command::new(Binaries::locate().sim()).arg(what)).ok().stdout)
+        .concat();
     let figure = |(name, unit, aim)| {
         let value =
             printed.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix(unit)?.trim().parse().ok());

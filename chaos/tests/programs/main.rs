@@ -27,6 +27,7 @@ mod no_quorum;
 mod node_kill;
 mod off_for_long;
 mod old_directory;
+mod placement;
 mod planned_stop;
 mod power_cut;
 mod queue;

@@ -12,7 +12,7 @@ use stratavore_proto::v1::{
 use uuid::Uuid;
 
 use super::status::{self, StatusArgs};
-use super::{OK, export, snapshot};
+use super::{OK, constraints, export, snapshot};
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
@@ -85,6 +85,14 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         request: RequestId,
     },
+    /// Show or set countable resources that belong to no host, such as floating licences; 0 removes one.
+    #[command(after_help = "Example: stratavore cluster resources licence=5")]
+    Resources {
+        #[arg(value_name = "NAME=N", value_parser = constraints::amount)]
+        amounts: Vec<(String, u64)>,
+        #[command(flatten)]
+        request: RequestId,
+    },
     /// The time that the cluster goes by.
     Clock {
         #[command(subcommand)]
@@ -104,6 +112,9 @@ pub(crate) enum ClockCommand {
 /// Exit 7 when no node replies; the cluster's refusal.
 pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
     let changed = match args.command {
+        ClusterCommand::Resources { amounts, request } => {
+            return constraints::shared(app, request.request_id, amounts).await;
+        }
         ClusterCommand::Status(args) => {
             view::cluster::print_nodes(app.output(), &status::get(app, args.stale).await?)?;
             return OK;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use serde::Serialize;
-use stratavore_proto::v1::{ExplainRunnerRequest, ExplainRunnerResponse};
+use stratavore_proto::v1::{ExplainRunnerRequest, ExplainRunnerResponse, HostVerdict};
 
 use super::OK;
 use super::describe::RunnerArg;
@@ -22,12 +22,14 @@ use crate::view::table::{Cell, Table, stdout_columns};
 struct ExplanationJson {
     runner: RunnerJson,
     summary: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    advice: String,
     queue_position: u32,
     hosts: Vec<VerdictJson>,
 }
 
 #[derive(Debug, Serialize)]
-struct VerdictJson {
+pub(super) struct VerdictJson {
     host: String,
     feasible: bool,
     score: i64,
@@ -70,18 +72,16 @@ fn explanation(answer: &ExplainRunnerResponse) -> ExplanationJson {
     ExplanationJson {
         runner: RunnerJson::from(&answer.runner.clone().unwrap_or_default()),
         summary: answer.summary.clone(),
+        advice: answer.advice.clone(),
         queue_position: answer.queue_position,
-        hosts: answer
-            .hosts
-            .iter()
-            .map(|verdict| VerdictJson {
-                host: verdict.host.clone(),
-                feasible: verdict.feasible,
-                score: verdict.score,
-                reasons: verdict.reasons.clone(),
-            })
-            .collect(),
+        hosts: verdicts(&answer.hosts),
     }
+}
+
+pub(super) fn verdicts(hosts: &[HostVerdict]) -> Vec<VerdictJson> {
+    let json =
+        |HostVerdict { host, feasible, score, reasons }| VerdictJson { host, feasible, score, reasons };
+    hosts.iter().cloned().map(json).collect()
 }
 
 fn text(answer: &ExplainRunnerResponse) -> String {
@@ -92,12 +92,20 @@ fn text(answer: &ExplainRunnerResponse) -> String {
     if answer.queue_position > 0 {
         text.push_str(&format!(" (number {} in the queue)", answer.queue_position));
     }
-    let mut text = filter::one_line(&text) + "\n";
-    if answer.hosts.is_empty() {
+    filter::one_line(&text) + "\n" + &details(&answer.advice, &answer.hosts)
+}
+
+/// What stands below the sentence about a runner.
+pub(super) fn details(advice: &str, hosts: &[HostVerdict]) -> String {
+    let mut text = match advice {
+        "" => String::new(),
+        advice => filter::one_line(&format!("to make it fit {}", crate::program::hinted(advice))) + "\n",
+    };
+    if hosts.is_empty() {
         return text;
     }
     let mut table = Table::new(&["HOST", "FITS", "SCORE", "BECAUSE"]).wrapping();
-    for verdict in &answer.hosts {
+    for verdict in hosts {
         let fits = if verdict.feasible { Cell::styled(GOOD, "yes") } else { Cell::styled(BAD, "no") };
         let score = if verdict.feasible { verdict.score.to_string() } else { "-".to_owned() };
         table.row(vec![verdict.host.as_str().into(), fits, score.into(), verdict.reasons.join("; ").into()]);
@@ -109,7 +117,7 @@ fn text(answer: &ExplainRunnerResponse) -> String {
 
 #[cfg(test)]
 mod tests {
-    use stratavore_proto::v1::{HostVerdict, Runner};
+    use stratavore_proto::v1::Runner;
 
     use super::*;
 
@@ -125,6 +133,7 @@ mod tests {
                 score: 0,
             }],
             queue_position: 2,
+            advice: String::new(),
         };
         let text = serde_json::to_string(&Object::new("Explanation", explanation(&answer))).unwrap();
         assert!(

@@ -4,11 +4,12 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{
-    DeclareHostDeadRequest, DrainHostRequest, Host, LabelHostRequest, RemoveHostRequest, SetHostCordonRequest,
+    DeclareHostDeadRequest, DrainHostRequest, Host, LabelHostRequest, RemoveHostRequest,
+    SetHostCordonRequest, TaintHostRequest,
 };
 use uuid::Uuid;
 
-use super::{OK, seen, sure};
+use super::{OK, constraints, seen, sure};
 use crate::app::App;
 use crate::args::Output;
 use crate::args::value::{self, LabelChange};
@@ -64,6 +65,22 @@ pub(crate) enum HostsCommand {
         #[arg(required = true, value_name = "KEY=VALUE|KEY-", value_parser = value::label_change)]
         changes: Vec<LabelChange>,
     },
+    /// Keep a host for runners that are launched with --tolerate NAME; NAME- takes it back.
+    #[command(after_help = "Example: stratavore hosts taint big-1 gpu")]
+    Taint {
+        #[command(flatten)]
+        host: HostArg,
+        #[arg(required = true, value_name = "NAME|NAME-")]
+        changes: Vec<String>,
+    },
+    /// Say how much a host has of countable resources; 0 removes one.
+    #[command(after_help = "Example: stratavore hosts resources big-1 gpu=4")]
+    Resources {
+        #[command(flatten)]
+        host: HostArg,
+        #[arg(required = true, value_name = "NAME=N", value_parser = constraints::amount)]
+        amounts: Vec<(String, u64)>,
+    },
     /// Cordon a host, and move what may run elsewhere (--on-disconnect stop); what is kept stays until it ends.
     Drain(HostArg),
     /// Vouch that nothing runs on a silent host any more: its runners end, or start elsewhere.
@@ -95,6 +112,10 @@ pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
         Some(HostsCommand::Cordon(host)) => cordon(app, &host, true).await?,
         Some(HostsCommand::Uncordon(host)) => cordon(app, &host, false).await?,
         Some(HostsCommand::Label { host, changes }) => label(app, &host, changes).await?,
+        Some(HostsCommand::Taint { host, changes }) => taint(app, &host, changes).await?,
+        Some(HostsCommand::Resources { host, amounts }) => {
+            constraints::set_resources(app, Some(&host.host), host.request_id, amounts).await?.host
+        }
         Some(HostsCommand::Drain(host)) => drain(app, &host).await?,
         Some(HostsCommand::DeclareDead { host, yes }) => declare_dead(app, &host, yes).await?,
         Some(HostsCommand::Remove { host, force }) => remove(app, &host, force).await?,
@@ -142,6 +163,23 @@ async fn label(app: &App, args: &HostArg, changes: Vec<LabelChange>) -> Result<O
         .client()?
         .mutate(&format!("label {}", args.host), args.request_id, async |channel, request_id| {
             client::hosts(channel).label_host(LabelHostRequest { request_id, ..wanted.clone() }).await
+        })
+        .await?;
+    Ok(answer.host)
+}
+
+async fn taint(app: &App, args: &HostArg, changes: Vec<String>) -> Result<Option<Host>> {
+    let mut wanted = TaintHostRequest { host: args.host.clone(), ..Default::default() };
+    for change in changes {
+        match change.strip_suffix('-') {
+            Some(name) => wanted.remove.push(name.to_owned()),
+            None => wanted.add.push(change),
+        }
+    }
+    let answer = app
+        .client()?
+        .mutate(&format!("taint {}", args.host), args.request_id, async |channel, request_id| {
+            client::hosts(channel).taint_host(TaintHostRequest { request_id, ..wanted.clone() }).await
         })
         .await?;
     Ok(answer.host)

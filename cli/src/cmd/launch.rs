@@ -9,7 +9,7 @@ use clap::{ArgAction, Args, ValueEnum};
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
-use super::{OK, attach, explain, launch_file, new, outfit, schedules};
+use super::{OK, attach, constraints, dry_run, explain, launch_file, new, outfit, schedules};
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
@@ -78,6 +78,8 @@ pub(crate) struct LaunchArgs {
     /// Reserve and limit memory: 512M, 2G.
     #[arg(long, value_name = "BYTES", value_parser = value::bytes)]
     pub(crate) memory: Option<u64>,
+    #[command(flatten)]
+    pub(crate) constraints: constraints::ConstraintArgs,
     /// Pipes instead of a terminal; stdout and stderr stay apart.
     #[arg(long)]
     pub(crate) no_tty: bool,
@@ -99,6 +101,9 @@ pub(crate) struct LaunchArgs {
     /// Refuse (exit 6) instead of queueing when quota or capacity is missing.
     #[arg(long)]
     pub(crate) no_queue: bool,
+    /// Start nothing: say where each runner would go, or why it would wait and what would make it fit.
+    #[arg(long, conflicts_with_all = ["at", "cron"])]
+    pub(crate) dry_run: bool,
     /// From -9 to 9: higher ones start first when room is short. Above 0 it takes an operator.
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
     pub(crate) priority: i32,
@@ -144,6 +149,9 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
         return Box::pin(launch_file::run(app, &args, file)).await;
     }
     args.name_project()?;
+    if args.dry_run {
+        return Box::pin(dry_run::run(app, &[args])).await;
+    }
     if args.when.is_later() {
         return Box::pin(schedules::create(app, &args.when, args.request_id, request(app, &args).await?))
             .await;
@@ -155,7 +163,7 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
 
 /// Whether the launch ends in an attach.
 pub(crate) fn attaches(app: &App, args: &LaunchArgs) -> bool {
-    !args.detach && !args.when.is_later() && args.count == 1 && is_watched(app)
+    !args.detach && !args.dry_run && !args.when.is_later() && args.count == 1 && is_watched(app)
 }
 
 /// Whether there is a person at both ends, who wants no JSON.
@@ -171,7 +179,7 @@ pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunners
     send(app, &format!("launch in {}", args.project), args.request_id, &request(app, args).await?).await
 }
 
-async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
+pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
     let window = raw::window_size().filter(|_| attaches(app, args) && args.has_terminal());
     let mut spec = spec(args, window.unwrap_or_default())?;
     spec.god = god(app)?;
@@ -179,7 +187,7 @@ async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
     if window.is_some() && args.request_id.is_none() {
         spec.env.splice(..0, kind::variables(crate::session::variable));
     }
-    let kind = Box::pin(outfit::complete(app, &args.project, args.count, &args.session, &mut spec)).await?;
+    let kind = Box::pin(outfit::complete(app, args, &mut spec)).await?;
     if kind != stratavore_adapter::Kind::Command && args.on_disconnect.is_none() {
         spec.set_on_disconnect(v1::OnDisconnect::Stop);
     }
@@ -290,6 +298,7 @@ pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSp
             .max_runtime
             .map_or(0, |most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),
         session: None,
+        constraints: args.constraints.to_proto(),
     })
 }
 

@@ -11,8 +11,8 @@ use stratavore_adapter::{Kind, recognise};
 use stratavore_settings::{file, tilde};
 use uuid::Uuid;
 
-use super::OK;
 use super::launch::{self, LaunchArgs};
+use super::{OK, dry_run};
 use crate::app::App;
 use crate::args::Globals;
 use crate::errors::{Failure, Result};
@@ -21,7 +21,7 @@ use crate::{read, view};
 const ENTRIES_MAX: usize = 1000;
 
 /// Options that are about the whole call.
-const NOT_KEYS: [&str; 6] = ["file", "at", "cron", "time-zone", "request-id", "detach"];
+const NOT_KEYS: [&str; 7] = ["file", "dry-run", "at", "cron", "time-zone", "request-id", "detach"];
 
 type Entry = BTreeMap<String, Value>;
 
@@ -61,6 +61,9 @@ pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<Ex
             add_task(&mut args, project.unwrap_or_default().command, task).map_err(wrong)?;
         }
         all.push((number, args));
+    }
+    if typed.dry_run {
+        return dry_run::run(app, &all.into_iter().map(|(_, args)| args).collect::<Vec<_>>()).await;
     }
     let (id, mut launched) = (typed.request_id.unwrap_or_else(Uuid::now_v7), Vec::new());
     for (number, args) in all {

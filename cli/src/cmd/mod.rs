@@ -6,12 +6,14 @@ mod audit;
 mod budget;
 mod cluster;
 mod completion;
+mod constraints;
 mod context;
 mod cp;
 mod describe;
 mod doctor;
 #[cfg(target_os = "linux")]
 mod down;
+mod dry_run;
 mod events;
 mod exec;
 mod explain;

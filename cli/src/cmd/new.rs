@@ -17,7 +17,7 @@ use crate::line::usage;
 use crate::{read, view};
 
 /// Of a project that is given none.
-const QUOTA: u32 = 5;
+pub(super) const QUOTA: u32 = 5;
 const NAME_BYTES_MAX: usize = 63;
 
 #[derive(Debug, Clone, Default, Args)]

@@ -9,6 +9,7 @@ use stratavore_journal::{Record, names, remote};
 use stratavore_proto::v1::{self, RunnerSpec, SessionOrigin, SessionSpec};
 use uuid::Uuid;
 
+use super::launch::LaunchArgs;
 use super::new;
 use crate::app::App;
 use crate::args::value;
@@ -42,13 +43,8 @@ pub(crate) struct SessionArgs {
 }
 
 /// Gives `spec` its session, if it is to have one; the adapter.
-pub(crate) async fn complete(
-    app: &App,
-    project: &str,
-    count: u32,
-    args: &SessionArgs,
-    spec: &mut RunnerSpec,
-) -> Result<Kind> {
+pub(crate) async fn complete(app: &App, launch: &LaunchArgs, spec: &mut RunnerSpec) -> Result<Kind> {
+    let (project, count, args) = (launch.project.as_str(), launch.count, &launch.session);
     let from = args.from.as_deref().map(tree::source).transpose()?;
     let has_tree = from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
     let is_asked_for = has_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
@@ -57,16 +53,23 @@ pub(crate) async fn complete(
     {
         return Ok(Kind::Command);
     }
-    if let Some(from) = &from {
+    if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
         new::ensure(app, project, from, count, args.agent).await?;
     }
     // Whether there is such a project is for the launch to say.
-    let Some(defaults) = read::project_for_launch(app, project).await? else { return Ok(Kind::Command) };
+    let would_be_made = || from.as_ref().map(|_| v1::Project::default());
+    let Some(defaults) = read::project_for_launch(app, project).await?.or_else(would_be_made) else {
+        return Ok(Kind::Command);
+    };
     let kind = adapter(args, &defaults, spec)?;
     if kind == Kind::Command && !has_tree {
         return Ok(kind);
     }
-    let home = match send_home(app, project, kind, from.as_deref().unwrap_or_else(|| Path::new("."))).await {
+    let sent = match launch.dry_run {
+        true => Ok(String::new()),
+        false => send_home(app, project, kind, from.as_deref().unwrap_or_else(|| Path::new("."))).await,
+    };
+    let home = match sent {
         Err(failure) if !is_asked_for && matches!(failure.reason(), "not_finalized" | "unknown_method") => {
             view::tell(
                 "this cluster's version has no sessions, so it runs as a plain command; next: stratavore cluster finalize",
@@ -79,7 +82,7 @@ pub(crate) async fn complete(
         }
         home => home?,
     };
-    let origin = match from {
+    let origin = match from.filter(|_| !launch.dry_run) {
         Some(from) => Some(Box::pin(seed(app, project, from)).await?),
         None => None,
     };

@@ -34,12 +34,25 @@ impl SmartArgs {
         let ids = ["name", "env", "workdir", "host", "labels", "cpu", "memory", "command", "request_id"];
         let options =
             ["count", "slots", "no_tty", "restart", "on_disconnect", "hold", "no_queue", "detach", "new"];
-        !ids.iter()
-            .chain(&options)
-            .chain(&["priority", "together", "max_runtime", "stdin", "agent", "chat", "workspace", "from"])
-            .any(|id| {
-                typed.value_source(id).is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
-            })
+        self.launch.constraints.to_proto().is_none()
+            && !ids
+                .iter()
+                .chain(&options)
+                .chain(&[
+                    "priority",
+                    "together",
+                    "max_runtime",
+                    "stdin",
+                    "agent",
+                    "chat",
+                    "workspace",
+                    "from",
+                ])
+                .any(|id| {
+                    typed
+                        .value_source(id)
+                        .is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
+                })
     }
 }
 
@@ -64,7 +77,7 @@ fn is_unknown(failure: &Failure) -> bool {
 }
 
 async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
-    if args.launch.file.is_some() || args.launch.when.is_later() {
+    if args.launch.file.is_some() || args.launch.dry_run || args.launch.when.is_later() {
         return Box::pin(launch::run(app, args.launch)).await;
     }
     let attached = launch::attaches(app, &args.launch);

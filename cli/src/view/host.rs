@@ -32,6 +32,33 @@ pub(crate) struct HostJson {
     draining: bool,
     /// P30: it joined in history that a recovery has lost.
     forgotten: bool,
+    resources: BTreeMap<String, UseJson>,
+    taints: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct UseJson {
+    total: u64,
+    used: u64,
+}
+
+type Uses = BTreeMap<String, v1::ResourceUse>;
+
+/// Prints the resources of the cluster.
+///
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn print_shared(output: Output, shared: &Uses) -> Result<()> {
+    let json = shared
+        .iter()
+        .map(|(name, it)| serde_json::json!({ "name": name, "total": it.total, "used": it.used }));
+    super::list(output, "SharedResourceList", json.collect(), || {
+        let mut table = Table::new(&["RESOURCE", "USED", "TOTAL"]);
+        for (name, it) in shared {
+            table.row(vec![name.as_str().into(), it.used.to_string().into(), it.total.to_string().into()]);
+        }
+        table
+    })
 }
 
 impl From<&v1::Host> for HostJson {
@@ -52,6 +79,12 @@ impl From<&v1::Host> for HostJson {
             lease: known(&host.lease),
             draining: host.draining,
             forgotten: host.forgotten,
+            resources: host
+                .resources
+                .iter()
+                .map(|(name, it)| (name.clone(), UseJson { total: it.total, used: it.used }))
+                .collect(),
+            taints: host.taints.clone(),
         }
     }
 }
@@ -70,6 +103,10 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
     if verbose {
         heads.extend(["AGE", "AGENT", "FEATURES"]);
     }
+    let has_resources = hosts.iter().any(|host| !host.resources.is_empty());
+    let has_taints = hosts.iter().any(|host| !host.taints.is_empty());
+    heads.extend(has_resources.then_some("RESOURCES"));
+    heads.extend(has_taints.then_some("TAINTS"));
     heads.push("LABELS");
     let mut table = Table::new(&heads).complete(verbose);
     for host in hosts {
@@ -93,6 +130,9 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
             row.push(host.agent_version.as_str().into());
             row.push(host.features.join(",").into());
         }
+        let resources = host.resources.iter().map(|(name, it)| format!("{name}={}/{}", it.used, it.total));
+        row.extend(has_resources.then(|| resources.collect::<Vec<_>>().join(" ").into()));
+        row.extend(has_taints.then(|| host.taints.join(" ").into()));
         let labels: BTreeMap<&String, &String> = host.labels.iter().collect();
         row.push(labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ").into());
         table.row(row);
@@ -157,7 +197,7 @@ mod tests {
             concat!(
                 r#"{"id":"h123456789","name":"alpha","state":"ready","cordoned":false,"labels":{"zone":"a"},"#,
                 r#""slots":1000,"slots_used":3,"boot_id":"b","lease_ms_left":14000,"gateway":"1","runners":3,"#,
-                r#""features":["cgroup2"],"lease":"bounded","draining":false,"forgotten":false}"#
+                r#""features":["cgroup2"],"lease":"bounded","draining":false,"forgotten":false,"resources":{},"taints":[]}"#
             )
         );
         let unknown = HostJson::from(&v1::Host::default());

@@ -64,15 +64,17 @@ impl Body for Assign {
 /// Whether `placements` begin with one for each runner of the batch, and all of those fit.
 fn starts_whole(state: &State, first: &RunnerRecord, placements: &[Placement]) -> bool {
     let (need, mut loads, mut placements) = (Need::of(first), BTreeMap::new(), placements.iter());
-    state.batch_of(first).all(|runner| {
-        let placement =
-            placements.next().filter(|placement| placement.runner == runner.id && runner.admitted);
-        placement.and_then(|placement| state.host(placement.host)).is_some_and(|host| {
-            let load = loads.entry(host.id).or_insert_with(|| state.host_load(host.id));
-            let before = std::mem::replace(load, load.with(&need));
-            misfit(host, &before, &need).is_none()
+    state.batch_of(first).count() <= state.shared_room(need.constraints)
+        && state.batch_of(first).all(|runner| {
+            let placement =
+                placements.next().filter(|placement| placement.runner == runner.id && runner.admitted);
+            placement.and_then(|placement| state.host(placement.host)).is_some_and(|host| {
+                let load = loads.entry(host.id).or_insert_with(|| state.host_load(host.id));
+                let fits = misfit(host, load, &need).is_none();
+                load.take(&need);
+                fits
+            })
         })
-    })
 }
 
 /// To the minute, so that most placements write no row for it.
@@ -111,6 +113,9 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     }
     if let Some(misfit) = misfit(host, &state.host_load(host.id), &Need::of(runner)) {
         return Err(misfit.as_str().into());
+    }
+    if state.shared_room(Need::of(runner).constraints) == 0 {
+        return Err("a shared resource is used up".into());
     }
     let epoch = tx.epoch();
     let runner = RunnerRecord {

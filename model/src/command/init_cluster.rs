@@ -61,6 +61,7 @@ impl Body for InitCluster {
             former_cas: Vec::new(),
             ca_lost_at: 0,
             has_store: false,
+            resources: Default::default(),
             began_with_roles: self.version >= crate::REVISED_SINCE,
         })));
         tx.put_clock(ClockRecord { now, age: now, dedup_floor: Millis(0) });

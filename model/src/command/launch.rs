@@ -151,6 +151,9 @@ impl Launch {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
         }
         check_spec(tx.state(), &spec)?;
+        if let Some(constraints) = &mut spec.constraints {
+            *constraints = Arc::new(constraints.completed(tx.state(), &self.project)?);
+        }
         crate::queue::check_batch(project, &spec, self.ids.len())?;
         owner::complete(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(cluster) = tx.state().cluster() {

@@ -59,9 +59,11 @@ mod set_maintenance;
 mod set_node_address;
 mod set_prices;
 mod set_quota;
+mod set_resources;
 mod set_roles;
 mod set_secret;
 mod stop_overdue;
+mod taint_host;
 mod trim;
 mod trim_spending;
 mod update_project;
@@ -263,6 +265,8 @@ commands! {
     restart::Restart,
     cordon_host::CordonHost,
     label_host::LabelHost,
+    taint_host::TaintHost,
+    set_resources::SetResources,
     remove_host::RemoveHost,
     create_token::CreateToken,
     revoke_token::RevokeToken,

@@ -7,7 +7,7 @@ use crate::reply::Reply;
 use crate::session::PROGRAM_FEATURE;
 use crate::tx::Tx;
 
-const PROGRAMS_MAX: usize = 32;
+const PROGRAMS_MAX: usize = 128;
 
 /// Replaces those features of a host that name programs.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 use super::EventTotals;
+use crate::constraints::{Amounts, count};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
-use crate::host::{HostLoad, HostRecord, HostState};
+use crate::host::{HostRecord, HostState};
 use crate::id::{HostId, HostName, ProjectName, RunnerId, RunnerName};
 use crate::identity::{Actor, KeyRecord, SpkiHash};
+use crate::load::HostLoad;
 use crate::queue::Lanes;
 use crate::runner::{QueuePlace, RunnerRecord, RunnerState, ShownState, Want};
 use crate::time::Millis;
@@ -21,6 +23,8 @@ pub(super) struct Index {
     pub(super) projects: BTreeMap<ProjectName, ProjectUse>,
     pub(super) runners_by_host: BTreeMap<HostId, BTreeSet<RunnerId>>,
     pub(super) loads: BTreeMap<HostId, HostLoad>,
+    /// What those on hosts hold of the shared resources.
+    pub(super) shared: Amounts,
     pub(super) queue: BTreeSet<(QueuePlace, RunnerId)>,
     pub(super) queued_slots: u64,
     /// Those of the queue that are not to be placed before a time.
@@ -52,6 +56,8 @@ pub(super) struct ProjectUse {
     pub(super) queued: Lanes,
     /// Slots, milli CPU and bytes of the placed ones; wide, so that no sum is cut.
     pub(super) placed: [u128; 3],
+    /// Their countable resources.
+    pub(super) named: Amounts,
 }
 
 /// Adds to or takes from a set in a map; an empty set leaves, so that equal rows give equal indexes.
@@ -75,10 +81,6 @@ fn is_same_place(one: &HostRecord, other: &HostRecord) -> bool {
     place(one) == place(other) && one.name == other.name
 }
 
-fn free_slots(host: &HostRecord, load: &HostLoad) -> u32 {
-    host.slots.saturating_sub(load.slots)
-}
-
 impl Index {
     pub(super) fn enter_runner(&mut self, runner: &RunnerRecord) {
         self.runner(runner, true);
@@ -95,6 +97,10 @@ impl Index {
             load.slots = load.slots.saturating_add(runner.spec.slots);
             load.cpu_milli = load.cpu_milli.saturating_add(runner.spec.cpu_milli.into());
             load.memory_bytes = load.memory_bytes.saturating_add(runner.spec.memory_bytes);
+            if let Some(constraints) = &runner.spec.constraints {
+                load.count_named(constraints, true);
+                count(&mut self.shared, &constraints.shared, true);
+            }
         }
     }
 
@@ -114,6 +120,10 @@ impl Index {
             load.slots = load.slots.saturating_sub(runner.spec.slots);
             load.cpu_milli = load.cpu_milli.saturating_sub(runner.spec.cpu_milli.into());
             load.memory_bytes = load.memory_bytes.saturating_sub(runner.spec.memory_bytes);
+            if let Some(constraints) = &runner.spec.constraints {
+                load.count_named(constraints, false);
+                count(&mut self.shared, &constraints.shared, false);
+            }
             if load.runners == 0 {
                 self.loads.remove(&host);
             }
@@ -177,9 +187,12 @@ impl Index {
         }
         let pending = runner.state == RunnerState::Pending;
         let takes = if pending { [0; 3] } else { runner.spec.resources() };
+        let named =
+            runner.spec.constraints.iter().filter(|_| !pending).flat_map(|constraints| constraints.amounts());
         if enter {
             let uses = self.projects.entry(runner.project.clone()).or_default();
             uses.live.insert(runner.id);
+            count(&mut uses.named, named, true);
             uses.placed = std::array::from_fn(|at| uses.placed[at] + takes[at]);
             if runner.admitted {
                 uses.admitted += 1;
@@ -191,6 +204,7 @@ impl Index {
             }
         } else if let Some(uses) = self.projects.get_mut(&runner.project) {
             uses.live.remove(&runner.id);
+            count(&mut uses.named, named, false);
             uses.placed = std::array::from_fn(|at| uses.placed[at] - takes[at]);
             if runner.admitted {
                 uses.admitted -= 1;
@@ -223,7 +237,7 @@ impl Index {
             self.unlisted.insert(host.id);
         }
         if host.state == HostState::Ready && !host.cordoned {
-            let free = free_slots(host, &self.load(host.id));
+            let free = self.free_slots_of(host);
             self.placeable.insert((free, host.id));
             self.free_slots += u64::from(free);
         }
@@ -236,14 +250,14 @@ impl Index {
             self.hosts_by_name.remove(&host.name);
         }
         self.unlisted.remove(&host.id);
-        let free = free_slots(host, &self.load(host.id));
+        let free = self.free_slots_of(host);
         if self.placeable.remove(&(free, host.id)) {
             self.free_slots -= u64::from(free);
         }
     }
 
-    fn load(&self, host: HostId) -> HostLoad {
-        self.loads.get(&host).copied().unwrap_or_default()
+    fn free_slots_of(&self, host: &HostRecord) -> u32 {
+        host.slots.saturating_sub(self.loads.get(&host.id).map_or(0, |load| load.slots))
     }
 
     pub(super) fn key(&mut self, key: &KeyRecord, enter: bool) {

@@ -17,9 +17,10 @@ use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
 use crate::history::HistoryRecord;
-use crate::host::{HostLoad, HostRecord};
+use crate::host::HostRecord;
 use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, RunnerName, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
+use crate::load::HostLoad;
 use crate::project::ProjectRecord;
 use crate::restart::BACKOFF_MAX_MS;
 use crate::row::Row;
@@ -190,7 +191,7 @@ impl State {
     /// What a host carries; nothing for an unknown one.
     #[must_use]
     pub fn host_load(&self, id: HostId) -> HostLoad {
-        self.index.loads.get(&id).copied().unwrap_or_default()
+        self.index.loads.get(&id).cloned().unwrap_or_default()
     }
 
     /// Hosts that take new runners (ready, not cordoned), the one with the most free slots first.

@@ -1,16 +1,30 @@
 //! Reads of what waits: for a host, for quota, for a time.
 
 use super::State;
+use crate::constraints::{Amounts, NOTHING};
 use crate::id::{ProjectName, RunnerId};
+use crate::queue::InOrder;
 use crate::runner::RunnerRecord;
 use crate::schedule::ScheduleRecord;
 use crate::time::Millis;
 
 impl State {
     /// Projects with runners that wait for a host: what their placed ones take, and the waiting ones in their order.
-    pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, [u128; 3], impl Iterator<Item = RunnerId>)> {
+    pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, [u128; 3], InOrder<'_>)> {
         let waiting = self.index.projects.iter().filter(|(_, uses)| !uses.queued.is_empty());
         waiting.map(|(name, uses)| (name, uses.placed, uses.queued.in_order(self)))
+    }
+
+    /// What the placed runners of a project hold of countable resources.
+    #[must_use]
+    pub fn resources_held(&self, project: &ProjectName) -> &Amounts {
+        self.index.projects.get(project).map_or(&NOTHING, |uses| &uses.named)
+    }
+
+    /// What is held of the shared resources.
+    #[must_use]
+    pub const fn shared_in_use(&self) -> &Amounts {
+        &self.index.shared
     }
 
     /// Who waits for a quota place, in their order.

@@ -4,6 +4,7 @@
 #![allow(dead_code, reason = "the log that is written once is that of the newest version")]
 
 mod ends;
+mod placement;
 mod rest;
 mod sessions;
 mod spending;
@@ -50,6 +51,7 @@ pub(crate) fn version_6() -> Lab {
     ends::story(&mut lab, owed);
     time::story(&mut lab);
     sessions::life(&mut lab);
+    placement::placement(&mut lab);
     rest::story(&mut lab);
     lab
 }

@@ -233,6 +233,7 @@ mod tests {
             }],
             ca_lost_at: 0,
             has_store: false,
+            resources: Default::default(),
             began_with_roles: false,
         })));
         assert_eq!(cluster["ca_cert_der"], "01ff");

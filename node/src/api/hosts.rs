@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use stratavore_model::command::{DeclareHostDead, DrainHost};
+use stratavore_model::command::{DeclareHostDead, DrainHost, SetResources, TaintHost};
 use stratavore_model::host::{HostRecord, LeaseBound};
 use stratavore_model::{Command, HostState, Reply, State};
 use stratavore_proto::v1::{
     DeclareHostDeadRequest, DeclareHostDeadResponse, DrainHostRequest, DrainHostResponse, Host,
     LabelHostRequest, LabelHostResponse, ListHostsRequest, ListHostsResponse, RemoveHostRequest,
-    RemoveHostResponse, SetHostCordonRequest, SetHostCordonResponse,
+    RemoveHostResponse, SetHostCordonRequest, SetHostCordonResponse, SetResourcesRequest,
+    SetResourcesResponse, TaintHostRequest, TaintHostResponse,
 };
 
 use crate::api::Api;
 use crate::api::caller::{Administer, Authorized, Maintain, Read};
 use crate::api::error::ApiError;
-use crate::convert::{command, host, id};
+use crate::convert::{command, constraints, host, id};
 
 impl Api {
     /// A host with what only its gateway and its leader know: its connection, and its lease. Of another gateway's host
@@ -46,12 +47,12 @@ impl Api {
     ) -> Result<ListHostsResponse, ApiError> {
         let (info, survey) = tokio::join!(self.fresh(request.read), self.survey_leader());
         let info = info?;
-        let hosts = self.raft.read(|state| {
+        let (hosts, shared) = self.raft.read(|state| {
             let listed = |record: &&HostRecord| request.include_removed || record.state != HostState::Removed;
             let shown = |record: &HostRecord| self.host(record, state, survey.lease_ms_left(record.id));
-            state.hosts().filter(listed).map(shown).collect()
+            (state.hosts().filter(listed).map(shown).collect(), constraints::shared(state))
         });
-        Ok(ListHostsResponse { hosts, info: Some(info) })
+        Ok(ListHostsResponse { hosts, shared, info: Some(info) })
     }
 
     pub(crate) async fn set_host_cordon(
@@ -76,6 +77,31 @@ impl Api {
             self.shown_host(state, reply).map(|host| LabelHostResponse { host: Some(host) })
         };
         self.mutate(&who, &request_id, Ok(command::label(request)), show).await
+    }
+
+    pub(crate) async fn taint_host(
+        &self,
+        who: Authorized<Maintain>,
+        TaintHostRequest { request_id, host, add, remove }: TaintHostRequest,
+    ) -> Result<TaintHostResponse, ApiError> {
+        let show = |state: &State, reply: &Reply| {
+            self.shown_host(state, reply).map(|host| TaintHostResponse { host: Some(host) })
+        };
+        self.mutate(&who, &request_id, Ok(Command::TaintHost(TaintHost { host, add, remove })), show).await
+    }
+
+    pub(crate) async fn set_resources(
+        &self,
+        who: Authorized<Maintain>,
+        SetResourcesRequest { request_id, host, amounts }: SetResourcesRequest,
+    ) -> Result<SetResourcesResponse, ApiError> {
+        let show = |state: &State, reply: &Reply| {
+            Some(SetResourcesResponse {
+                host: self.shown_host(state, reply),
+                shared: constraints::shared(state),
+            })
+        };
+        self.mutate(&who, &request_id, Ok(Command::SetResources(SetResources { host, amounts })), show).await
     }
 
     pub(crate) async fn remove_host(

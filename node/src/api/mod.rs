@@ -14,6 +14,7 @@ mod export;
 mod hand_over;
 mod history;
 mod hosts;
+mod preview;
 mod projects;
 mod runners;
 mod schedules;

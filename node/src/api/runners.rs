@@ -84,6 +84,9 @@ impl Api {
         if let Some(origin) = new.and_then(|session| session.origin.as_ref()) {
             self.require_scope(who, &origin.scope, true).await?;
         }
+        if request.spec.as_ref().is_some_and(|spec| spec.constraints.is_some()) {
+            self.check_finalized("a launch with resources, groups, conditions or tolerations").await?;
+        }
         if request.spec.as_ref().is_some_and(|spec| {
             spec.no_stdin
                 || spec.priority != 0

@@ -9,8 +9,8 @@ use crate::convert::runner;
 
 pub(crate) fn to_proto(record: &RunnerRecord, state: &State, now: Millis) -> v1::ExplainRunnerResponse {
     let explanation = stratavore_scheduler::explain(&View::of(state), record.id, now.max(state.now()));
-    let (summary, hosts, queue_position) =
-        explanation.map(|why| (why.summary, why.hosts, why.queue_position)).unwrap_or_default();
+    let (summary, advice, hosts, queue_position) =
+        explanation.map(|why| (why.summary, why.advice, why.hosts, why.queue_position)).unwrap_or_default();
     let host = |verdict: HostVerdict| v1::HostVerdict {
         host: verdict.name,
         feasible: verdict.feasible,
@@ -20,6 +20,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State, now: Millis) -> v1:
     v1::ExplainRunnerResponse {
         runner: Some(runner::to_proto(record, state)),
         summary,
+        advice,
         hosts: hosts.into_iter().map(host).collect(),
         queue_position,
     }

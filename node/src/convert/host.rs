@@ -4,7 +4,7 @@ use stratavore_model::State;
 use stratavore_model::host::{HostRecord, HostState};
 use stratavore_proto::v1;
 
-use crate::convert::id;
+use crate::convert::{constraints, id};
 
 /// `lease_ms_left`: what the leader's renewal table says; `None` = unbounded or not connected.
 pub(crate) fn to_proto(
@@ -32,6 +32,8 @@ pub(crate) fn to_proto(
         joined_at_unix_ms: id::millis(record.joined_at),
         agent_version: record.agent_version.clone(),
         lease: record.lease.bound.as_str().to_owned(),
+        resources: constraints::uses(&record.resources, load.resources()),
+        taints: record.taints.clone(),
         draining: record.draining,
         forgotten: state.is_forgotten(record),
     }

@@ -3,6 +3,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod command;
+pub(crate) mod constraints;
 pub(crate) mod event;
 pub(crate) mod explain;
 pub(crate) mod host;

@@ -8,7 +8,7 @@ use stratavore_model::runner::{
 use stratavore_model::{Actor, Epoch, LastStart, ProjectName, Rejected, RunnerId, State, secret};
 use stratavore_proto::v1;
 
-use crate::convert::{id, session};
+use crate::convert::{constraints, id, session};
 
 /// A runner as the API shows it.
 pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
@@ -178,6 +178,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         priority: spec.priority,
         together: spec.together,
         god: spec.god.clone(),
+        constraints: spec.constraints.as_deref().map(constraints::to_proto),
         max_runtime_ms: spec.max_runtime_ms,
         session: spec.session.as_deref().map(session::spec_to_proto),
         slots: spec.slots,
@@ -226,6 +227,7 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
         priority: message.priority,
         together: message.together,
         god: message.god,
+        constraints: message.constraints.map(constraints::of).transpose()?,
         max_runtime_ms: message.max_runtime_ms,
         session: message.session.map(session::spec_of).transpose()?,
         slots: message.slots,
@@ -366,6 +368,7 @@ mod tests {
             restart: v1::RestartPolicy::Always as i32,
             session: None,
             no_stdin: false,
+            constraints: None,
             priority: 0,
             together: false,
             god: "why".into(),

@@ -137,6 +137,7 @@ mod tests {
             former_cas: vec![],
             ca_lost_at: 0,
             has_store: false,
+            resources: Default::default(),
             began_with_roles: false,
         });
         let segment = |n: u64| {

@@ -91,6 +91,10 @@ pub fn placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> 
     if places < launch.ids.len() || launch.spec.session.as_ref().is_some_and(|session| session.resumes) {
         return Vec::new();
     }
+    // Only apply completes them.
+    if launch.spec.constraints.is_some() {
+        return Vec::new();
+    }
     let need = Need::of_spec(&launch.spec, pinned);
     let now = at.max(state.now());
     let hosts = stratavore_scheduler::plan_ahead(&View::of(state), &need, launch.ids.len(), now);

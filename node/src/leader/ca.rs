@@ -83,6 +83,7 @@ mod tests {
             former_cas: vec![],
             ca_lost_at,
             has_store: false,
+            resources: Default::default(),
             began_with_roles: false,
         }));
         let node = |id: u64| {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stratavore_model::{Millis, State};
-use stratavore_scheduler::{Plan, View};
+use stratavore_scheduler::{ENTRIES_MAX, Plan, View, plan_entries};
 
 use crate::leader::lease::Moment;
 
@@ -52,7 +52,7 @@ pub fn outlook(clock: &mut StateClock, state: &State, wall: Millis, moment: Mome
     let expects = expects_hosts(state, moment);
     let due = backs_off.into_iter().chain(expects).min();
     (state.queue().len() > 0).then(|| Outlook {
-        plan: stratavore_scheduler::plan(&View::of(state).expecting_hosts(expects.is_some()), at),
+        plan: plan_entries(&View::of(state).expecting_hosts(expects.is_some()), at, ENTRIES_MAX),
         due,
         at,
     })
@@ -86,6 +86,7 @@ mod tests {
                 former_cas: vec![],
                 ca_lost_at: 0,
                 has_store: false,
+                resources: Default::default(),
                 began_with_roles: false,
             }))])
         };

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use stratavore_model::command::{Assign, Placement as Placed};
-use stratavore_model::{Command, Millis, RefusedPlacement, Reply, RunnerId, State};
+use stratavore_model::{Command, EventKind, HostId, Millis, RefusedPlacement, Reply, RunnerId, State};
 use stratavore_raft::AppliedBatch;
 use stratavore_scheduler::Plan;
 use tokio::sync::broadcast;
@@ -160,8 +160,18 @@ impl Placement {
             let rest = (took * REST_FACTOR).min(REST_MAX);
             return Next::OnRelief { rest, changes, latest: due.unwrap_or(TICK).min(TICK) };
         }
-        let more = plan.more;
-        let placements = plan.assign.into_iter().map(|(runner, host)| Placed { runner, host }).collect();
+        let mut entries = plan.entries().peekable();
+        while let Some(entry) = entries.next() {
+            match self.propose(entry, at, plan.more || entries.peek().is_some()).await {
+                Next::AtOnce => {}
+                other => return other,
+            }
+        }
+        Next::AtOnce
+    }
+
+    async fn propose(&self, entry: &[(RunnerId, HostId)], at: Millis, more: bool) -> Next {
+        let placements = entry.iter().map(|&(runner, host)| Placed { runner, host }).collect();
         match self
             .term
             .propose_at(at, Command::Assign(Assign { placements }))
@@ -213,16 +223,17 @@ async fn pause(rest: Duration) {
     }
 }
 
-/// Whether somebody was queued, or a host has changed or lost a runner (which may be forgotten by now).
+/// Whether somebody was queued, the shared resources have changed, or a host has changed or lost a runner (which may be forgotten by now).
 fn may_help(state: &State, batch: &AppliedBatch) -> bool {
     let leaves_or_waits = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupies().is_none());
-    batch.jumped || !batch.hosts.is_empty() || batch.runners.iter().any(leaves_or_waits)
+    batch.jumped
+        || !batch.hosts.is_empty()
+        || batch.events.iter().any(|event| event.kind == EventKind::ClusterResourcesSet)
+        || batch.runners.iter().any(leaves_or_waits)
 }
 
 #[cfg(test)]
 mod tests {
-    use stratavore_model::HostId;
-
     use super::*;
 
     #[test]

@@ -42,6 +42,8 @@ commands! {
     Restart { runner }
     CordonHost { host, cordoned }
     LabelHost { host, set, remove }
+    TaintHost { host, add, remove }
+    SetResources { host, amounts }
     RemoveHost { host, force }
     CreateToken { id, role, ttl_ms, labels, secret_sha256, roles }
     RevokeToken { id }

@@ -122,7 +122,7 @@ macro_rules! text {
     };
 }
 
-plain!(bool, i32, u32, u64, String, BTreeMap<String, String>);
+plain!(bool, i32, u32, u64, String, BTreeMap<String, String>, BTreeMap<String, u64>);
 text! {
     Actor "identity",
     ClusterId "cluster id",

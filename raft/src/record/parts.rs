@@ -35,7 +35,14 @@ message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
-    rows, cols, session, no_stdin, priority, together, max_runtime_ms, god
+    rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, constraints
+});
+message!(model::constraints::Constraints as Constraints {
+    group, spread, resources, shared, tolerations, require, forbid, prefer, avoid
+});
+scalar!(model::constraints::Group as String: |group: &Self| group.as_str().to_owned(), |name| Ok(Self::named(name)));
+scalar!(model::constraints::Condition as String: ToString::to_string, |text: String| {
+    text.parse().map_err(|_| RecordError::Invalid("condition"))
 });
 message!(model::SessionSpec as SessionSpec { id, resumes, agent, chat, workspace, needs, home, message, origin });
 message!(model::session::Origin as Origin { scope, end, turn });

@@ -1,6 +1,7 @@
 //! Tests: every command, row and event comes back as it was stored.
 
 mod people;
+mod placement;
 mod runner;
 mod session;
 mod spending;
@@ -62,6 +63,7 @@ fn spec() -> model::RunnerSpec {
         restart: model::RestartPolicy::OnFailure,
         session: Some(session::spec()),
         no_stdin: true,
+        constraints: Some(placement::constraints()),
         priority: -3,
         together: true,
         god: "why".into(),
@@ -319,6 +321,8 @@ fn host_row() -> model::HostRecord {
         draining: true,
         cloned: true,
         strangers: 11,
+        resources: [("gpu".into(), 4)].into(),
+        taints: vec!["gpu".into()],
     }
 }
 
@@ -366,6 +370,7 @@ fn small_rows() -> Vec<Row> {
             }],
             ca_lost_at: 12,
             has_store: false,
+            resources: [("licence".into(), 5)].into(),
             began_with_roles: true,
         })),
         Row::Clock(model::ClockRecord { now: Millis(1), age: Millis(2), dedup_floor: Millis(3) }),

@@ -31,7 +31,7 @@ impl Stored for Row {
 message!(model::ClusterRecord as ClusterRow {
     id, incarnation: Incarnation { n: incarnation, nonce: nonce }, created_at: created_at_ms, lease, ca_cert_der,
     ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_lost_at: ca_lost_at_index,
-    has_store, began_with_roles
+    has_store, began_with_roles, resources
 });
 message!(model::Maintenance as Maintenance { until: until_ms, hold_ms, at: at_index, automatic });
 message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms });
@@ -49,7 +49,7 @@ message!(model::ProjectRecord as ProjectRow {
 message!(model::HostRecord as HostRow {
     id, name, state, labels, slots, cpu_milli, memory_bytes, features, fence, boot_id, previous_boot_id, host_epoch,
     connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version, fenced, covered,
-    rebooted, lease, unlisted, draining, cloned, strangers
+    rebooted, lease, unlisted, draining, cloned, strangers, resources, taints
 });
 message!(model::HostLease as HostLease { ttl_ms, bound, widened_ms });
 message!(model::Reboot as Reboot { old, at });

@@ -85,6 +85,10 @@ fn request(shape: &DescriptorProto, session: &str, schedule: &str) -> Vec<u8> {
             v1::CreateScheduleRequest { launch: Some(launch), at_unix_ms: 1 << 44, ..Default::default() }
                 .encode_to_vec()
         }
+        "PreviewLaunchRequest" => {
+            let launch = v1::LaunchRunnersRequest { project: "web".into(), ..Default::default() };
+            v1::PreviewLaunchRequest { launches: vec![launch], ..Default::default() }.encode_to_vec()
+        }
         "StoreRequest" => v1::StoreRequest {
             key: Some(v1::StoreKey { scope: session.into(), ..Default::default() }),
             ..Default::default()

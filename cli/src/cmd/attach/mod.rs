@@ -69,7 +69,7 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
             .cause("a terminal gets the present screen; the bytes since the start would garble it")
             .next("stratavore logs, or redirect the output"));
     }
-    attachment(app, wish, args.detach_keys.as_deref()).await
+    Box::pin(attachment(app, wish, args.detach_keys.as_deref())).await
 }
 
 /// Attaches to a runner by name or id, driving.
@@ -78,7 +78,7 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
 /// As [`run`].
 pub(crate) async fn to(app: &App, runner: &str) -> Result<ExitCode> {
     let keys = crate::session::variable("STRATAVORE_DETACH_KEYS");
-    attachment(app, Wish { runner: runner.to_owned(), ..Default::default() }, keys.as_deref()).await
+    Box::pin(attachment(app, Wish { runner: runner.to_owned(), ..Default::default() }, keys.as_deref())).await
 }
 
 /// Attaches to a runner just launched. The node waits for its start; while it is queued for a reason, we do.

@@ -69,6 +69,7 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("limits", limits.into_iter().flatten().collect::<Vec<_>>().join(", ").into()),
         ("only on", spec.host.as_str().into()),
         ("labels", labels.into()),
+        ("placement", spec.constraints.as_ref().map(constraints_text).unwrap_or_default().into()),
         ("on disconnect", on_disconnect.into()),
         ("restart", restart_text(runner, json.restart).into()),
         ("last start", last_start_text(runner).into()),
@@ -77,6 +78,27 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("started", at(runner.started_at_unix_ms).into()),
         ("ended", at(runner.ended_at_unix_ms).into()),
     ])
+}
+
+/// As the options of `launch`.
+fn constraints_text(constraints: &v1::Constraints) -> String {
+    let v1::Constraints { group, spread, resources, tolerations, require, forbid, prefer, avoid } =
+        constraints;
+    let resources: Vec<_> = resources.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
+    let options = [
+        ("group", std::slice::from_ref(group)),
+        ("spread", std::slice::from_ref(spread)),
+        ("resource", &resources),
+        ("tolerate", tolerations),
+        ("require", require),
+        ("forbid", forbid),
+        ("prefer", prefer),
+        ("avoid", avoid),
+    ];
+    let typed = options.into_iter().flat_map(|(option, values)| {
+        values.iter().filter(|value| !value.is_empty()).map(move |value| format!("--{option} {value}"))
+    });
+    typed.collect::<Vec<_>>().join(" ")
 }
 
 /// The policy, how far it is, and when the next start comes.

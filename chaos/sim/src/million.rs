@@ -1,0 +1,95 @@
+//! `stratavore-sim million`: how long the planner takes for the largest queue on a large farm, by itself and in memory.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use stratavore_model::command::{Assign, LabelHost, Placement};
+use stratavore_model::constraints::{Constraints, Group};
+use stratavore_model::{Changes, Command, RunnerSpec};
+use stratavore_scheduler::{ENTRIES_MAX, View, plan_entries};
+
+use crate::decisions::lab::Lab;
+
+const HOSTS: usize = 10_000;
+const PROJECTS: usize = 20;
+const LAUNCHES: usize = 1_000;
+const PER_LAUNCH: usize = 1_000;
+
+/// Prints lines of "name value unit".
+pub fn run() {
+    let mut lab = farm();
+    for at in 0..LAUNCHES {
+        let mut launch = lab.launch_command(&format!("p{}", at % PROJECTS), PER_LAUNCH);
+        constrain(&mut launch.spec, at);
+        lab.user(Command::Launch(launch)).expect("a launch");
+        forget(&mut lab);
+    }
+    // Long enough for the planner to ask who must have room kept.
+    lab.pass(10 * 60_000);
+    let (mut placed, mut took, mut longest) = (0, Duration::ZERO, Duration::ZERO);
+    while lab.state.queue().len() > 0 {
+        let started = Instant::now();
+        let plan = plan_entries(&View::of(&lab.state), lab.now, ENTRIES_MAX);
+        (took, longest) = (took + started.elapsed(), longest.max(started.elapsed()));
+        assert!(!plan.assign.is_empty(), "there is room for all, and {placed} are placed");
+        placed += plan.assign.len();
+        for entry in plan.entries() {
+            let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();
+            lab.system(Command::Assign(Assign { placements })).expect("placements");
+            forget(&mut lab);
+        }
+    }
+    assert_eq!(placed, LAUNCHES * PER_LAUNCH, "apply took every placement");
+    println!("scheduler_million {:.3} s", took.as_secs_f64());
+    println!("scheduler_million_longest_plan {:.3} ms", longest.as_secs_f64() * 1e3);
+    println!("scheduler_million_memory {:.0} MiB", peak_kib() / 1024.0);
+}
+
+/// Hosts of three sizes in five zones and 250 racks, of four kinds; every tenth is a spot instance.
+fn farm() -> Lab {
+    let mut lab = Lab::new();
+    lab.checked = false;
+    for at in 0..HOSTS {
+        let host = format!("h{at}");
+        lab.host(&host, [64, 128, 192][at % 3]);
+        let labels =
+            [("zone", at / 40 % 5), ("rack", at / 40), ("kind", at % 4), ("spot", usize::from(at % 10 == 0))];
+        let set = labels.map(|(key, value)| (key.to_owned(), value.to_string())).into();
+        lab.user(Command::LabelHost(LabelHost { host, set, remove: Vec::new() })).expect("labels");
+    }
+    for at in 0..PROJECTS {
+        lab.create_project(&format!("p{at}"), 100_000).expect("a project");
+    }
+    lab
+}
+
+/// Every launch is a group of its own on one kind of host, and is spread. Each has an affinity, too: against its own group,
+/// for the launch before it in its project, or against spot instances.
+fn constrain(spec: &mut RunnerSpec, at: usize) {
+    let one = |text: String| vec![text.parse().expect("a condition")];
+    let mut constraints = Constraints {
+        group: Some(Group::named(format!("g{at}"))),
+        spread: ["zone", "rack", "host"][at / PROJECTS % 3].into(),
+        ..Constraints::default()
+    };
+    match at % 3 {
+        0 => constraints.forbid = one(format!("group:g{at}")),
+        1 => constraints.prefer = one(format!("group:g{}", at.saturating_sub(PROJECTS))),
+        _ => constraints.avoid = one("spot=1".into()),
+    }
+    spec.labels.insert("kind".into(), (at % 4).to_string());
+    spec.constraints = Some(Arc::new(constraints));
+}
+
+/// A node keeps these on its disk.
+fn forget(lab: &mut Lab) {
+    lab.log.clear();
+    lab.changes = Changes::new();
+}
+
+fn peak_kib() -> f64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    line.and_then(|line| line.trim_end_matches("kB").trim().parse().ok())
+        .expect("the peak of this process' memory")
+}

@@ -1,0 +1,91 @@
+//! `launch --dry-run`.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use serde::Serialize;
+use stratavore_proto::v1::{CreateProjectRequest, PreviewLaunchRequest, PreviewLaunchResponse};
+
+use super::launch::{self, LaunchArgs};
+use super::{OK, explain, new};
+use crate::app::App;
+use crate::args::Output;
+use crate::errors::Result;
+use crate::view::json::{self, Object, known};
+use crate::view::style::{CARE, GOOD};
+use crate::view::table::{Cell, Table, stdout_columns};
+use crate::{client, filter, program, read, session, view};
+
+#[derive(Debug, Serialize)]
+struct PreviewJson {
+    runners: Vec<RunnerJson>,
+    hosts: Vec<explain::VerdictJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct RunnerJson {
+    name: String,
+    project: String,
+    host: Option<String>,
+    summary: Option<String>,
+    advice: Option<String>,
+}
+
+/// Says what would come of the launches. What the cluster would refuse fails as it would without the flag.
+pub(super) async fn run(app: &App, all: &[LaunchArgs]) -> Result<ExitCode> {
+    let (mut launches, mut creates) = (Vec::new(), BTreeMap::new());
+    for args in all {
+        if let Some(from) = &args.session.from
+            && read::project_for_launch(app, &args.project).await?.is_none()
+        {
+            let create = CreateProjectRequest {
+                name: args.project.clone(),
+                path: session::tree::source(from)?.to_string_lossy().into(),
+                max_runners: args.count.max(new::QUOTA),
+                ..Default::default()
+            };
+            creates.entry(&args.project).or_insert(create);
+        }
+        launches.push(Box::pin(launch::request(app, args)).await?);
+    }
+    let request = PreviewLaunchRequest { launches, creates: creates.into_values().collect() };
+    let call = async |channel| client::runners(channel).preview_launch(request.clone()).await;
+    let answer = Box::pin(app.client()?.read("try the launch", call)).await?;
+    match app.output() {
+        Output::Json => json::print(&Object::new("LaunchPreview", as_json(&answer)))?,
+        Output::Table => {
+            view::print(&text(&answer))?;
+            view::tell("dry run: nothing was launched");
+        }
+    }
+    OK
+}
+
+fn as_json(answer: &PreviewLaunchResponse) -> PreviewJson {
+    let runners = answer.runners.iter().map(|runner| RunnerJson {
+        name: runner.name.clone(),
+        project: runner.project.clone(),
+        host: known(&runner.host),
+        summary: known(&runner.summary),
+        advice: known(&runner.advice),
+    });
+    PreviewJson { runners: runners.collect(), hosts: explain::verdicts(&answer.hosts) }
+}
+
+fn text(answer: &PreviewLaunchResponse) -> String {
+    let mut table = Table::new(&["RUNNER", "PROJECT", "WOULD"]);
+    for runner in &answer.runners {
+        let would = match runner.host.as_str() {
+            "" => Cell::styled(CARE, "wait"),
+            host => Cell::styled(GOOD, format!("start on {host}")),
+        };
+        table.row(vec![runner.name.as_str().into(), runner.project.as_str().into(), would]);
+    }
+    let (mut text, mut hosts) = (table.render(stdout_columns()), answer.hosts.as_slice());
+    for runner in answer.runners.iter().filter(|runner| !runner.summary.is_empty()) {
+        let why =
+            filter::one_line(&format!("{} would wait: {}", runner.name, program::hinted(&runner.summary)));
+        text.push_str(&format!("\n{why}\n{}", explain::details(&runner.advice, std::mem::take(&mut hosts))));
+    }
+    text
+}

@@ -1,0 +1,80 @@
+//! `stratavore hosts resources` and `stratavore cluster resources`.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::constraints::{Amounts, check_amounts, host_with};
+use crate::event::EventKind;
+use crate::query::resolve_host;
+use crate::reply::{Rejected, Reply};
+use crate::tx::Tx;
+
+/// Says how much there is of countable resources; runners that have some keep it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SetResources {
+    /// Name or id; empty = the cluster as a whole.
+    pub host: String,
+    /// 0 removes one; those that are not named stay.
+    pub amounts: Amounts,
+}
+
+impl Body for SetResources {
+    const NAME: &'static str = "set_resources";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+    const GROWTH: Growth = Growth::Wish;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.words("host", Some(&self.host).filter(|host| !host.is_empty()));
+        audit.words("set", in_words(&self.amounts));
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        check_amounts("amounts", &self.amounts)?;
+        let mut added = self.amounts.iter().filter(|(_, amount)| **amount > 0).map(|(name, _)| name);
+        let told = in_words(&self.amounts).collect::<Vec<_>>().join(",");
+        if self.host.is_empty() {
+            if let Some((name, host)) = added.find_map(|name| Some((name, host_with(tx.state(), name)?))) {
+                return Err(taken(name, &format!("host {}", host.name)));
+            }
+            if let Some(mut cluster) = tx.state().cluster().cloned() {
+                self.merge_into(&mut cluster.resources)?;
+                tx.event(EventKind::ClusterResourcesSet, &told);
+                tx.put(cluster.into());
+            }
+            return Ok(Success::done(Reply::Done));
+        }
+        if let Some(name) = added.find(|name| tx.state().shared_resources().contains_key(*name)) {
+            return Err(taken(name, "the cluster"));
+        }
+        let mut host = resolve_host(tx.state(), &self.host)?.clone();
+        let id = host.id;
+        self.merge_into(&mut host.resources)?;
+        tx.host_event(EventKind::HostResourcesSet, &host, &told);
+        tx.put_host(host);
+        Ok(Success::host(id))
+    }
+}
+
+impl SetResources {
+    fn merge_into(&self, amounts: &mut Amounts) -> Result<(), Rejected> {
+        amounts.extend(self.amounts.clone());
+        amounts.retain(|_, amount| *amount > 0);
+        check_amounts("amounts", amounts)
+    }
+}
+
+fn in_words(amounts: &Amounts) -> impl Iterator<Item = String> {
+    amounts.iter().map(|(name, amount)| format!("{name}={amount}"))
+}
+
+fn taken(name: &str, whose: &str) -> Rejected {
+    let message =
+        format!("{name} is a resource of {whose}; a name counts either for hosts or for the cluster");
+    Rejected::bad_argument("amounts", message, format!("choose another name, or first set {name}=0 there"))
+}

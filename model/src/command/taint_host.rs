@@ -1,0 +1,52 @@
+//! `stratavore hosts taint`.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::constraints::check_names;
+use crate::event::EventKind;
+use crate::query::resolve_host;
+use crate::tx::Tx;
+
+/// Keeps a host for runners that tolerate its taints; those that are there already stay.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct TaintHost {
+    /// Name or id.
+    pub host: String,
+    pub add: Vec<String>,
+    pub remove: Vec<String>,
+}
+
+impl Body for TaintHost {
+    const NAME: &'static str = "taint_host";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+    const GROWTH: Growth = Growth::Wish;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.words("host", [&self.host]);
+        audit.words("add", &self.add);
+        audit.words("remove", &self.remove);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        check_names("add", self.add.iter())?;
+        let mut host = resolve_host(tx.state(), &self.host)?.clone();
+        let (id, before) = (host.id, host.taints.clone());
+        host.taints.retain(|taint| !self.remove.contains(taint));
+        host.taints.extend_from_slice(&self.add);
+        host.taints.sort_unstable();
+        host.taints.dedup();
+        check_names("add", host.taints.iter())?;
+        if host.taints != before {
+            tx.host_event(EventKind::HostTainted, &host, &host.taints.join(","));
+            tx.put_host(host);
+        }
+        Ok(Success::host(id))
+    }
+}

@@ -1,0 +1,94 @@
+//! What the runners on a host take of it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::constraints::{Amounts, Condition, Constraints, Group, NOTHING, count};
+use crate::fit::Need;
+
+/// Cheap to clone: the planner takes that of every host.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HostLoad {
+    pub runners: u32,
+    pub slots: u32,
+    pub cpu_milli: u64,
+    pub memory_bytes: u64,
+    /// None while it is empty.
+    named: Option<Arc<Named>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct Named {
+    resources: Amounts,
+    /// Sorted. Under a group's key its runners, under the complement those that forbid it.
+    groups: Vec<(u64, u32)>,
+}
+
+impl HostLoad {
+    /// With one more runner of this need.
+    #[must_use]
+    pub fn with(&self, need: &Need<'_>) -> Self {
+        let mut load = self.clone();
+        load.take(need);
+        load
+    }
+
+    /// One more runner of this need.
+    pub fn take(&mut self, need: &Need<'_>) {
+        self.runners = self.runners.saturating_add(1);
+        self.slots = self.slots.saturating_add(need.slots);
+        self.cpu_milli = self.cpu_milli.saturating_add(need.cpu_milli);
+        self.memory_bytes = self.memory_bytes.saturating_add(need.memory_bytes);
+        self.count_named(need.constraints, true);
+    }
+
+    pub(crate) fn count_named(&mut self, constraints: &Constraints, enter: bool) {
+        let forbidden = constraints.forbid.iter().filter_map(Condition::group).map(|group| !group.key);
+        let mut keys = constraints.group.iter().map(|group| group.key).chain(forbidden).peekable();
+        if keys.peek().is_none() && constraints.resources.is_empty() {
+            return;
+        }
+        let Named { resources, groups } = Arc::make_mut(self.named.get_or_insert_default());
+        count(resources, &constraints.resources, enter);
+        for key in keys {
+            match groups.binary_search_by_key(&key, |(key, _)| *key) {
+                Ok(at) if enter => groups[at].1 += 1,
+                Ok(at) if groups[at].1 > 1 => groups[at].1 -= 1,
+                Ok(at) => drop(groups.remove(at)),
+                Err(at) if enter => groups.insert(at, (key, 1)),
+                Err(_) => {}
+            }
+        }
+        if resources.is_empty() && groups.is_empty() {
+            self.named = None;
+        }
+    }
+
+    #[must_use]
+    pub fn resources(&self) -> &Amounts {
+        self.named.as_ref().map_or(&NOTHING, |named| &named.resources)
+    }
+
+    /// Runners of the group.
+    #[must_use]
+    pub fn members(&self, group: &Group) -> u32 {
+        self.under(group.key)
+    }
+
+    /// Whether a runner here forbids the group.
+    #[must_use]
+    pub fn forbids(&self, group: &Group) -> bool {
+        self.under(!group.key) > 0
+    }
+
+    fn under(&self, key: u64) -> u32 {
+        let groups = self.named.as_ref().map_or(&[][..], |named| &named.groups);
+        groups.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |at| groups[at].1)
+    }
+}
+
+impl fmt::Display for HostLoad {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} slots, {} milli cpu, {} bytes", self.slots, self.cpu_milli, self.memory_bytes)
+    }
+}

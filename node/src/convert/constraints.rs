@@ -1,0 +1,60 @@
+//! Where a runner may go, and countable resources.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use stratavore_model::constraints::{Amounts, Condition, Constraints, Group};
+use stratavore_model::{Rejected, State};
+use stratavore_proto::v1;
+
+pub(crate) fn to_proto(constraints: &Constraints) -> v1::Constraints {
+    let texts = |conditions: &[Condition]| conditions.iter().map(Condition::to_string).collect();
+    v1::Constraints {
+        group: constraints.group.as_ref().map(|group| group.as_str().to_owned()).unwrap_or_default(),
+        spread: constraints.spread.clone(),
+        resources: constraints.amounts().map(|(name, amount)| (name.clone(), *amount)).collect(),
+        tolerations: constraints.tolerations.clone(),
+        require: texts(&constraints.require),
+        forbid: texts(&constraints.forbid),
+        prefer: texts(&constraints.prefer),
+        avoid: texts(&constraints.avoid),
+    }
+}
+
+pub(crate) fn of(message: v1::Constraints) -> Result<Arc<Constraints>, Rejected> {
+    let conditions = |texts: &[String]| texts.iter().map(|text| condition(text)).collect::<Result<_, _>>();
+    Ok(Arc::new(Constraints {
+        require: conditions(&message.require)?,
+        forbid: conditions(&message.forbid)?,
+        prefer: conditions(&message.prefer)?,
+        avoid: conditions(&message.avoid)?,
+        group: Some(message.group).filter(|name| !name.is_empty()).map(Group::named),
+        spread: message.spread,
+        resources: message.resources,
+        shared: Amounts::new(),
+        tolerations: message.tolerations,
+    }))
+}
+
+fn condition(text: &str) -> Result<Condition, Rejected> {
+    text.parse().map_err(|_| {
+        Rejected::bad_argument(
+            "spec.constraints",
+            format!("{:?} is no condition", &text[..text.floor_char_boundary(200)]),
+            "write LABEL, LABEL=VALUE, host:NAME, group:NAME, feature:WORD, program:NAME or 'program:NAME>=1.2'",
+        )
+    })
+}
+
+/// One that was removed is shown while runners hold some of it.
+pub(crate) fn uses(all: &Amounts, used: &Amounts) -> BTreeMap<String, v1::ResourceUse> {
+    let of = |name: &String| {
+        let [total, used] = [all, used].map(|amounts| amounts.get(name).copied().unwrap_or(0));
+        (name.clone(), v1::ResourceUse { total, used })
+    };
+    all.keys().chain(used.keys()).map(of).collect()
+}
+
+pub(crate) fn shared(state: &State) -> BTreeMap<String, v1::ResourceUse> {
+    uses(state.shared_resources(), state.shared_in_use())
+}

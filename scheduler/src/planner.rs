@@ -1,0 +1,219 @@
+//! Finds a host for one runner after the other, and remembers what it has given away.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use stratavore_model::constraints::{Amounts, Condition, Group, count, enough_for};
+use stratavore_model::{HostId, Millis, Misfit, Need, RunnerRecord, fits_nowhere, session};
+
+use crate::candidates::{Candidates, Domains, Hosts, Standing};
+use crate::filter::{Reason, reasons};
+use crate::score::Policy;
+use crate::view::View;
+
+/// So many runners that wait for another start because a host could not carry out the last one are not their own fault: new
+/// ones go elsewhere, though that host is the emptiest.
+const FAILING_SINCE: u32 = 3;
+
+/// Needs whose candidates are kept at a time: 20 bytes for each host.
+const OPEN_MAX: usize = 256;
+
+/// The best host for one runner has the greatest: it has the session's tree, its last starts have not failed there.
+pub(crate) type Choice = (bool, bool, Standing);
+
+pub(crate) struct Planner<'v, 'a> {
+    pub(crate) view: &'v View<'a>,
+    /// With this plan's placements, and with whoever has room kept for him.
+    pub(crate) hosts: Hosts<'v, 'a>,
+    /// The same of the shared resources.
+    pub(crate) shared: Amounts,
+    /// How many hosts were looked at, as a measure of the time taken.
+    pub(crate) effort: usize,
+    /// Runners with equal needs share their candidates in `open`, or why there are none.
+    needs: BTreeMap<Need<'a>, Result<usize, Arc<[Reason]>>>,
+    open: Vec<Candidates<'a>>,
+    /// Those of `open` that are of a group, or name it.
+    watchers: BTreeMap<&'a Group, Vec<usize>>,
+    /// By the fingerprint of a need, the hosts that would do but for groups, or why none would.
+    suitable: BTreeMap<u64, Result<Vec<usize>, Arc<[Reason]>>>,
+    domains: Domains<'a>,
+    /// Needs that were asked about, and whether no host would meet them even if it were empty.
+    nowhere: BTreeMap<Need<'a>, bool>,
+}
+
+const fn is_about_groups(misfit: Misfit) -> bool {
+    matches!(misfit, Misfit::Affinity | Misfit::AntiAffinity)
+}
+
+impl<'v, 'a> Planner<'v, 'a> {
+    pub(crate) fn new(view: &'v View<'a>, now: Millis) -> Self {
+        let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
+        let waiting = view.state.backing_off(now).filter_map(|(_, id)| view.state.runner(id));
+        for host in waiting.filter_map(|runner| runner.failed_on().next()) {
+            *failures.entry(host).or_default() += 1;
+        }
+        Self {
+            view,
+            hosts: Hosts::new(view, |host| {
+                failures.get(&host.id).is_none_or(|runners| *runners < FAILING_SINCE)
+            }),
+            shared: view.state.shared_in_use().clone(),
+            effort: 0,
+            needs: BTreeMap::new(),
+            open: Vec::new(),
+            watchers: BTreeMap::new(),
+            suitable: BTreeMap::new(),
+            domains: Domains::new(),
+            nowhere: BTreeMap::new(),
+        }
+    }
+
+    /// Places a runner on the host that is the first of its [`Self::choices`] to fit.
+    pub(crate) fn place_again(&mut self, runner: &'a RunnerRecord) -> Result<HostId, Arc<[Reason]>> {
+        let (need, failed) = (Need::of(runner), failed_on(runner));
+        self.check_shared(&need)?;
+        let at = match self.tree(runner, &failed).filter(|at| self.hosts.passes(*at, &need, |_| true)) {
+            Some(at) => at,
+            None => match self.best(&need)? {
+                best if failed.contains(&self.view.hosts[best].0.id) => {
+                    let choices = self.choices(runner).into_iter().zip(0..);
+                    choices
+                        .filter(|(_, at)| self.hosts.passes(*at, &need, |_| true))
+                        .max()
+                        .map_or(best, |(_, at)| at)
+                }
+                best => best,
+            },
+        };
+        Ok(self.take(at, &need))
+    }
+
+    /// Places a runner that has no past.
+    pub(crate) fn place(&mut self, need: &Need<'a>) -> Result<HostId, Arc<[Reason]>> {
+        self.check_shared(need)?;
+        let at = self.best(need)?;
+        Ok(self.take(at, need))
+    }
+
+    /// How good each host of the view would be for the runner.
+    pub(crate) fn choices(&mut self, runner: &'a RunnerRecord) -> Vec<Choice> {
+        let failed = failed_on(runner);
+        let tree = self.tree(runner, &failed);
+        self.effort += self.view.hosts.len();
+        let standings = self.hosts.standings(&Need::of(runner), &mut self.domains).into_iter().enumerate();
+        standings
+            .map(|(at, standing)| (tree == Some(at), !failed.contains(&self.view.hosts[at].0.id), standing))
+            .collect()
+    }
+
+    fn tree(&self, runner: &RunnerRecord, failed: &[HostId]) -> Option<usize> {
+        let host = session::of_runner(self.view.state, runner)?.preferred_host()?;
+        self.view.place_of(host).filter(|_| !failed.contains(&host))
+    }
+
+    /// For how many more runners of this need the shared resources are enough.
+    pub(crate) fn shared_room(&self, need: &Need<'_>) -> usize {
+        enough_for(&need.constraints.shared, self.view.state.shared_resources(), &self.shared)
+    }
+
+    fn check_shared(&self, need: &Need<'_>) -> Result<(), Arc<[Reason]>> {
+        match self.shared_room(need) {
+            0 => Err([Reason {
+                misfit: Misfit::Resource,
+                hosts: self.view.hosts.len().try_into().unwrap_or(u32::MAX),
+            }]
+            .into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether it is known that no need with this one's fingerprint finds a host in the rest of this plan.
+    pub(crate) fn is_hopeless(&self, need: &Need<'_>) -> bool {
+        self.shared_room(need) == 0 || self.suitable.get(&need.fingerprint()).is_some_and(Result::is_err)
+    }
+
+    fn best(&mut self, need: &Need<'a>) -> Result<usize, Arc<[Reason]>> {
+        let open = match self.needs.get(need) {
+            Some(known) => known.clone()?,
+            None => self.open(need)?,
+        };
+        self.open[open].best(&self.hosts).ok_or_else(|| {
+            let reasons = self.narrow(need).err().unwrap_or_else(|| self.reasons(need));
+            self.needs.insert(*need, Err(Arc::clone(&reasons)));
+            reasons
+        })
+    }
+
+    fn reasons(&mut self, need: &Need<'_>) -> Arc<[Reason]> {
+        self.effort += self.view.hosts.len();
+        reasons(self.view, &self.hosts.loads, need).into()
+    }
+
+    /// Brings `suitable` up to date for a need, and gives its key.
+    fn narrow(&mut self, need: &Need<'_>) -> Result<u64, Arc<[Reason]>> {
+        let (hosts, key) = (&self.hosts, need.fingerprint());
+        let suitable = self.suitable.entry(key).or_insert_with(|| {
+            self.effort += hosts.loads.len();
+            let lasting = |misfit: Misfit| !misfit.is_resource() && !is_about_groups(misfit);
+            Ok((0..hosts.loads.len()).filter(|at| hosts.passes(*at, need, lasting)).collect())
+        });
+        let suitable = suitable.as_mut().map_err(|reasons| Arc::clone(reasons))?;
+        self.effort += suitable.len();
+        suitable
+            .retain(|at| hosts.passes(*at, need, |misfit| misfit.is_resource() && !is_about_groups(misfit)));
+        if !suitable.is_empty() {
+            return Ok(key);
+        }
+        let reasons = self.reasons(need);
+        self.suitable.insert(key, Err(Arc::clone(&reasons)));
+        Err(reasons)
+    }
+
+    fn open(&mut self, need: &Need<'a>) -> Result<usize, Arc<[Reason]>> {
+        let key = self.narrow(need)?;
+        if self.open.len() == OPEN_MAX {
+            self.open.clear();
+            self.watchers.clear();
+            self.needs.retain(|_, known| known.is_err());
+        }
+        let suitable = self.suitable[&key].iter().flatten().copied();
+        let fitting = suitable.filter(|at| self.hosts.passes(*at, need, is_about_groups));
+        let (open, constraints) = (self.open.len(), need.constraints);
+        self.open.push(Candidates::new(&self.hosts, need, fitting, &mut self.domains));
+        self.needs.insert(*need, Ok(open));
+        let sought = constraints.require.iter().chain(&constraints.prefer).filter_map(Condition::group);
+        for group in sought.chain(&constraints.group) {
+            let watchers = self.watchers.entry(group).or_default();
+            if watchers.last() != Some(&open) {
+                watchers.push(open);
+            }
+        }
+        Ok(open)
+    }
+
+    pub(crate) fn fits_nowhere(&mut self, need: &Need<'a>) -> bool {
+        let hosts = self.view.hosts.iter().map(|(host, _)| *host);
+        *self.nowhere.entry(*need).or_insert_with(|| fits_nowhere(hosts, need))
+    }
+
+    pub(crate) fn take(&mut self, at: usize, need: &Need<'_>) -> HostId {
+        self.hosts.take(at, need);
+        count(&mut self.shared, &need.constraints.shared, true);
+        if let Some(group) = &need.constraints.group {
+            for open in self.watchers.get(group).into_iter().flatten() {
+                self.open[*open].note(&self.hosts, at, group);
+            }
+        }
+        if self.view.policy == Policy::BinPack {
+            self.open.iter_mut().for_each(|candidates| candidates.enter(&self.hosts, at));
+        }
+        self.view.hosts[at].0.id
+    }
+}
+
+/// Where a runner goes only if no other host will do.
+fn failed_on(runner: &RunnerRecord) -> Vec<HostId> {
+    // A host that shuts down counts as ready until its lease is over.
+    let down = runner.earlier.last().filter(|start| start.exit.reason == "host_shutdown");
+    runner.failed_on().chain(down.map(|start| start.host)).collect()
+}
