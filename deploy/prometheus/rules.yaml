@@ -7,8 +7,56 @@ groups:
         expr: label_replace(max by (state) (stratavore_runners), "status", "$1", "state", "(.+)")
       - record: stratavore_sessions_total
         expr: sum(max by (state) (stratavore_sessions))
+  - name: stratavore-records
+    rules:
+      - record: resource:stratavore_capacity_used:ratio
+        expr: max by (resource) (stratavore_host_capacity{kind="used"}) / (max by (resource) (stratavore_host_capacity{kind="total"}) > 0)
+      - record: name:stratavore_project_tokens:rate5m
+        expr: max by (name) (rate(stratavore_tokens_used_total{scope="project"}[5m]))
+      - record: instance:stratavore_raft_sync_seconds:p99
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(stratavore_raft_sync_seconds_bucket[5m])))
+      - record: instance:stratavore_raft_entries_behind:max
+        expr: scalar(max(stratavore_raft_committed_index)) - max by (instance) (stratavore_raft_last_applied_index)
+  # docs/monitoring.md says what to do about each.
   - name: stratavore-alerts
     rules:
+      - alert: StratavoreNodeDown
+        expr: up{job="stratavore"} == 0
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }} does not answer; `stratavore cluster status` says what one more loss would mean"
+      - alert: StratavoreNoLeader
+        expr: max(stratavore_raft_is_leader) == 0
+        for: 1m
+        annotations:
+          summary: "no node leads, so nothing can be launched or changed; `stratavore cluster status` says who is missing"
+      - alert: StratavoreManyElections
+        expr: max(delta(stratavore_raft_term[15m])) > 5
+        annotations:
+          summary: "the leader has changed more than five times in 15 minutes"
+      - alert: StratavoreSlowDisk
+        expr: instance:stratavore_raft_sync_seconds:p99 > 0.1
+        for: 10m
+        annotations:
+          summary: "one in a hundred syncs of {{ $labels.instance }} takes more than 100 ms"
+      - alert: StratavoreApplyDefect
+        expr: increase(stratavore_raft_apply_defects_total[1h]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} refused a command because of a defect in Stratavore"
+      - alert: StratavoreHostDown
+        expr: max by (host) (stratavore_host_up) == 0
+        for: 5m
+        annotations:
+          summary: "host {{ $labels.host }} is not ready; `stratavore runners --state lost` shows what it had"
+      - alert: StratavoreQueueStuck
+        expr: max(stratavore_queue_length) > 0 unless sum(increase(stratavore_placements_total{result="placed"}[15m])) > 0
+        for: 15m
+        annotations:
+          summary: "runners wait for a host, and none is placed; `stratavore explain RUNNER` says what would make one fit"
+      - alert: StratavoreArchiveBehind
+        expr: min_over_time(stratavore_store_unarchived_bytes[1h]) > 1e9
+        annotations:
+          summary: "the archive has lacked more than 1 GB of the sessions on {{ $labels.instance }} for an hour"
       - alert: StratavoreNodeQuarantined
         expr: stratavore_quarantined == 1
         for: 1m

@@ -99,3 +99,104 @@ tests:
       - eval_time: 5m
         alertname: StratavoreOutboxOld
         exp_alerts: []
+  - interval: 1m
+    input_series:
+      - series: up{job="stratavore", instance="a"}
+        values: 1 0x5
+      - series: stratavore_raft_is_leader{instance="b"}
+        values: 1 0 0 0 1
+      - series: stratavore_raft_is_leader{instance="c"}
+        values: 0x4
+      - series: stratavore_raft_term{instance="b"}
+        values: 1x20 2+1x10
+      - series: stratavore_raft_apply_defects_total{instance="a"}
+        values: 0 0 1
+      - series: stratavore_host_up{host="h", instance="b"}
+        values: 0x9
+      - series: stratavore_host_up{host="h", instance="c"}
+        values: 1 1 0x7
+      - series: stratavore_raft_sync_seconds_bucket{instance="a", le="0.1"}
+        values: 0+90x15
+      - series: stratavore_raft_sync_seconds_bucket{instance="a", le="1"}
+        values: 0+100x15
+      - series: stratavore_raft_sync_seconds_bucket{instance="a", le="+Inf"}
+        values: 0+100x15
+      - series: stratavore_queue_length{instance="b"}
+        values: 3x70
+      - series: stratavore_placements_total{instance="b", result="placed"}
+        values: 0+1x30 30x40
+      - series: stratavore_store_unarchived_bytes{instance="a"}
+        values: 0 2000000000x70
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: StratavoreNodeDown
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: StratavoreNodeDown
+        exp_alerts:
+          - exp_labels: {instance: a, job: stratavore}
+            exp_annotations:
+              summary: "a does not answer; `stratavore cluster status` says what one more loss would mean"
+      - eval_time: 3m
+        alertname: StratavoreNoLeader
+        exp_alerts:
+          - exp_labels: {}
+            exp_annotations:
+              summary: "no node leads, so nothing can be launched or changed; `stratavore cluster status` says who is missing"
+      - eval_time: 4m
+        alertname: StratavoreNoLeader
+        exp_alerts: []
+      - eval_time: 22m
+        alertname: StratavoreManyElections
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: StratavoreManyElections
+        exp_alerts:
+          - exp_labels: {}
+            exp_annotations:
+              summary: "the leader has changed more than five times in 15 minutes"
+      - eval_time: 1m
+        alertname: StratavoreApplyDefect
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: StratavoreApplyDefect
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations:
+              summary: "a refused a command because of a defect in Stratavore"
+      - eval_time: 6m
+        alertname: StratavoreHostDown
+        exp_alerts: []
+      - eval_time: 7m
+        alertname: StratavoreHostDown
+        exp_alerts:
+          - exp_labels: {host: h}
+            exp_annotations:
+              summary: "host h is not ready; `stratavore runners --state lost` shows what it had"
+      - eval_time: 5m
+        alertname: StratavoreSlowDisk
+        exp_alerts: []
+      - eval_time: 14m
+        alertname: StratavoreSlowDisk
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations:
+              summary: "one in a hundred syncs of a takes more than 100 ms"
+      - eval_time: 40m
+        alertname: StratavoreQueueStuck
+        exp_alerts: []
+      - eval_time: 65m
+        alertname: StratavoreQueueStuck
+        exp_alerts:
+          - exp_labels: {}
+            exp_annotations:
+              summary: "runners wait for a host, and none is placed; `stratavore explain RUNNER` says what would make one fit"
+      - eval_time: 50m
+        alertname: StratavoreArchiveBehind
+        exp_alerts: []
+      - eval_time: 65m
+        alertname: StratavoreArchiveBehind
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations:
+              summary: "the archive has lacked more than 1 GB of the sessions on a for an hour"

@@ -10,6 +10,7 @@ mod cursor;
 mod database;
 mod direct;
 mod lists;
+mod monitoring;
 mod outages;
 mod restores;
 mod schema;
