@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use stratavore_proto::v1::{
     GetStatusRequest, GetStatusResponse, ListHostsRequest, ListHostsResponse, ListProjectsRequest,
-    ListRunnersRequest, Project, ReadOptions, Runner, RunnerFilter,
+    ListRunnersRequest, ListRunnersResponse, Project, ReadOptions, Runner, RunnerFilter,
 };
 
 use crate::app::App;
@@ -47,24 +47,36 @@ pub(crate) async fn runners(app: &App, filter: &RunnerFilter, stale: bool) -> Re
     let mut runners = Vec::new();
     let mut page_token = String::new();
     loop {
-        let answer = app
-            .client()?
-            .read("list the runners", async |channel| {
-                let request = ListRunnersRequest {
-                    filter: Some(filter.clone()),
-                    read: Some(ReadOptions { stale }),
-                    page_size: 0,
-                    page_token: page_token.clone(),
-                };
-                client::runners(channel).list_runners(request).await
-            })
-            .await?;
+        let answer = runners_page(app, filter, stale, &page_token).await?;
         runners.extend(answer.runners);
         if answer.next_page_token.is_empty() {
             return Ok((runners, answer.info.unwrap_or_default().applied_index));
         }
         page_token = answer.next_page_token;
     }
+}
+
+/// One page of them; an empty token means the first.
+///
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn runners_page(
+    app: &App,
+    filter: &RunnerFilter,
+    stale: bool,
+    token: &str,
+) -> Result<ListRunnersResponse> {
+    app.client()?
+        .read("list the runners", async |channel| {
+            let request = ListRunnersRequest {
+                filter: Some(filter.clone()),
+                read: Some(ReadOptions { stale }),
+                page_size: 0,
+                page_token: token.to_owned(),
+            };
+            client::runners(channel).list_runners(request).await
+        })
+        .await
 }
 
 /// Asks for the hosts.

@@ -4,7 +4,7 @@ use crate::cluster::ClusterRecord;
 use crate::command::REVISED_SINCE;
 use crate::host::Labels;
 use crate::queue::PRIORITY_MAX;
-use crate::reply::Rejected;
+use crate::reply::{Code, Rejected};
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerSpec};
 use crate::state::State;
 
@@ -35,8 +35,14 @@ pub const MAINTENANCE_MS_MAX: u64 = 30 * 60 * 1000;
 /// Slots of a host or a runner: one host holds at most some ten thousand idle sessions.
 pub const SLOTS_MAX: u32 = 100_000;
 
-/// Runners that are not ended, in the whole cluster, the queue included: ten times the largest farm aimed at.
-pub const RUNNERS_LIVE_MAX: usize = 200_000;
+/// Runners that are not ended, in the whole cluster: a million that wait, beside ten times the largest farm aimed at.
+pub const RUNNERS_LIVE_MAX: usize = 1_200_000;
+
+/// The same before cluster version 6 (P22).
+pub const RUNNERS_LIVE_MAX_BEFORE: usize = 200_000;
+
+/// Runners that one entry kills: nothing else is applied or read meanwhile. No kill of the first release was larger.
+pub const KILLED_MAX: usize = RUNNERS_LIVE_MAX_BEFORE;
 
 /// Projects; every one is a metric label.
 pub const PROJECTS_MAX: usize = 10_000;
@@ -70,6 +76,25 @@ pub(crate) fn users_max(cluster: Option<&ClusterRecord>) -> usize {
         Some(cluster) if cluster.version >= REVISED_SINCE => USERS_MAX,
         _ => USERS_MAX_BEFORE,
     }
+}
+
+/// Whether the cluster may have so many runners that are not ended.
+pub(crate) fn check_live(state: &State, runners: usize) -> Result<(), Rejected> {
+    let (max, next) = match state.is_at(REVISED_SINCE) {
+        true => (RUNNERS_LIVE_MAX, "wait until some end"),
+        false => (
+            RUNNERS_LIVE_MAX_BEFORE,
+            "wait until some end; more is possible after `stratavore cluster finalize`",
+        ),
+    };
+    if runners <= max {
+        return Ok(());
+    }
+    Err(Rejected::new(
+        Code::TooMany,
+        format!("a cluster holds at most {max} runners that have not ended"),
+        next,
+    ))
 }
 
 /// `text` cut to [`TEXT_BYTES_MAX`] at a character.
@@ -223,7 +248,6 @@ pub(crate) fn check_hold(spec: &RunnerSpec, cluster: &ClusterRecord) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Code;
 
     fn good() -> RunnerSpec {
         RunnerSpec { workdir: "/srv".into(), slots: 1, ..RunnerSpec::default() }
@@ -261,6 +285,15 @@ mod tests {
             check_spec(&State::new(), &RunnerSpec { on_disconnect: OnDisconnect::Stop, ..restart }),
             Ok(())
         );
+    }
+
+    #[test]
+    fn p22_a_million_can_wait_from_version_6_on() {
+        for (version, max) in [(crate::command::FIRST_RELEASE, 200_000), (REVISED_SINCE, 1_200_000)] {
+            let state = &crate::lab::founded_at(version).state;
+            assert_eq!(check_live(state, max), Ok(()));
+            assert_eq!(check_live(state, max + 1).unwrap_err().code, Code::TooMany);
+        }
     }
 
     #[test]

@@ -80,7 +80,7 @@ fn no_runner(state: &State, text: &str) -> Rejected {
     let mut next = "list them with `stratavore runners --all`".to_owned();
     if let Some(project) = text.parse().ok().filter(|name| state.project(name).is_some()) {
         let mut runners: Vec<_> = state.runners().filter(|runner| runner.project == project).collect();
-        runners.sort_by_key(|runner| std::cmp::Reverse((runner.is_live(), runner.created_at)));
+        runners.sort_by_cached_key(|runner| std::cmp::Reverse((runner.is_live(), runner.created_at)));
         let names: Vec<_> =
             runners.iter().take(CANDIDATES_SHOWN).map(|runner| runner.name.as_str()).collect();
         message.push_str("; that is a project");
@@ -274,11 +274,11 @@ impl ResolvedFilter {
             let named = ids.iter().filter(|id| later(**id)).filter_map(|id| state.runner(*id));
             return named.filter(|runner| self.matches(runner)).take(limit).collect();
         }
+        let first = after.unwrap_or_else(|| RunnerId::from_random([0; RunnerId::LENGTH]));
         if let (Some(project), false) = (&self.project, self.include_ended) {
-            let of_project = state.runners_of(project).filter(|runner| later(runner.id));
+            let of_project = state.runners_of_from(project, first).filter(|runner| later(runner.id));
             return of_project.filter(|runner| self.matches(runner)).take(limit).collect();
         }
-        let first = after.unwrap_or_else(|| RunnerId::from_random([0; RunnerId::LENGTH]));
         let all = state.runners_from(first).filter(|runner| later(runner.id));
         all.filter(|runner| self.matches(runner)).take(limit).collect()
     }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use stratavore_proto::v1::{KillRunnersRequest, Runner, RunnerFilter, RunnerState};
+use stratavore_proto::v1::{KillRunnersRequest, KillRunnersResponse, Runner, RunnerFilter, RunnerState};
 use uuid::Uuid;
 
 use super::watch::Changes;
@@ -18,6 +18,9 @@ use crate::view;
 
 /// The ladder takes under ten seconds; the rest is for the way there and back.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The refusal of a kill of more runners than one request takes.
+const TOO_MANY: &str = "too_many";
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct KillArgs {
@@ -82,20 +85,17 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
         refuse_ambiguous_all(app).await?;
     }
     confirm(app, &args, &targets)?;
-    let deadline = tokio::time::Instant::now() + app.globals.timeout.unwrap_or(TIMEOUT);
+    let timeout = app.globals.timeout.unwrap_or(TIMEOUT);
+    let mut deadline = tokio::time::Instant::now() + timeout;
     let doing = format!("kill {}", targets.words());
-    let answer = app
-        .client()?
-        .mutate(&doing, args.request_id, async |channel, request_id| {
-            let mut request = KillRunnersRequest { request_id, force: args.force, ..Default::default() };
-            match &targets {
-                Targets::Named(names) => request.runners.clone_from(names),
-                Targets::Project(project) => request.project.clone_from(project),
-                Targets::All => request.all = true,
-            }
-            client::runners(channel).kill_runners(request).await
-        })
-        .await?;
+    let answer = match ask(app, &targets, args.force, args.request_id).await {
+        Err(refused) if refused.reason() == TOO_MANY && !matches!(targets, Targets::Named(_)) => {
+            kill_pending(app, &targets).await?;
+            deadline = tokio::time::Instant::now() + timeout;
+            ask(app, &targets, args.force, args.request_id).await?
+        }
+        answer => answer?,
+    };
     if args.force && answer.runners.iter().any(was_lost) {
         view::tell("a lost runner's record is closed; its process dies when its host returns");
     }
@@ -109,6 +109,55 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     waiting.verdict(&doing)?;
     view::runner::print(app.output(), &waiting.runners(), false)?;
     OK
+}
+
+async fn ask(app: &App, targets: &Targets, force: bool, id: Option<Uuid>) -> Result<KillRunnersResponse> {
+    app.client()?
+        .mutate(&format!("kill {}", targets.words()), id, async |channel, request_id| {
+            let mut request = KillRunnersRequest { request_id, force, ..Default::default() };
+            match targets {
+                Targets::Named(names) => request.runners.clone_from(names),
+                Targets::Project(project) => request.project.clone_from(project),
+                Targets::All => request.all = true,
+            }
+            client::runners(channel).kill_runners(request).await
+        })
+        .await
+}
+
+/// Empties a queue that is too long for one request, a page at a time.
+async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
+    view::tell("too many for one request: the runners that wait are killed first, in parts");
+    let project = if let Targets::Project(project) = targets { project.clone() } else { String::new() };
+    let filter = RunnerFilter { project, states: vec![RunnerState::Pending.into()], ..Default::default() };
+    let (mut token, mut killed) = (String::new(), 0);
+    loop {
+        let page = crate::read::runners_page(app, &filter, false, &token).await?;
+        let mut projects: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for runner in page.runners {
+            projects.entry(runner.project).or_default().push(runner.id);
+        }
+        let mut again = false;
+        for ids in projects.into_values() {
+            match ask(app, &Targets::Named(ids), false, None).await {
+                Ok(answer) => killed += answer.runners.len(),
+                // One of them has ended meanwhile, which refuses all.
+                Err(refused) if matches!(refused.reason(), "runner_ended" | "runner_not_found") => {
+                    again = true
+                }
+                // `all` means the projects in which the caller may kill, and more may be visible.
+                Err(refused) if refused.exit() == Exit::Permission => {}
+                Err(refused) => return Err(refused),
+            }
+        }
+        if !again {
+            token = page.next_page_token;
+            if token.is_empty() {
+                view::tell(&format!("{killed} waiting runners are killed"));
+                return Ok(());
+            }
+        }
+    }
 }
 
 /// The first release let a runner be called `all`.

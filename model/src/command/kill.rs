@@ -9,11 +9,13 @@ use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
 use crate::end::before;
 use crate::id::ProjectName;
 use crate::lifecycle::{After, CLOSED_WHILE_LOST, End, KILLED, ask_to_stop, conclude};
+use crate::limits::KILLED_MAX;
 use crate::query::{known_project, resolve_runner};
 use crate::reply::{Code, Rejected};
 use crate::restart::Retry;
 use crate::role::{Roles, UserRole};
 use crate::runner::{Marks, RunnerRecord, RunnerState, Want};
+use crate::state::State;
 use crate::tx::Tx;
 
 /// Which runners.
@@ -77,12 +79,12 @@ impl Kill {
                 let roles = Roles::of(state, tx.actor);
                 let own =
                     state.runners().filter(|runner| roles.has(UserRole::Developer, Some(&runner.project)));
-                Ok(own.filter(|runner| goes_on(runner)).cloned().collect())
+                those_that_go_on(state, own)
             }
             Selector::Project(project) => {
                 known_project(state, project)?;
                 let of_project = state.runners().filter(|runner| runner.project == *project);
-                Ok(of_project.filter(|runner| goes_on(runner)).cloned().collect())
+                those_that_go_on(state, of_project)
             }
             Selector::Runners(names) => {
                 if names.is_empty() {
@@ -134,6 +136,21 @@ impl Kill {
             ask_to_stop(tx, runner, self.force, After::End);
         }
     }
+}
+
+fn those_that_go_on<'a>(
+    state: &State,
+    runners: impl Iterator<Item = &'a RunnerRecord>,
+) -> Result<Vec<RunnerRecord>, Rejected> {
+    let max = if state.is_at(REVISED_SINCE) { KILLED_MAX } else { usize::MAX };
+    let mut runners = runners.filter(|runner| goes_on(runner));
+    let some: Vec<_> = runners.by_ref().take(max).collect();
+    if runners.next().is_some() {
+        let message = format!("one request kills at most {KILLED_MAX} runners");
+        let next = "kill those that wait by their ids first, as the newest `stratavore kill` does";
+        return Err(Rejected::new(Code::TooMany, message, next));
+    }
+    Ok(some.into_iter().cloned().collect())
 }
 
 /// It has not ended, or only until nothing of its last start is left.

@@ -13,7 +13,7 @@ use crate::host::Fence;
 use crate::id::{HostId, NAME_BYTES_MAX, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::lifecycle::quota_places;
-use crate::limits::{LAUNCH_BYTES_MAX, RUNNERS_LIVE_MAX, check_hold, check_spec, spec_bytes};
+use crate::limits::{LAUNCH_BYTES_MAX, check_hold, check_live, check_spec, spec_bytes};
 use crate::project::ProjectRecord;
 use crate::query::{known_project, resolve_host};
 use crate::reply::{Code, Rejected};
@@ -121,10 +121,7 @@ impl Launch {
             let message = format!("{} runners is not between 1 and {LAUNCH_COUNT_MAX}", self.ids.len());
             return Err(Rejected::bad_argument("count", message, "launch several times"));
         }
-        if tx.state().live_runners().saturating_add(self.ids.len()) > RUNNERS_LIVE_MAX {
-            let message = format!("a cluster holds at most {RUNNERS_LIVE_MAX} runners that have not ended");
-            return Err(Rejected::new(Code::TooMany, message, "wait until some end"));
-        }
+        check_live(tx.state(), tx.state().live_runners().saturating_add(self.ids.len()))?;
         let distinct = self.ids.iter().collect::<BTreeSet<_>>().len() == self.ids.len();
         if !distinct || self.ids.iter().any(|id| tx.state().runner(*id).is_some()) {
             return Err(Rejected::new(Code::IdTaken, "a runner id was given twice", "retry").field("ids"));

@@ -6,10 +6,11 @@ use uuid::Uuid;
 
 use super::EventTotals;
 use crate::constraints::{Amounts, count};
+use super::names::Names;
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
 use crate::host::{HostRecord, HostState};
-use crate::id::{HostId, HostName, ProjectName, RunnerId, RunnerName};
+use crate::id::{HostId, HostName, ProjectName, RunnerId};
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::load::HostLoad;
 use crate::queue::Lanes;
@@ -18,8 +19,7 @@ use crate::time::Millis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Index {
-    pub(super) runners_by_name: BTreeMap<RunnerName, BTreeSet<RunnerId>>,
-    pub(super) live_by_name: BTreeMap<RunnerName, RunnerId>,
+    pub(super) names: Names,
     pub(super) projects: BTreeMap<ProjectName, ProjectUse>,
     pub(super) runners_by_host: BTreeMap<HostId, BTreeSet<RunnerId>>,
     pub(super) loads: BTreeMap<HostId, HostLoad>,
@@ -31,7 +31,6 @@ pub(super) struct Index {
     pub(super) backing_off: BTreeSet<(Millis, RunnerId)>,
     /// Of placed runners that nobody has asked to stop.
     pub(super) deadlines: BTreeSet<(Millis, RunnerId)>,
-    pub(super) runners_by_request: BTreeMap<Uuid, BTreeSet<(u32, RunnerId)>>,
     pub(super) ended: usize,
     pub(super) ended_settled: BTreeSet<(Millis, RunnerId)>,
     pub(super) counts: [u32; ShownState::ALL.len()],
@@ -85,9 +84,7 @@ impl Index {
     pub(super) fn enter_runner(&mut self, runner: &RunnerRecord) {
         self.runner(runner, true);
         self.counts[runner.shown_state() as usize] += 1;
-        if runner.is_live() {
-            self.live_by_name.insert(runner.name.clone(), runner.id);
-        } else {
+        if !runner.is_live() {
             self.ended += 1;
         }
         self.project(runner, true);
@@ -109,8 +106,6 @@ impl Index {
         self.counts[runner.shown_state() as usize] -= 1;
         if !runner.is_live() {
             self.ended -= 1;
-        } else if self.live_by_name.get(&runner.name) == Some(&runner.id) {
-            self.live_by_name.remove(&runner.name);
         }
         self.project(runner, false);
         if let Some(host) = runner.occupies()
@@ -132,12 +127,6 @@ impl Index {
 
     /// The sets in which a runner stands.
     fn runner(&mut self, runner: &RunnerRecord, enter: bool) {
-        set_in(&mut self.runners_by_name, &runner.name, runner.id, enter);
-        let requests =
-            [runner.request_id, runner.stop_request_id.filter(|id| Some(*id) != runner.request_id)];
-        for request in requests.into_iter().flatten() {
-            set_in(&mut self.runners_by_request, &request, (runner.ordinal, runner.id), enter);
-        }
         if let Some(host) = runner.occupies() {
             set_in(&mut self.runners_by_host, &host, runner.id, enter);
         }

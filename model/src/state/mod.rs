@@ -3,6 +3,7 @@
 mod digest;
 mod event_log;
 mod index;
+mod names;
 mod queues;
 mod write;
 
@@ -18,7 +19,7 @@ use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
 use crate::history::HistoryRecord;
 use crate::host::HostRecord;
-use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, RunnerName, TokenId, UserName};
+use crate::id::{EventId, HostId, HostName, NodeId, ProjectName, RunnerId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::load::HostLoad;
 use crate::project::ProjectRecord;
@@ -69,7 +70,10 @@ impl State {
     #[must_use]
     pub fn from_rows(rows: impl IntoIterator<Item = Row>) -> Self {
         let mut state = Self::new();
-        for row in rows {
+        for mut row in rows {
+            if let Row::Runner(runner) = &mut row {
+                state.share_with_launch(runner);
+            }
             state.following.enter(&row);
             state.put(row).iter().for_each(|old| state.following.leave(old));
         }
@@ -112,8 +116,14 @@ impl State {
     /// The same from the rows themselves, for the scrub.
     #[must_use]
     pub fn recomputed_digest(&self) -> [u8; 32] {
+        Self::digest_of(self.rows())
+    }
+
+    /// The digest of a state with these rows, without the memory for it.
+    #[must_use]
+    pub fn digest_of(rows: impl IntoIterator<Item = Row>) -> [u8; 32] {
         let mut digest = Digest::default();
-        for row in self.rows() {
+        for row in rows {
             digest.add(&row);
         }
         digest.value()
@@ -240,6 +250,12 @@ impl State {
         self.index.keys_by_identity.range(range).filter_map(|(_, spki)| self.keys.get(spki))
     }
 
+    /// The keys of all nodes, removed and reserved ones included.
+    pub fn node_keys(&self) -> impl Iterator<Item = &KeyRecord> {
+        let range = (Actor::Node(NodeId(0)), [0; 32])..=(Actor::Node(NodeId(u64::MAX)), [0xff; 32]);
+        self.index.keys_by_identity.range(range).filter_map(|(_, spki)| self.keys.get(spki))
+    }
+
     /// Join tokens, used ones included until they are trimmed.
     pub fn tokens(&self) -> impl ExactSizeIterator<Item = &TokenRecord> {
         self.tokens.values().map(Arc::as_ref)
@@ -296,27 +312,22 @@ impl State {
         self.runners.get(&id).map(Arc::as_ref)
     }
 
-    /// All runners of this name; at most one of them is live.
-    pub fn runners_named<'a>(
-        &'a self,
-        name: &RunnerName,
-    ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
-        let ids = self.index.runners_by_name.get(name).into_iter().flatten();
-        ids.filter_map(|id| self.runners.get(id).map(Arc::as_ref))
-    }
-
-    /// The live runner of this name.
-    #[must_use]
-    pub fn live_runner_named(&self, name: &RunnerName) -> Option<&RunnerRecord> {
-        self.index.live_by_name.get(name).and_then(|id| self.runners.get(id).map(Arc::as_ref))
-    }
-
     /// Runners of a project that are not ended, by id.
     pub fn runners_of<'a>(
         &'a self,
         project: &ProjectName,
     ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
-        let ids = self.index.projects.get(project).into_iter().flat_map(|project| &project.live);
+        self.runners_of_from(project, RunnerId::from_random([0; RunnerId::LENGTH]))
+    }
+
+    /// The same from this id on.
+    pub fn runners_of_from<'a>(
+        &'a self,
+        project: &ProjectName,
+        first: RunnerId,
+    ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
+        let ids =
+            self.index.projects.get(project).into_iter().flat_map(move |project| project.live.range(first..));
         ids.filter_map(|id| self.runners.get(id).map(Arc::as_ref))
     }
 
@@ -338,12 +349,6 @@ impl State {
             self.index.backing_off.range((now.plus(1), RunnerId::from_random([0; RunnerId::LENGTH]))..);
         let bound = now.plus(BACKOFF_MAX_MS);
         later.take_while(move |(until, _)| *until <= bound).copied()
-    }
-
-    /// Runners launched, stopped or restarted under a request id, in the order of the launch.
-    pub fn runners_by_request(&self, request: Uuid) -> impl Iterator<Item = &RunnerRecord> {
-        let ids = self.index.runners_by_request.get(&request).into_iter().flatten();
-        ids.filter_map(|(_, id)| self.runners.get(id).map(Arc::as_ref))
     }
 
     /// Ended runners whose process tree is proven gone, the one ended first in front.

@@ -21,7 +21,11 @@ impl State {
             Row::Token(row) => self.tokens.insert(row.id, row).map(Row::Token),
             Row::Schedule(row) => self.schedules.insert(row.id.clone(), row).map(Row::Schedule),
             Row::Project(row) => self.projects.insert(row.name.clone(), row).map(Row::Project),
-            Row::Runner(row) => self.runners.insert(row.id, row).map(Row::Runner),
+            Row::Runner(row) => {
+                let old = self.runners.insert(row.id, Arc::clone(&row));
+                self.index.names.update(old.as_deref(), Some(&row));
+                old.map(Row::Runner)
+            }
             Row::Dedup(row) => self.dedup.insert((row.request_id, row.actor.clone()), row).map(Row::Dedup),
             Row::Segment(row) => self.segments.insert(row.first, row).map(Row::Segment),
             Row::History(row) => self.history.replace(row).map(Row::History),
@@ -50,7 +54,11 @@ impl State {
             RowKey::Token(id) => self.tokens.remove(id).map(Row::Token),
             RowKey::Schedule(id) => self.schedules.remove(id).map(Row::Schedule),
             RowKey::Project(name) => self.projects.remove(name).map(Row::Project),
-            RowKey::Runner(id) => self.runners.remove(id).map(Row::Runner),
+            RowKey::Runner(id) => {
+                let old = self.runners.remove(id);
+                self.index.names.update(old.as_deref(), None);
+                old.map(Row::Runner)
+            }
             RowKey::Dedup(id, actor) => self.dedup.remove(&(*id, actor.clone())).map(Row::Dedup),
             RowKey::Segment(first) => self.segments.remove(first).map(Row::Segment),
             RowKey::History => self.history.take().map(Row::History),

@@ -163,29 +163,45 @@ impl StateDb {
         };
         let written = open_digest(&written)?;
         let rows = moment.iterator_cf(family(db, ROWS)?, IteratorMode::Start);
-        Ok((read_rows(rows)?.digest() != written).then(|| altered(&self.path)))
+        Ok((read_rows(rows, |rows| model::State::digest_of(rows))? != written).then(|| altered(&self.path)))
     }
 
     /// Every row, decoded; each must lie under its own key.
     pub(crate) fn load(&self) -> io::Result<model::State> {
         let db = self.db()?;
-        read_rows(db.iterator_cf(family(db, ROWS)?, IteratorMode::Start))
+        read_rows(db.iterator_cf(family(db, ROWS)?, IteratorMode::Start), |rows| {
+            model::State::from_rows(rows)
+        })
+    }
+
+    /// The digest of what [`Self::load`] would give.
+    pub(crate) fn digest_of_rows(&self) -> io::Result<[u8; 32]> {
+        let db = self.db()?;
+        read_rows(db.iterator_cf(family(db, ROWS)?, IteratorMode::Start), |rows| {
+            model::State::digest_of(rows)
+        })
     }
 }
 
-fn read_rows(
-    items: impl Iterator<Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>>,
-) -> io::Result<model::State> {
-    let mut rows = Vec::new();
-    for item in items {
-        let (key, value) = item.map_err(to_io)?;
-        let row = decode_row(&value)?;
-        if row_key(&row.key()) != *key {
-            return Err(invalid(format!("a row of {:?} lies under another key", row.table())));
-        }
-        rows.push(row);
+type Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
+
+/// Hands the rows to `take` one at a time: all of them together may be a gigabyte.
+fn read_rows<T>(
+    items: impl Iterator<Item = Item>,
+    take: impl FnOnce(&mut dyn Iterator<Item = model::Row>) -> T,
+) -> io::Result<T> {
+    let mut failed = None;
+    let taken = take(&mut items.map_while(|item| read_row(item).map_err(|error| failed = Some(error)).ok()));
+    failed.map_or(Ok(taken), Err)
+}
+
+fn read_row(item: Item) -> io::Result<model::Row> {
+    let (key, value) = item.map_err(to_io)?;
+    let row = decode_row(&value)?;
+    if row_key(&row.key()) != *key {
+        return Err(invalid(format!("a row of {:?} lies under another key", row.table())));
     }
-    Ok(model::State::from_rows(rows))
+    Ok(row)
 }
 
 fn open_digest(value: &[u8]) -> io::Result<[u8; 32]> {

@@ -281,7 +281,7 @@ impl Writer {
             return Err(wrong("the snapshot's checksum does not match"));
         }
         if let Some(digest) = &self.digest
-            && self.db.load()?.digest() != digest.as_ref()
+            && self.db.digest_of_rows()? != digest.as_ref()
         {
             return Err(wrong("the snapshot's rows do not have its digest: the sender's state was altered"));
         }

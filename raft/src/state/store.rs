@@ -273,13 +273,14 @@ impl StateStore {
         let index = applied_index(image.applied.as_ref());
         self.inner.digests.clear();
         *self.damage_cell() = None;
-        {
+        // Freeing a large state takes a second, which readers need not wait for.
+        let _replaced = {
             let mut current = self.image_mut();
             let mut active = self.inner.db.write().unwrap_or_else(PoisonError::into_inner);
             active.supersede();
             *active = Arc::new(db);
-            *current = image;
-        }
+            std::mem::replace(&mut *current, image)
+        };
         self.inner.applied.send_replace(index);
         self.inner.replies.applied(index, []);
         drop(self.inner.changes.send(Arc::new(AppliedBatch {

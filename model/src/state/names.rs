@@ -1,0 +1,105 @@
+//! Runners by their names and by the requests that touched them. Flat sets: a set of its own for each name would take a
+//! fifth of the memory of a waiting runner.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::State;
+use crate::id::{RunnerId, RunnerName};
+use crate::runner::RunnerRecord;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Names {
+    /// With whether it has ended, so that the live one comes first.
+    by_name: BTreeSet<(RunnerName, bool, RunnerId)>,
+    /// With its place in the launch.
+    by_request: BTreeSet<(Uuid, u32, RunnerId)>,
+}
+
+impl Names {
+    /// A runner's row changes; most changes leave its places here as they are.
+    pub(super) fn update(&mut self, before: Option<&RunnerRecord>, now: Option<&RunnerRecord>) {
+        let name = |runner: &RunnerRecord| [Some((runner.name.clone(), !runner.is_live(), runner.id))];
+        replace(&mut self.by_name, before.map(name), now.map(name));
+        let requests = |runner: &RunnerRecord| {
+            [runner.request_id, runner.stop_request_id]
+                .map(|request| Some((request?, runner.ordinal, runner.id)))
+        };
+        replace(&mut self.by_request, before.map(requests), now.map(requests));
+    }
+}
+
+fn replace<T: Ord, const N: usize>(
+    set: &mut BTreeSet<T>,
+    old: Option<[Option<T>; N]>,
+    new: Option<[Option<T>; N]>,
+) {
+    if old != new {
+        for place in old.iter().flatten().flatten() {
+            set.remove(place);
+        }
+        set.extend(new.into_iter().flatten().flatten());
+    }
+}
+
+fn lowest() -> RunnerId {
+    RunnerId::from_random([0; RunnerId::LENGTH])
+}
+
+impl State {
+    /// All runners of this name; at most one of them is live, and that is the first.
+    pub fn runners_named<'a>(
+        &'a self,
+        name: &RunnerName,
+    ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
+        let (from, name) = (self.index.names.by_name.range((name.clone(), false, lowest())..), name.clone());
+        from.take_while(move |(other, ..)| *other == name).filter_map(|(.., id)| self.runner(*id))
+    }
+
+    /// The live runner of this name.
+    #[must_use]
+    pub fn live_runner_named(&self, name: &RunnerName) -> Option<&RunnerRecord> {
+        self.runners_named(name).next().filter(|runner| runner.is_live())
+    }
+
+    /// Runners launched, stopped or restarted under a request id, in the order of the launch.
+    pub fn runners_by_request(&self, request: Uuid) -> impl Iterator<Item = &RunnerRecord> {
+        let from = self.index.names.by_request.range((request, 0, lowest())..);
+        from.take_while(move |(other, ..)| *other == request).filter_map(|(.., id)| self.runner(*id))
+    }
+
+    /// The runners of one launch share their spec in memory, and each has a copy of it when it was read from a disk.
+    pub(super) fn share_with_launch(&self, loaded: &mut Arc<RunnerRecord>) {
+        let Some(loaded) = Arc::get_mut(loaded) else { return };
+        let sibling = loaded.request_id.and_then(|request| self.runners_by_request(request).next());
+        if let Some(sibling) = sibling.filter(|sibling| sibling.spec == loaded.spec) {
+            loaded.spec = Arc::clone(&sibling.spec);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Row;
+    use crate::lab::Lab;
+
+    #[test]
+    fn a_state_that_is_read_again_has_one_spec_for_each_launch() {
+        let mut lab = Lab::new();
+        lab.create_project("web", 9).unwrap();
+        let runners = lab.launch("web", 2);
+        let decoded = |row: Row| match row {
+            Row::Runner(runner) => {
+                RunnerRecord { spec: Arc::new((*runner.spec).clone()), ..(*runner).clone() }.into()
+            }
+            other => other,
+        };
+        let state = State::from_rows(lab.state.rows().map(decoded));
+        let spec = |at: usize| &state.runner(runners[at]).unwrap().spec;
+        assert!(Arc::ptr_eq(spec(0), spec(1)));
+        assert_eq!((&state, state.digest()), (&lab.state, lab.state.digest()));
+    }
+}
