@@ -14,6 +14,7 @@ daemon:
   listen: null              # an address to bind instead of the advertised one, for example 0.0.0.0
   heartbeat_interval_seconds: 10
   reconcile_interval_seconds: 30
+  idle_renewals_per_second: 1000  # beyond it hosts without runners renew less often; 0 = always as seldom as the lease allows
 
 # stratavored: fixed by `init` for the whole life of the cluster; later changes have no effect.
 lease:

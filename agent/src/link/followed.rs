@@ -35,7 +35,12 @@ impl Followed {
     }
 
     pub(super) fn has_answered(&self) {
-        *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        self.has_allowed(Duration::ZERO);
+    }
+
+    /// An answer that lets this host pause: while it asks nothing, nobody is silent.
+    pub(super) fn has_allowed(&self, pause: Duration) {
+        *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + pause;
     }
 
     /// Whether another incarnation may be followed.
@@ -67,5 +72,7 @@ mod tests {
         assert!(!followed.is_lost() && followed.is_lost_at(later));
         followed.has_answered();
         assert!(!followed.is_lost_at(later - Duration::from_millis(1)), "since the last answer");
+        followed.has_allowed(PATIENCE);
+        assert!(!followed.is_lost_at(later + PATIENCE / 2), "an idle host has not asked meanwhile");
     }
 }

@@ -52,8 +52,8 @@ pub(super) struct LiveLink {
     pub(super) outbox: mpsc::Sender<v1::AgentMessage>,
     pub(super) certificates: mpsc::Receiver<v1::CertificateResponse>,
     pub(super) trust: mpsc::Receiver<v1::TrustUpdate>,
-    /// Counts grants: the node has answered a renewal.
-    pub(super) granted: watch::Receiver<u64>,
+    /// Changes when the node has answered a renewal: the pause that it allows a host without runners, in ms.
+    pub(super) granted: watch::Receiver<u32>,
     /// Each frame must draw a datagram from a node that lives.
     written: watch::Receiver<Written>,
     connection: quinn::Connection,
@@ -166,7 +166,7 @@ struct Sinks {
     inputs: mpsc::Sender<Input>,
     certificate: mpsc::Sender<v1::CertificateResponse>,
     trusts: mpsc::Sender<v1::TrustUpdate>,
-    grants: watch::Sender<u64>,
+    grants: watch::Sender<u32>,
     connection: quinn::Connection,
 }
 
@@ -221,8 +221,8 @@ impl Sinks {
                 false
             }
             message => {
-                if matches!(message, Down::Grant(_)) {
-                    self.grants.send_modify(|count| *count += 1);
+                if let Down::Grant(grant) = &message {
+                    self.grants.send_replace(grant.idle_renew_ms);
                 }
                 self.inputs.send(Input::Message(self.serial, message)).await.is_ok()
             }

@@ -71,7 +71,8 @@ enum News {
     Ended(End),
     Move(Move),
     Found(Option<Result<Box<Welcomed>, Revoked>>),
-    Granted,
+    /// With the pause that the grant allows.
+    Granted(Duration),
     CertificateDue,
     Certificate(v1::CertificateResponse),
     Trust(v1::TrustUpdate),
@@ -157,8 +158,9 @@ impl Link {
             match self.news(&mut pulse, &mut certificate).await {
                 News::Ended(end) => return self.on_end(end).await,
                 News::Move(wish) => self.look_for_another(&wish),
-                News::Granted => {
-                    self.followed.has_answered();
+                News::Granted(pause) => {
+                    self.followed.has_allowed(pause);
+                    self.parts.sessions.set_idle(!pause.is_zero());
                     if self.search.as_ref().is_some_and(Search::is_pointless) {
                         info!("the present node answers again; the link stays");
                         self.search = None;
@@ -212,7 +214,7 @@ impl Link {
                 News::Move(Move { reason: "the node gives no sign of life".into(), kind: MoveKind::Silent })
             }
             found = found => News::Found(found),
-            Ok(()) = link.granted.changed() => News::Granted,
+            Ok(()) = link.granted.changed() => News::Granted(Duration::from_millis((*link.granted.borrow()).into())),
             _ = certificate.tick() => News::CertificateDue,
             Some(response) = link.certificates.recv() => News::Certificate(response),
             Some(update) = link.trust.recv() => News::Trust(update),

@@ -20,6 +20,7 @@ mod tend;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -57,6 +58,8 @@ pub(crate) struct Sessions {
     pub(crate) registry: Arc<Registry>,
     config: AgentSection,
     link: watch::Sender<Option<quinn::Connection>>,
+    /// The cluster wants few messages of this host.
+    idle: AtomicBool,
     notes: Notes,
     meter: Meter,
     /// Whoever works on a session's directory holds its lock, a stay for all its life. Projects have one, too.
@@ -79,6 +82,7 @@ impl Sessions {
             registry,
             config,
             link: watch::Sender::new(None),
+            idle: AtomicBool::new(false),
             notes: Notes::default(),
             locks: Mutex::default(),
             live: Mutex::default(),
@@ -102,6 +106,10 @@ impl Sessions {
     /// Calls go over this connection from now on.
     pub(crate) fn connected(&self, connection: quinn::Connection) {
         self.link.send_replace(Some(connection));
+    }
+
+    pub(crate) fn set_idle(&self, idle: bool) {
+        self.idle.store(idle, Ordering::Relaxed);
     }
 
     /// Begins the stay of a runner that owns a session, and changes its order so that it waits for that. May be repeated.

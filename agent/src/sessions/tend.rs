@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use stratavore_checkpoint::Checkpoint;
@@ -15,6 +16,8 @@ use super::{Error, Place, Plan, Sessions, Stay, blocking, now_ms, place};
 use crate::disk::Disk;
 
 const LOOK: Duration = Duration::from_secs(3);
+/// Between two questions of an idle host about deleted sessions. At each look they would cost more than its renewals.
+const ASK_IDLE: Duration = Duration::from_secs(120);
 /// Between two looks at all plans: as a rule, and while the disk is full.
 const SWEEP: Duration = Duration::from_secs(300);
 const SWEEP_PRESSED: Duration = Duration::from_secs(10);
@@ -27,6 +30,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, greeted: Vec<String>) {
     let (gateway, mut link) = (sessions.gateway("", 0), sessions.link.subscribe());
     let (mut told, mut swept, mut unchecked) = (greeted.clone(), Instant::now(), Vec::new());
     let mut programs = Programs::default();
+    let mut asked = Instant::now();
     link.mark_changed();
     loop {
         let is_new_link = tokio::time::timeout(LOOK, link.changed()).await.is_ok();
@@ -40,7 +44,9 @@ pub(super) async fn run(sessions: Arc<Sessions>, greeted: Vec<String>) {
         if words != told && gateway.once(Call::Programs(Words { words: words.clone() })).await.is_ok() {
             told = words;
         }
-        for some in places.chunks(HELD_MAX) {
+        let asks = is_new_link || !sessions.idle.load(Ordering::Relaxed) || asked.elapsed() > ASK_IDLE;
+        for some in places.chunks(HELD_MAX).filter(|_| asks) {
+            asked = Instant::now();
             let words = some.iter().map(|place| place.session.clone()).collect();
             for deleted in gateway.once(Call::Held(Words { words })).await.unwrap_or_default().words {
                 if let Err(error) = sessions.delete(&deleted).await {

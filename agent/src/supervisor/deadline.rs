@@ -253,7 +253,9 @@ pub(super) fn to_arm(core: &Core, start: &v1::RunnerStart) -> Option<Deadline> {
         return None;
     }
     let deadline = core.lease.granted?.first_deadline(Terms::of_start(start));
-    (deadline.ns() > core.lease.now_ns.saturating_add(START_NEEDS_NS)).then_some(deadline)
+    let grace_ns = start.kill_grace_ms.saturating_mul(NS_PER_MS);
+    let idle_ns = core.lease.idle_start_needs_ns().map_or(0, |needs_ns| needs_ns.saturating_add(grace_ns));
+    (deadline.ns() > core.lease.now_ns.saturating_add(START_NEEDS_NS.max(idle_ns))).then_some(deadline)
 }
 
 /// Its shim says what it holds: after an adoption, or in answer to [`Effect::Lease`]. `None`: it did not answer.

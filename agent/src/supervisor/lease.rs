@@ -2,6 +2,8 @@
 //!
 //! A grant counts when it echoes a renewal that this process sent, on whatever link, under the present host epoch and
 //! boot. Deadlines of runners follow from it in `deadline`.
+//!
+//! A host without runners says nothing for as long as its last grant allows. The first order ends that at once.
 
 use std::collections::VecDeque;
 
@@ -30,6 +32,10 @@ const PENDING_MAX: usize = 16;
 /// P17: unanswered renewals after which another node is tried, and again after each doubling.
 const UNANSWERED_MAX: u32 = 2;
 
+/// The pause of an idle host counts from the arrival of its grant, if that took no longer than this, in ns. Grants leave in
+/// rounds, so the next renewals arrive together, and a node wakes once for many of them.
+const ROUND_TRIP_MAX_NS: u64 = 250 * NS_PER_MS;
+
 /// What the agent knows of its lease, and when the present link wants what.
 #[derive(Debug)]
 pub(super) struct Lease {
@@ -44,6 +50,8 @@ pub(super) struct Lease {
     bounding: Option<(u64, u64)>,
     /// An unbounded or widened grant has counted since.
     wide: bool,
+    /// The newest grant let this host pause, so it may be much older than a period.
+    idle: bool,
     /// b0 of renewals without grant, oldest first, of all links.
     issued: VecDeque<u64>,
     up: Option<Up>,
@@ -59,6 +67,7 @@ impl Default for Lease {
             lease_ns: LEASE_DEFAULT_MS * NS_PER_MS,
             bounding: None,
             wide: false,
+            idle: false,
             issued: VecDeque::new(),
             up: None,
         }
@@ -75,6 +84,8 @@ struct Up {
     next_resync_ns: u64,
     /// Renewals since the last grant.
     unanswered: u32,
+    /// Nothing is sent before, unless a runner comes.
+    idle_until_ns: u64,
 }
 
 impl Lease {
@@ -95,6 +106,7 @@ impl Lease {
             next_load_ns: now_ns,
             next_resync_ns: now_ns.saturating_add(resync_ns),
             unanswered: 0,
+            idle_until_ns: 0,
         });
     }
 
@@ -123,8 +135,18 @@ impl Lease {
         self.up = None;
     }
 
-    pub(super) fn next_ns(&self) -> u64 {
-        self.up.as_ref().map_or(u64::MAX, |up| up.next_renew_ns.min(up.next_load_ns).min(up.next_resync_ns))
+    /// When the next periodic message is due.
+    pub(super) fn next_ns(&self, has_runners: bool) -> u64 {
+        let Some(up) = &self.up else { return u64::MAX };
+        let next_ns = up.next_renew_ns.min(up.next_load_ns).min(up.next_resync_ns);
+        if has_runners { next_ns } else { next_ns.max(up.idle_until_ns) }
+    }
+
+    /// What a start needs before its ladder would begin, if the newest grant is an idle host's: time for two renewals, so
+    /// that an election does not end it. With less it waits for the renewal that its order has caused.
+    pub(super) fn idle_start_needs_ns(&self) -> Option<u64> {
+        let renew_ns = self.up.as_ref().map_or(RENEW_DEFAULT_MS * NS_PER_MS, |up| up.renew_ns);
+        self.idle.then(|| renew_ns.saturating_mul(UNANSWERED_MAX.into()))
     }
 }
 
@@ -135,6 +157,9 @@ fn period_ns(given_ms: u64, default_ms: u64) -> u64 {
 
 pub(super) fn on_tick(core: &mut Core, now_ns: u64, out: &mut Out) {
     core.lease.now_ns = now_ns;
+    if now_ns < core.lease.next_ns(!core.runners.is_empty()) {
+        return;
+    }
     let Some(up) = &mut core.lease.up else { return };
     if now_ns >= up.next_renew_ns {
         up.next_renew_ns = now_ns.saturating_add(up.renew_ns);
@@ -185,7 +210,6 @@ impl Core {
 pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mut Out) {
     let Some(renewal) = &grant.renewal else { return };
     let lease = &mut core.lease;
-    lease.now_ns = now_ns;
     let host_epoch = renewal.host_epoch.as_ref().map(Epoch::from);
     if renewal.boot_id != core.identity.boot_id || host_epoch != lease.host_epoch {
         warn!(b0_ns = renewal.b0_ns, "a grant that echoes no renewal of ours is ignored");
@@ -197,8 +221,12 @@ pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mu
     }
     lease.issued.retain(|issued_ns| *issued_ns > b0_ns);
     lease.last_rtt_us = now_ns.saturating_sub(b0_ns) / 1000;
+    lease.idle = grant.idle_renew_ms > 0 && core.runners.is_empty();
     if let Some(up) = &mut lease.up {
         up.unanswered = 0;
+        let from_ns = now_ns.min(b0_ns.saturating_add(ROUND_TRIP_MAX_NS));
+        let pause_ns = u64::from(grant.idle_renew_ms) * NS_PER_MS;
+        up.idle_until_ns = if lease.idle { from_ns.saturating_add(pause_ns) } else { 0 };
     }
     let granted = lease.accept(grant, b0_ns, now_ns);
     if grant.bounding {

@@ -45,6 +45,7 @@ impl Leader {
             bounding: phase.is_some(),
             widen_ms: if self.widened { WIDEN_MS } else { 0 },
             phase: phase.unwrap_or(0),
+            idle_renew_ms: 10_000,
         }
     }
 

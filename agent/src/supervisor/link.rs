@@ -102,6 +102,7 @@ fn fitting(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
 
 /// The link went up or down.
 pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Out) {
+    core.lease.now_ns = now_ns;
     match event {
         LinkEvent::Up(welcome) => {
             drop_partial(core);
@@ -129,6 +130,7 @@ pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Out) {
 
 /// A message of the gateway.
 pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out) {
+    core.lease.now_ns = now_ns;
     match message {
         Message::Desired(desired) => on_desired(core, desired, out),
         Message::ObservedAck(ack) => {

@@ -21,6 +21,8 @@ mod runner;
 #[cfg(test)]
 mod fence_properties;
 #[cfg(test)]
+mod idle_tests;
+#[cfg(test)]
 mod lease_field;
 #[cfg(test)]
 mod lease_properties;
@@ -213,7 +215,7 @@ impl Core {
     pub fn next_tick_ns(&self) -> u64 {
         let held = self.runners.values().any(|entry| entry.phase == Phase::Held);
         let held_ns = if held { self.next_held_ns } else { u64::MAX };
-        self.lease.next_ns().min(held_ns)
+        self.lease.next_ns(!self.runners.is_empty()).min(held_ns)
     }
 
     /// Everything on this host, ended ones until acknowledged. It must fit one frame whole, so when there is too much

@@ -42,7 +42,7 @@ pub(super) struct Agent {
     pub(super) search: Option<Search>,
     pub(super) tries: u64,
     pub(super) failures: u32,
-    /// P1: when a node of the incarnation that it follows answered last.
+    /// P1: when a node of the incarnation that it follows answered last, or until when it may pause.
     pub(super) answered_at: Ns,
     pub(super) used: u64,
     tick_at: Ns,

@@ -171,10 +171,10 @@ impl World {
                 self.link_gone(machine, link);
             }
             Word::Down(message) if self.is_present(machine, link) => {
-                if let (node_message::Message::Grant(_), Some(agent)) =
+                if let (node_message::Message::Grant(grant), Some(agent)) =
                     (&message, &mut self.machines[machine].agent)
                 {
-                    agent.answered_at = self.now;
+                    agent.answered_at = self.now + Ns::from(grant.idle_renew_ms) * MS;
                 }
                 self.take_message(machine, message);
             }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use stratavore_model::{Actor, Command, Entry, Epoch, HostId, HostState, Reply, RunnerId};
 use stratavore_node::cores::{
-    Arrival, Periods, Touched, Word as Said, acknowledgement, check_cluster, hello_entry, known, outcome,
-    report_entry,
+    Arrival, Desk, Periods, Touched, Word as Said, acknowledgement, check_cluster, hello_entry, known,
+    outcome, report_entry,
 };
 use stratavore_proto::v1::{self, agent_message, node_message};
 
@@ -278,14 +278,21 @@ impl World {
     }
 
     fn push_everything(&mut self, node: usize) {
-        self.nodes[node].stale = !self.is_fresh(node);
+        self.nodes[node].stale = true;
+        self.push_full_sets(node);
+    }
+
+    fn push_full_sets(&mut self, node: usize) {
+        let stale = !self.is_fresh(node);
+        let set =
+            if std::mem::replace(&mut self.nodes[node].stale, stale) { Desk::full } else { Desk::periodic };
         if self.nodes[node].stale {
             return;
         }
         let hosts: Vec<HostId> = self.nodes[node].desk.hosts().collect();
         for host in hosts {
             let subject = &mut self.nodes[node];
-            let frames = subject.desk.full(&subject.state, subject.applied, host);
+            let frames = set(&mut subject.desk, &subject.state, subject.applied, host);
             self.push(node, host, frames);
         }
     }
@@ -315,7 +322,7 @@ impl World {
             if due {
                 self.nodes[node].resync_at = self.now + resync;
             }
-            self.push_everything(node);
+            self.push_full_sets(node);
         }
         let silent = self.now.saturating_sub(self.nodes[node].fresh_at) > CONTACT;
         if silent && !self.nodes[node].sent_away {

@@ -210,8 +210,9 @@ impl World {
                 let Some(lead) = &mut subject.lead else { return };
                 let Some(leases) = &mut lead.leases else { return };
                 let received = moment(received, lead.origin);
-                let Verdict { reachable, word, granted: _, due } =
-                    judge(leases, &subject.state, subject.applied, host, renewal, received);
+                let idle = self.plan.idle_renewals_per_second();
+                let Verdict { reachable, word, due } =
+                    judge(leases, &subject.state, subject.applied, host, renewal, received, idle);
                 if let Some(command) = due {
                     lead.agenda.push_front(Chore::Propose(command));
                 }

@@ -43,6 +43,11 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// The nodes' setting. In one world of three hosts without runners renew as seldom as those of a large cluster.
+    pub(super) const fn idle_renewals_per_second(&self) -> u32 {
+        if self.seed % 3 == 2 { 0 } else { 1000 }
+    }
+
     /// Of `minutes` virtual minutes until everything heals. `only`: no other faults; empty = any.
     pub(super) fn new(seed: u64, minutes: u64, only: &[FaultKind]) -> Self {
         let mut random = Random::new(seed, "plan");

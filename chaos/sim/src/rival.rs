@@ -90,7 +90,7 @@ impl World {
     pub(super) fn follows(&self, machine: usize) -> u64 {
         let subject = &self.machines[machine];
         let Some(agent) = &subject.agent else { return 0 };
-        let silent = Duration::from_nanos(self.now - agent.answered_at);
+        let silent = Duration::from_nanos(self.now.saturating_sub(agent.answered_at));
         let round = usize::try_from(agent.failures).is_ok_and(|failures| failures >= self.nodes.len());
         let lost = may_be_left(silent) && round;
         if lost || self.is(Mutant::LaterIncarnationWins) { 0 } else { subject.disk.followed }

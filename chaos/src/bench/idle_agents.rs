@@ -1,55 +1,64 @@
-//! What ten thousand idle agents cost the nodes, and a change of leader under them.
+//! What twenty thousand idle agents cost the leader and all nodes, a change of leader under them, and their first runners.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
+use stratavore_proto::v1::host_service_client::HostServiceClient;
+use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use tokio::time::sleep;
+use tonic::transport::Channel;
 
 use crate::api;
+use crate::bench::samples::Samples;
 use crate::bench::sides::runtime;
-use crate::bench::{Effort, Figure};
+use crate::bench::{Effort, Figure, launch};
 use crate::farm::{LocalFarm, Node, Plan};
 use crate::processes::{cpu_time, memory_kib};
 use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
 
-/// As many as the tokens of one day allow ([`join`]), and those of the nodes.
-const AGENTS: usize = 9_990;
+/// As many as a cluster takes.
+const AGENTS: usize = 1_500;
 const SLOTS: u32 = 10;
-const RELAXED: Duration = Duration::from_secs(10);
-const BRISK: Duration = Duration::from_secs(2);
-/// Until the costs of connecting are over.
+/// Until the costs of joining, or of a change, are over.
 const SETTLE: Duration = Duration::from_secs(5);
-/// After a change of leader: every agent has renewed several times.
-const AFTER: Duration = Duration::from_secs(6);
-const CONNECT_BOUND: Duration = Duration::from_secs(120);
+/// Until each agent has had its first periodic set.
+const FIRST_RESYNC: Duration = Duration::from_secs(32);
+/// After a change of leader: longer than a lease, so that a host that did not renew would be unreachable.
+const AFTER: Duration = Duration::from_secs(17);
+const LAUNCHES: u64 = 100;
+const BOUND: Duration = Duration::from_secs(120);
 
-/// Memory, processor time and broken links of nearly ten thousand agents.
+/// Memory, processor time and broken links of twenty thousand agents, spread evenly over three nodes with default settings.
 #[must_use]
 pub fn many(effort: Effort) -> Vec<Figure> {
-    let farm = Plan::default().nodes(3).agents(0).start();
+    let farm = Plan::default().nodes(3).agents(0).configured("daemon:\n  idle_renewals_per_second: 0\n").start();
     let runtime = runtime();
-    runtime.block_on(measure(&farm, Duration::from_secs(effort.seconds(10)))).expect("idle agents")
+    runtime.block_on(measure(&farm, Duration::from_secs(effort.seconds(30)))).expect("idle agents")
 }
 
-fn pids(farm: &LocalFarm) -> Vec<i32> {
-    farm.nodes.iter().filter_map(|node| node.process.as_ref().map(crate::spawned::Spawned::pid)).collect()
+fn count(number: u64) -> f64 {
+    f64::from(u32::try_from(number).unwrap_or(u32::MAX))
 }
 
 fn resident_kib(farm: &LocalFarm) -> f64 {
-    pids(farm).into_iter().map(|pid| f64::from(u32::try_from(memory_kib(pid).0).unwrap_or(u32::MAX))).sum()
+    farm.node_pids().into_iter().map(|pid| count(memory_kib(pid).0)).sum()
 }
 
 /// Processor time that all nodes together have used.
 pub(super) fn nodes_cpu(farm: &LocalFarm) -> Duration {
-    pids(farm).into_iter().map(cpu_time).sum()
+    farm.node_pids().into_iter().map(cpu_time).sum()
 }
 
-/// Percent of one core that all nodes together take.
-async fn cpu_percent(farm: &LocalFarm, span: Duration) -> f64 {
-    let before = nodes_cpu(farm);
+/// Percent of one core that the leader takes, and all nodes together.
+async fn cpu_percent(farm: &LocalFarm, span: Duration) -> anyhow::Result<[f64; 2]> {
+    let leader = farm.leader();
+    let pid = farm.node_pids()[leader];
+    let before = [cpu_time(pid), nodes_cpu(farm)];
     sleep(span).await;
-    nodes_cpu(farm).saturating_sub(before).as_secs_f64() / span.as_secs_f64() * 100.0
+    let used = [cpu_time(pid).saturating_sub(before[0]), nodes_cpu(farm).saturating_sub(before[1])];
+    anyhow::ensure!(farm.leader() == leader, "another node leads");
+    Ok(used.map(|used| used.as_secs_f64() / span.as_secs_f64() * 100.0))
 }
 
 async fn measure(farm: &LocalFarm, span: Duration) -> anyhow::Result<Vec<Figure>> {
@@ -58,35 +67,62 @@ async fn measure(farm: &LocalFarm, span: Duration) -> anyhow::Result<Vec<Figure>
     let hosts = join::hosts(&context, &servers, "agent", AGENTS, SLOTS).await?;
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
     sleep(SETTLE).await;
-    let (before, alone) = (resident_kib(farm), cpu_percent(farm, span).await);
-    let wish = Wish { node: None, renew: RELAXED };
-    let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, wish, CONNECT_BOUND).await?;
-    sleep(SETTLE).await;
-    let agents = f64::from(u32::try_from(swarm.len())?);
+    let [_, alone] = cpu_percent(farm, SETTLE).await?;
+    let before = resident_kib(farm);
+    let wish = Wish { node: None, pauses: true };
+    let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, wish, BOUND).await?;
+    sleep(FIRST_RESYNC).await;
+    let (agents, counters) = (count(AGENTS as u64), &swarm.counters);
     let each = (resident_kib(farm) - before) / agents;
-    let relaxed = cpu_percent(farm, span).await;
-    swarm.wish(Wish { renew: BRISK, ..wish });
-    sleep(SETTLE).await;
-    let brisk = cpu_percent(farm, span).await;
-    let lost = Counters::read(&swarm.counters.lost);
-    let granted = Counters::read(&swarm.counters.grants);
-    let mut cluster = ClusterServiceClient::new(api::connect(&context).await?);
-    cluster.transfer_leader(v1::TransferLeaderRequest { node: 0 }).await?;
-    sleep(AFTER).await;
-    let broken = Counters::read(&swarm.counters.lost) - lost;
-    let granted = Counters::read(&swarm.counters.grants) - granted;
-    anyhow::ensure!(granted >= swarm.len() as u64, "only {granted} grants behind the change of leader");
-    Ok(vec![
+    let (began, renewals, told) =
+        (Instant::now(), Counters::read(&counters.renewals), Counters::read(&counters.told));
+    let [leader, all] = cpu_percent(farm, span).await?;
+    let rate = |counter, before| count(Counters::read(counter) - before) / began.elapsed().as_secs_f64();
+    let mut figures = vec![
         Figure::new("agents_idle", agents, "count", ""),
         Figure::new("agent_connection_rss", each, "KiB", "<= 60 KiB"),
         Figure::new("nodes_cpu_without_agents", alone, "% of a core", ""),
-        Figure::new("agents_idle_cpu_renew_10s", relaxed, "% of a core", "<= 10 %"),
-        Figure::new("agents_idle_cpu_renew_2s", brisk, "% of a core", ""),
-        Figure::new(
-            "agents_broken_by_leader_change",
-            f64::from(u32::try_from(broken).unwrap_or(u32::MAX)),
-            "count",
-            "0",
-        ),
+        Figure::new("agents_idle_cpu_leader", leader, "% of a core", "< 10 %"),
+        Figure::new("agents_idle_cpu_all_nodes", all, "% of a core", ""),
+        Figure::new("agents_idle_renewals", rate(&counters.renewals, renewals), "1/s", ""),
+        Figure::new("agents_idle_other_frames_down", rate(&counters.told, told), "1/s", ""),
+    ];
+    let channel = api::connect(&context).await?;
+    figures.extend(change_leader(&channel, &swarm).await?);
+    figures.push(first_orders(&channel, &swarm).await?);
+    swarm.wish(Wish { pauses: false, ..wish });
+    sleep(SETTLE).await;
+    let [leader, _] = cpu_percent(farm, span / 3).await?;
+    figures.push(Figure::new("agents_of_first_release_cpu_leader", leader, "% of a core", ""));
+    Ok(figures)
+}
+
+async fn change_leader(channel: &Channel, swarm: &Swarm) -> anyhow::Result<[Figure; 3]> {
+    let lost = Counters::read(&swarm.counters.lost);
+    ClusterServiceClient::new(channel.clone()).transfer_leader(v1::TransferLeaderRequest { node: 0 }).await?;
+    sleep(AFTER).await;
+    let broken = Counters::read(&swarm.counters.lost) - lost;
+    let began = Instant::now();
+    let mut client = HostServiceClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+    let hosts = client.list_hosts(v1::ListHostsRequest::default()).await?.into_inner().hosts;
+    let listed_ms = began.elapsed().as_secs_f64() * 1000.0;
+    let unready = hosts.iter().filter(|host| host.state() != v1::HostState::Ready).count();
+    Ok([
+        Figure::new("agents_broken_by_leader_change", count(broken), "count", "0"),
+        Figure::new("agents_unready_after_leader_change", count(unready as u64), "count", "0"),
+        Figure::new("agents_idle_listed", listed_ms, "ms", ""),
     ])
+}
+
+/// From a launch until its order has reached an idle host.
+async fn first_orders(channel: &Channel, swarm: &Swarm) -> anyhow::Result<Figure> {
+    launch::project(channel, "/tmp").await?;
+    let (mut client, mut samples) = (RunnerServiceClient::new(channel.clone()), Samples::default());
+    for launched in 1..=LAUNCHES {
+        let began = Instant::now();
+        client.launch_runners(launch::request(1, vec!["/bin/true".to_owned()])).await?;
+        swarm.until("a start order", BOUND, |counters| Counters::read(&counters.starts) >= launched).await?;
+        samples.push(began.elapsed());
+    }
+    Ok(Figure::new("agents_idle_first_order_p50", samples.p50(), "ms", ""))
 }

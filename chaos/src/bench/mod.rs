@@ -21,6 +21,7 @@ pub mod scheduler;
 pub mod sessions;
 pub mod sides;
 pub mod status;
+pub mod waiting;
 
 /// One measured figure.
 #[derive(Clone, Debug, PartialEq)]
@@ -78,7 +79,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; those of a cluster of three nodes behind those of one.
-pub const ALL: [Benchmark; 26] = [
+pub const ALL: [Benchmark; 27] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -96,13 +97,14 @@ pub const ALL: [Benchmark; 26] = [
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
+    Benchmark { name: "waiting", run: |_| waiting::million() },
     Benchmark { name: "durable", run: durable::writes },
     Benchmark { name: "batched", run: batched::reports },
     Benchmark { name: "reads", run: reads::linearizable },
     Benchmark { name: "control-rss", run: control_rss::after_writes },
     Benchmark { name: "failover", run: failover::kills },
     Benchmark { name: "handover", run: handover::planned },
-    Benchmark { name: "placed", run: placed::launches },
+    Benchmark { name: "placed", run: placed::runners },
     Benchmark { name: "rehome", run: rehome::to_one_node },
     Benchmark { name: "agents-idle", run: idle_agents::many },
 ];

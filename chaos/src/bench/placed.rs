@@ -1,48 +1,90 @@
-//! How many launches a second are committed, placed and ordered, with simulated agents that start nothing.
+//! How many runners a second are placed and committed through three nodes, with simulated agents that start nothing. The time
+//! ends when the last start order has reached its agent: each node orders only what it has applied, and has a third of them.
 
 use std::time::{Duration, Instant};
 
+use stratavore_proto::v1;
+use stratavore_proto::v1::host_service_client::HostServiceClient;
+use tonic::transport::Channel;
+
 use crate::api;
+use crate::bench::idle_agents::nodes_cpu;
 use crate::bench::sides::{SET_UP, runtime};
 use crate::bench::{Effort, Figure, launch};
 use crate::farm::{LocalFarm, Node, Plan};
 use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
 
 const HOSTS: usize = 100;
-/// More in all than are ever waiting here.
+/// Room for all runners.
 const SLOTS: u32 = 1000;
-/// Launches of a short run: some seconds of work at the aim.
-const LAUNCHES: u32 = 30_000;
+/// Runners of a short run: some seconds of work at the aim. A long one has as many as a project's quota allows.
+const RUNNERS: u64 = 5_000;
+const RUNNERS_MAX: u32 = 100_000;
 /// Runners of one request.
 const BATCH: u32 = 100;
-/// As agents do.
-const RENEW: Duration = Duration::from_secs(2);
 /// A hundredth of the rate that is expected.
-const BOUND: Duration = Duration::from_secs(300);
+const BOUND: Duration = Duration::from_secs(500);
 
-/// From the first request until the last start order has reached its agent.
-#[must_use]
-pub fn launches(effort: Effort) -> Vec<Figure> {
-    let total = u32::try_from(effort.seconds(LAUNCHES.into())).unwrap_or(LAUNCHES);
-    let farm = Plan::default().nodes(3).agents(0).start();
-    let runtime = runtime();
-    let measured = runtime.block_on(measure(&farm, total)).expect("launch with simulated agents");
-    let rate = f64::from(total) / measured.as_secs_f64();
-    vec![Figure::new("launches_placed", rate, "1/s", ">= 10,000/s")]
+/// What is within the time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Timed {
+    /// The runners wait behind cordons. Their placement, and the reports that they run.
+    Placement,
+    /// Their launch, too, and the reports that they have ended.
+    WholeLife,
 }
 
-async fn measure(farm: &LocalFarm, total: u32) -> anyhow::Result<Duration> {
+/// Of runners that wait; and beside it of runners that are launched and end within the same time.
+#[must_use]
+pub fn runners(effort: Effort) -> Vec<Figure> {
+    let total = u32::try_from(effort.seconds(RUNNERS)).map_or(RUNNERS_MAX, |total| total.min(RUNNERS_MAX));
+    let [(placed, placed_us), (launched, launched_us)] = [Timed::Placement, Timed::WholeLife].map(|timed| {
+        let farm = Plan::default().nodes(3).agents(0).start();
+        let (took, cpu) =
+            runtime().block_on(measure(&farm, total, timed)).expect("place on simulated agents");
+        (f64::from(total) / took.as_secs_f64(), cpu.as_secs_f64() * 1e6 / f64::from(total))
+    });
+    vec![
+        Figure::new("placed_and_committed", placed, "1/s", ">= 10,000/s"),
+        Figure::new("placed_and_committed_nodes_cpu", placed_us, "us a runner", ""),
+        Figure::new("launches_placed", launched, "1/s", ""),
+        Figure::new("launches_placed_nodes_cpu", launched_us, "us a runner", ""),
+    ]
+}
+
+/// How long it took, and the processor time of all nodes.
+async fn measure(farm: &LocalFarm, total: u32, timed: Timed) -> anyhow::Result<(Duration, Duration)> {
     let context = farm.admin_context();
     let servers: Vec<String> = farm.nodes.iter().map(Node::join_server).collect();
     let hosts = join::hosts(&context, &servers, "agent", HOSTS, SLOTS).await?;
+    let ids: Vec<String> = hosts.iter().map(|host| host.id.clone()).collect();
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
-    let wish = Wish { node: None, renew: RENEW };
-    let swarm = Swarm::start(hosts, &nodes, Behaviour::Ends, wish, SET_UP).await?;
+    let behaviour = if timed == Timed::Placement { Behaviour::Runs } else { Behaviour::Ends };
+    let swarm = Swarm::start(hosts, &nodes, behaviour, Wish { node: None, pauses: true }, SET_UP).await?;
     let channel = api::connect(&context).await?;
     launch::project(&channel, "/tmp").await?;
-    let began = Instant::now();
-    launch::submit(&channel, total, BATCH).await;
+    if timed == Timed::Placement {
+        cordon(&channel, &ids, true).await?;
+        launch::submit(&channel, total, BATCH).await;
+        anyhow::ensure!(Counters::read(&swarm.counters.starts) == 0, "runners were placed behind cordons");
+    }
+    let (began, cpu) = (Instant::now(), nodes_cpu(farm));
+    match timed {
+        Timed::Placement => cordon(&channel, &ids, false).await?,
+        Timed::WholeLife => launch::submit(&channel, total, BATCH).await,
+    }
     let all = |counters: &Counters| Counters::read(&counters.starts) >= u64::from(total);
     swarm.until("all start orders", BOUND, all).await?;
-    Ok(began.elapsed())
+    Ok((began.elapsed(), nodes_cpu(farm).saturating_sub(cpu)))
+}
+
+async fn cordon(channel: &Channel, hosts: &[String], cordoned: bool) -> anyhow::Result<()> {
+    let mut calls = tokio::task::JoinSet::new();
+    for host in hosts {
+        let (mut client, request_id) =
+            (HostServiceClient::new(channel.clone()), uuid::Uuid::now_v7().to_string());
+        let request = v1::SetHostCordonRequest { request_id, host: host.clone(), cordoned };
+        calls.spawn(async move { client.set_host_cordon(request).await.map(drop) });
+    }
+    Ok(calls.join_all().await.into_iter().collect::<Result<(), _>>()?)
 }

@@ -14,7 +14,6 @@ use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
 
 const AGENTS: usize = 2000;
 const SLOTS: u32 = 10;
-const RENEW: Duration = Duration::from_secs(2);
 /// There and back; each is one figure.
 const MOVES: usize = 4;
 /// Between two: the farewells of the one before.
@@ -62,7 +61,7 @@ async fn moves(farm: &LocalFarm, followers: &[usize]) -> anyhow::Result<Moves> {
     let servers: Vec<String> = farm.nodes.iter().map(Node::join_server).collect();
     let hosts = join::hosts(&farm.admin_context(), &servers, "agent", AGENTS, SLOTS).await?;
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
-    let wish = |at: usize| Wish { node: Some(followers[at % followers.len()]), renew: RENEW };
+    let wish = |at: usize| Wish { node: Some(followers[at % followers.len()]), pauses: true };
     let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, wish(0), SET_UP).await?;
     let (mut times, mut handshakes, mut cpu) = (Vec::new(), Samples::default(), Duration::ZERO);
     let refused = Counters::read(&swarm.counters.refused);

@@ -22,6 +22,9 @@ const WAIT_MAX: Duration = Duration::from_secs(8);
 /// For the first grant of another node.
 const TRIAL: Duration = Duration::from_secs(4);
 
+/// As the real agent's, see `agent/src/supervisor/lease.rs`.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
+
 /// A random share of `whole`.
 fn share(whole: Duration) -> Duration {
     let word = u32::try_from(uuid::Uuid::new_v4().as_u128() & 0xffff).unwrap_or(0);
@@ -47,6 +50,36 @@ struct Known {
     /// Highest state index seen (P14).
     seen: Option<v1::Epoch>,
     runners: BTreeMap<(String, u64), v1::Observation>,
+}
+
+/// When an agent sends what. Here all of it goes with a renewal, which the default periods come to.
+#[derive(Debug)]
+struct Due {
+    renewal: Instant,
+    load: Instant,
+    resync: Instant,
+    /// When the last renewal was sent.
+    renewed: Instant,
+    /// Nothing is sent before, unless a runner comes.
+    idle_until: Instant,
+}
+
+impl Due {
+    /// Spread over `span`, as agents are that did not begin together.
+    fn within(span: Duration, link: &Link) -> Self {
+        let now = Instant::now();
+        let resync = now + link.periods.resync;
+        Self { renewal: now + share(span), load: now, resync, renewed: now, idle_until: now }
+    }
+
+    fn next(&self, pauses: bool) -> Instant {
+        if pauses { self.renewal.max(self.idle_until) } else { self.renewal }
+    }
+
+    fn granted(&mut self, grant: &v1::Grant) {
+        let from = Instant::now().min(self.renewed + ROUND_TRIP_MAX);
+        self.idle_until = from + Duration::from_millis(grant.idle_renew_ms.into());
+    }
 }
 
 impl Agent {
@@ -94,17 +127,22 @@ impl Agent {
         wishes: &mut watch::Receiver<Wish>,
         known: &mut Known,
     ) -> anyhow::Result<()> {
-        let mut due = Instant::now() + share(wish.renew.min(Duration::from_secs(1)));
+        let mut due = Due::within(link.periods.renew / 2, &link);
         if let Some(first) = link.first.take() {
             self.ordered(&mut link, first, known).await?;
         }
         loop {
             tokio::select! {
-                message = link.next() => self.take(&mut link, message?, known).await?,
-                () = sleep_until(due) => {
-                    due += wish.renew;
-                    Counters::add(&self.counters.renewals);
-                    link.renew().await?;
+                message = link.next() => {
+                    let message = message?;
+                    match &message {
+                        Down::Grant(grant) => due.granted(grant),
+                        _ => Counters::add(&self.counters.told),
+                    }
+                    self.take(&mut link, message, known).await?;
+                }
+                () = sleep_until(due.next(wish.pauses && known.runners.is_empty())) => {
+                    self.speak(&mut link, &mut due, known).await?;
                 }
                 Ok(()) = wishes.changed() => {
                     let new = *wishes.borrow_and_update();
@@ -115,12 +153,31 @@ impl Agent {
                             self.ordered(&mut link, first, known).await?;
                         }
                     }
-                    // Spread over the period, as agents are that did not begin together.
-                    due = Instant::now() + share(new.renew);
+                    due = Due::within(link.periods.renew, &link);
                     wish = new;
                 }
             }
         }
+    }
+
+    /// The periodic messages.
+    async fn speak(&self, link: &mut Link, due: &mut Due, known: &Known) -> anyhow::Result<()> {
+        let now = Instant::now();
+        (due.renewed, due.renewal) = (now, now + link.periods.renew);
+        Counters::add(&self.counters.renewals);
+        link.renew().await?;
+        if now >= due.load {
+            due.load = now + link.periods.load;
+            let load =
+                v1::LoadReport { memory_available_bytes: 1 << 37, last_rtt_us: 1000, ..Default::default() };
+            link.say(Up::Load(load)).await?;
+        }
+        if now >= due.resync {
+            due.resync = now + link.periods.resync;
+            let runners = known.runners.values().cloned().collect();
+            link.say(Up::Observed(v1::Observed { runners, full: true, seen: known.seen })).await?;
+        }
+        Ok(())
     }
 
     /// P17: a link to another node that has answered a renewal. The present one stays meanwhile.

@@ -1,5 +1,5 @@
 //! Hosts by the thousand: a token from the API and a call to the join port for each, as `stratavore-agent join` does it.
-//! A node lets 50 strangers a second in after a burst of 200, so 2,000 hosts take about ten seconds over three nodes.
+//! A node lets 50 strangers a second in after a burst of 200, so 20,000 hosts take over two minutes through three nodes.
 //! Tokens are listed for a day, 40,000 at most: that bounds how many hosts a fresh cluster can be given at once.
 
 use std::path::Path;

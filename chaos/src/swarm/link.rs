@@ -71,6 +71,17 @@ impl Host {
     }
 }
 
+/// Between two periodic messages of each kind.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Periods {
+    /// Renewals.
+    pub renew: Duration,
+    /// Load reports.
+    pub load: Duration,
+    /// Full lists.
+    pub resync: Duration,
+}
+
 /// A link that was welcomed.
 #[derive(Debug)]
 pub struct Link {
@@ -82,6 +93,8 @@ pub struct Link {
     phase: u64,
     /// From the dial to the QUIC connection.
     pub handshake: Duration,
+    /// As the welcome said.
+    pub periods: Periods,
     /// What the welcome ordered, until it is taken.
     pub first: Option<v1::Desired>,
 }
@@ -104,11 +117,23 @@ impl Link {
         let handshake = began.elapsed();
         let (send, receive) = connection.open_bi().await?;
         let reader = FrameReader::new(receive);
-        let mut link = Self { connection, send, reader, host_epoch: None, phase: 0, handshake, first: None };
+        let mut link = Self {
+            connection,
+            send,
+            reader,
+            host_epoch: None,
+            phase: 0,
+            handshake,
+            periods: Periods::default(),
+            first: None,
+        };
         link.say(Up::Hello(host.hello(runners, seen))).await?;
         match timeout(WELCOME_TIMEOUT, link.next()).await?? {
             Down::Welcome(welcome) => {
                 link.host_epoch = welcome.host_epoch;
+                let [renew, load, resync] =
+                    [welcome.renew_ms, welcome.load_report_ms, welcome.resync_ms].map(Duration::from_millis);
+                link.periods = Periods { renew, load, resync };
                 link.first = welcome.desired;
                 Ok(link)
             }

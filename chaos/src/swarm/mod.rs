@@ -50,6 +50,8 @@ pub struct Counters {
     pub welcomed: AtomicU64,
     /// Renewals sent.
     pub renewals: AtomicU64,
+    /// Frames received but grants.
+    pub told: AtomicU64,
     /// Grants received.
     pub grants: AtomicU64,
     /// Links that ended without this side's doing.
@@ -105,8 +107,8 @@ impl Counters {
 pub struct Wish {
     /// Node to be linked to, as a position; `None` = the own one, agents spread evenly.
     pub node: Option<usize>,
-    /// Time between two renewals.
-    pub renew: Duration,
+    /// Whether agents without runners pause as their grants allow. Those of the first release do not.
+    pub pauses: bool,
 }
 
 /// Running agents; they end when it is dropped.

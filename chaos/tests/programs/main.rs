@@ -18,6 +18,7 @@ mod ends;
 mod first_week;
 mod harness;
 mod history;
+mod idle_hosts;
 mod join_login;
 mod kill_tree;
 mod late_address;

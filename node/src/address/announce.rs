@@ -150,7 +150,7 @@ pub(crate) fn registered(state: &State) -> Vec<v1::TrustedNode> {
         Actor::Node(node) => Some(v1::TrustedNode { id: node.0, spki_sha256: key.spki.to_vec().into() }),
         _ => None,
     };
-    state.keys().filter(admitted).filter_map(node).collect()
+    state.node_keys().filter(admitted).filter_map(node).collect()
 }
 
 /// By the node that it is about, whoever proposes it.

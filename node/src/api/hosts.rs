@@ -23,7 +23,7 @@ impl Api {
     pub(super) fn host(&self, record: &HostRecord, state: &State, lease_ms_left: Option<i64>) -> Host {
         // P13: the only host of a cluster has no end of its lease.
         let bounded = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
-        let left = self.renewals.age(record.id).map(|age| {
+        let left = record.host_epoch.and_then(|epoch| self.renewals.age(record.id, epoch)).map(|age| {
             let left = Duration::from_millis(record.lease.ttl_ms).saturating_sub(age);
             i64::try_from(left.as_millis()).unwrap_or(i64::MAX)
         });

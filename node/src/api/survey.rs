@@ -18,21 +18,32 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 /// An agent stops its runners at 99 % of a hold (P5).
 const HOLD_PERCENT: i64 = 99;
 
-/// The answers, by node.
+/// What the nodes answered.
 #[derive(Debug, Default)]
-pub(super) struct Survey(BTreeMap<NodeId, GetStatusResponse>);
+pub(super) struct Survey {
+    nodes: BTreeMap<NodeId, v1::Node>,
+    lease_ms_left: BTreeMap<String, i64>,
+}
 
 impl Survey {
+    fn of(answers: impl IntoIterator<Item = (NodeId, GetStatusResponse)>) -> Self {
+        let mut survey = Self::default();
+        for (id, answer) in answers {
+            survey.nodes.extend(answer.nodes.into_iter().find(|node| node.id == id.0).map(|node| (id, node)));
+            let leases = answer.hosts.into_iter().filter_map(|host| Some((host.id, host.lease_ms_left?)));
+            survey.lease_ms_left.extend(leases);
+        }
+        survey
+    }
+
     /// What a node said about itself.
     pub(super) fn node(&self, id: NodeId) -> Option<&v1::Node> {
-        self.0.get(&id)?.nodes.iter().find(|node| node.id == id.0)
+        self.nodes.get(&id)
     }
 
     /// What is left of a host's lease, as its leader said: nobody else knows.
     pub(super) fn lease_ms_left(&self, host: HostId) -> Option<i64> {
-        let id = host.to_string();
-        let mut hosts = self.0.values().flat_map(|answer| &answer.hosts);
-        hosts.find(|host| host.id == id)?.lease_ms_left
+        self.lease_ms_left.get(host.as_str()).copied()
     }
 }
 
@@ -42,13 +53,13 @@ impl Api {
         let others: Vec<NodeId> = self.raft.read(|state| {
             state.nodes().filter(|node| !node.removed && node.id != self.node).map(|node| node.id).collect()
         });
-        Survey(join_all(others.into_iter().map(|node| self.ask(node))).await.into_iter().flatten().collect())
+        Survey::of(join_all(others.into_iter().map(|node| self.ask(node))).await.into_iter().flatten())
     }
 
     /// Asks the leader alone, if it is another node: it knows the leases.
     pub(super) async fn survey_leader(&self) -> Survey {
         match self.raft.metrics().leader.filter(|leader| *leader != self.node) {
-            Some(leader) => Survey(self.ask(leader).await.into_iter().collect()),
+            Some(leader) => Survey::of(self.ask(leader).await),
             None => Survey::default(),
         }
     }

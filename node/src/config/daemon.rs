@@ -33,6 +33,9 @@ pub struct Daemon {
     pub heartbeat_interval_seconds: u64,
     /// How often agents and nodes exchange their full sets, whatever was said before.
     pub reconcile_interval_seconds: u64,
+    /// In a cluster with so many hosts that their renewals would exceed this, those without runners renew less often. 0 = as
+    /// seldom as the lease allows, in any cluster. The leader's value counts.
+    pub idle_renewals_per_second: u32,
 }
 
 impl Default for Daemon {
@@ -46,6 +49,7 @@ impl Default for Daemon {
             listen: None,
             heartbeat_interval_seconds: 10,
             reconcile_interval_seconds: 30,
+            idle_renewals_per_second: 1000,
         }
     }
 }

@@ -10,6 +10,9 @@ use stratavore_proto::v1::{self, node_message};
 use crate::convert::agent;
 use crate::hosts::welcome::{self, Periods};
 
+/// Of the periodic sets of a host without runners one in so many is sent: the first has said it all.
+const EMPTY_SETS_PER_SENT: u32 = 20;
+
 /// A connection whose hello is committed.
 #[derive(Debug)]
 pub struct Arrival {
@@ -31,6 +34,8 @@ struct Told {
     /// Changes up to this index are covered by what was sent.
     covered: u64,
     sent: BTreeMap<RunnerId, DesiredRunner>,
+    /// Periodic sets in a row that were empty, sent or not, since the host was last told of a runner.
+    empty_sets: u32,
 }
 
 /// What a run of applied batches touched.
@@ -83,7 +88,7 @@ impl Desk {
         }
         self.forget(host);
         self.sent_to.extend(sent.keys().map(|runner| (*runner, host)));
-        self.hosts.insert(host, Told { serial, host_epoch, covered: index, sent });
+        self.hosts.insert(host, Told { serial, host_epoch, covered: index, sent, empty_sets: 0 });
         messages
     }
 
@@ -150,7 +155,20 @@ impl Desk {
         let message = welcome::line(state, &line, told.host_epoch, new_epoch);
         self.sent_to.insert(runner, host);
         told.sent.insert(runner, line);
+        told.empty_sets = 0;
         Some((host, message))
+    }
+
+    /// As [`Self::full`], when only time has passed.
+    pub fn periodic(&mut self, state: &State, index: u64, host: HostId) -> Vec<v1::Desired> {
+        if let Some(told) = self.hosts.get_mut(&host).filter(|_| state.host_load(host).runners == 0) {
+            let is_due = told.empty_sets.is_multiple_of(EMPTY_SETS_PER_SENT);
+            told.empty_sets = told.empty_sets.wrapping_add(1);
+            if !is_due {
+                return Vec::new();
+            }
+        }
+        self.full(state, index, host)
     }
 
     /// The full set of one host; `state` is at `index`.
@@ -163,6 +181,9 @@ impl Desk {
         told.covered = index;
         forget(&mut self.sent_to, host, &told.sent);
         self.sent_to.extend(sent.keys().map(|runner| (*runner, host)));
+        if !sent.is_empty() {
+            told.empty_sets = 0;
+        }
         told.sent = sent;
         frames
     }
@@ -208,5 +229,24 @@ impl FullSet {
         let index = Epoch { incarnation: self.incarnation, index };
         let sent = self.desired.into_iter().map(|line| (line.runner, line)).collect();
         (welcome::chunks(self.lines, index, true), sent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn p16_an_empty_set_is_repeated_seldom_but_always_after_a_jump() {
+        let (state, mut desk, host) = (State::new(), Desk::default(), "0000000001".parse().unwrap());
+        let host_epoch = Epoch { incarnation: 1, index: 1 };
+        let arrival =
+            Arrival { host, serial: 1, host_epoch, known: BTreeSet::new(), acknowledged: Vec::new() };
+        desk.welcome(&state, 1, arrival, Periods { resync: Duration::ZERO, load_report: Duration::ZERO });
+        let sent: Vec<_> = (0..45).filter(|_| !desk.periodic(&state, 1, host).is_empty()).collect();
+        assert_eq!(sent, [0, 20, 40]);
+        assert_eq!(desk.full(&state, 1, host).len(), 1);
     }
 }

@@ -163,6 +163,7 @@ impl Dispatch {
 
     /// The full set to everybody: after a jump of the applied index, or after lagging behind.
     fn everything(&mut self) {
+        self.stale = true;
         self.full_sets(|_| true);
     }
 
@@ -183,7 +184,9 @@ impl Dispatch {
         let hosts: Vec<HostId> = due.map(|(host, _)| *host).collect();
         for host in hosts {
             let desk = &mut self.desk;
-            let frames = self.raft.read_with_index(|state, index| desk.full(state, index, host));
+            let frames = self.raft.read_with_index(|state, index| {
+                if everybody { desk.full(state, index, host) } else { desk.periodic(state, index, host) }
+            });
             self.send_all(host, frames);
         }
     }

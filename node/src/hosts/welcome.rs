@@ -135,7 +135,7 @@ fn weight(host: HostId, node: u64) -> [u8; 32] {
 
 /// Every registered key of every node, those reserved for restores too: agents accept no others (P18).
 pub(crate) fn trusted(state: &State) -> Vec<v1::TrustedNode> {
-    let keys = state.keys().filter(|key| !key.removed);
+    let keys = state.node_keys().filter(|key| !key.removed);
     keys.filter_map(|key| match key.identity {
         stratavore_model::Actor::Node(node) => {
             Some(v1::TrustedNode { id: node.0, spki_sha256: key.spki.to_vec().into() })

@@ -7,6 +7,7 @@ use stratavore_model::{Command, Epoch, HostId, HostRecord, HostState, State};
 use stratavore_proto::v1;
 
 use crate::convert::id;
+use crate::leader::idle;
 use crate::leader::lease::{Answer, HostView, Leases, Moment, Renewal, World};
 
 /// What the agent is told.
@@ -23,13 +24,12 @@ pub struct Verdict {
     pub reachable: Option<Command>,
     /// None: neither yes nor no may be said (P7).
     pub word: Option<Word>,
-    /// The host epoch that was granted.
-    pub granted: Option<Epoch>,
     /// To be proposed after the answer.
     pub due: Option<Command>,
 }
 
 /// Judges a renewal on state as of index `at`, applied after a quorum round which began when it had arrived (P5).
+/// `idle_per_second`: the setting `daemon.idle_renewals_per_second`.
 pub fn judge(
     leases: &mut Leases,
     state: &State,
@@ -37,6 +37,7 @@ pub fn judge(
     host: HostId,
     renewal: v1::Renewal,
     received: Moment,
+    idle_per_second: u32,
 ) -> Verdict {
     let Some(named) = renewal.host_epoch.map(id::epoch_of) else {
         return Verdict { word: Some(Word::Refused(fenced(state, host))), ..Verdict::default() };
@@ -55,8 +56,8 @@ pub fn judge(
                 bounding: phase != 0,
                 widen_ms,
                 phase,
+                idle_renew_ms: idle::renew_ms(state, host, idle_per_second),
             })),
-            granted: Some(named),
             due,
         },
         Answer::Fenced => {
@@ -95,7 +96,7 @@ pub(crate) fn fenced(state: &State, host: HostId) -> v1::Refused {
 }
 
 /// One for the host, and a further one for each earlier boot beyond the first that somebody waits for (P8).
-fn views(state: &State, host: &HostRecord) -> Vec<HostView> {
+fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + use<> {
     let boots = query::earlier_boots(state, host);
     let view = HostView {
         host: host.id,
@@ -106,7 +107,7 @@ fn views(state: &State, host: &HostRecord) -> Vec<HostView> {
         unlisted: host.unlisted,
         ttl_ms: host.lease.ttl_ms,
     };
-    let further = boots.into_iter().skip(1).map(|old| HostView {
+    let further = boots.into_iter().skip(1).map(move |old| HostView {
         live: None,
         ready: false,
         fenced: None,
@@ -114,12 +115,14 @@ fn views(state: &State, host: &HostRecord) -> Vec<HostView> {
         unlisted: false,
         ..view
     });
-    std::iter::once(view).chain(further).collect()
+    std::iter::once(view).chain(further)
 }
 
 impl World for State {
     fn hosts(&self) -> Vec<HostView> {
-        Self::hosts(self).flat_map(|host| views(self, host)).collect()
+        let mut all = Vec::with_capacity(Self::hosts(self).len());
+        Self::hosts(self).for_each(|host| all.extend(views(self, host)));
+        all
     }
 
     fn coverable(&self, host: HostId) -> Vec<Coverable> {

@@ -154,40 +154,47 @@ impl Leases {
         0
     }
 
-    /// Looks at every clock.
+    /// Looks at every clock. Hosts that renew cost no lookup here: there may be 20,000 of them, twenty times a lease.
     pub fn on_tick(&mut self, now: Moment, world: &impl World) -> Vec<Command> {
         let hosts = world.hosts();
+        let shortest_ms = hosts.iter().map(|view| view.ttl_ms).min().unwrap_or(u64::MAX);
         let gap = now.saturating_sub(self.looked);
         self.looked = now;
-        self.follow(now, gap, &hosts);
+        self.follow(now, &hosts);
+        if was_away(gap, shortest_ms) {
+            self.restart(now, gap, &hosts);
+        }
+        let is_late = |since: Moment| waited_enough(shortest_ms, millis(now.saturating_sub(since)));
+        let late: BTreeSet<HostId> =
+            self.clocks.iter().filter(|(_, since)| is_late(**since)).map(|((host, _), _)| *host).collect();
         let mut due = Vec::new();
-        for view in &hosts {
+        for view in hosts.iter().filter(|view| view.unlisted || late.contains(&view.host)) {
             self.look_at(now, view, world, &mut due);
         }
         due
     }
 
-    /// Keeps clocks for what the state names, and restarts those that this leader was not there to run.
-    fn follow(&mut self, now: Moment, gap: Duration, hosts: &[HostView]) {
-        let named: BTreeSet<(HostId, Epoch)> =
+    /// Keeps clocks for what the state names.
+    fn follow(&mut self, now: Moment, hosts: &[HostView]) {
+        let mut named: Vec<(HostId, Epoch)> =
             hosts.iter().flat_map(|view| view.epochs().map(|epoch| (view.host, epoch))).collect();
-        self.clocks.retain(|key, _| named.contains(key));
-        self.in_flight.retain(|key| named.contains(key));
-        self.bounding.retain(|key, _| named.contains(key));
-        for view in hosts {
-            let away = gap > Duration::from_millis(view.ttl_ms) / GAP_PART;
-            for epoch in view.epochs() {
-                let clock = self.clocks.entry((view.host, epoch)).or_insert(now);
-                if away {
-                    *clock = now;
-                }
-            }
+        named.sort();
+        named.dedup();
+        if !self.clocks.keys().eq(&named) {
+            self.clocks =
+                named.iter().map(|key| (*key, self.clocks.get(key).copied().unwrap_or(now))).collect();
         }
-        let shortest = hosts.iter().map(|view| view.ttl_ms).min();
-        if shortest.is_some_and(|ttl_ms| gap > Duration::from_millis(ttl_ms) / GAP_PART) {
-            tracing::warn!(gap_ms = gap.as_millis(), "this leader was away, its lease clocks start again");
-            self.began = self.began.max(now);
+        self.in_flight.retain(|key| named.binary_search(key).is_ok());
+        self.bounding.retain(|key, _| named.binary_search(key).is_ok());
+    }
+
+    /// Restarts the clocks that this leader was not there to run.
+    fn restart(&mut self, now: Moment, gap: Duration, hosts: &[HostView]) {
+        tracing::warn!(gap_ms = gap.as_millis(), "this leader was away, its lease clocks start again");
+        for view in hosts.iter().filter(|view| was_away(gap, view.ttl_ms)) {
+            self.clocks.extend(view.epochs().map(|epoch| ((view.host, epoch), now)));
         }
+        self.began = self.began.max(now);
     }
 
     fn look_at(&mut self, now: Moment, view: &HostView, world: &impl World, due: &mut Vec<Command>) {
@@ -243,6 +250,10 @@ impl Leases {
             self.in_flight.remove(&(fence.host, fence.host_epoch));
         }
     }
+}
+
+fn was_away(gap: Duration, ttl_ms: u64) -> bool {
+    gap > Duration::from_millis(ttl_ms) / GAP_PART
 }
 
 /// Those whose hold has passed, as many as one entry carries; the others follow with the next look.

@@ -1,8 +1,7 @@
 //! The shell around [`Leases`]: one task on the leader owns renewals and fences (P5, P7). A renewal is granted after a
 //! quorum round that began after it arrived; one round serves all that arrived meanwhile.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex as StdMutex, PoisonError};
+use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use stratavore_model::{COVERED_MAX, Command, Epoch, HostId, LeaseNumbers, State};
@@ -44,11 +43,21 @@ pub(crate) struct Request {
     pub(crate) reply: ReplyTo,
 }
 
+/// The table of one term, and what its moments count from. Locked within a read of the state, never around one.
+struct Clocks {
+    origin: Instant,
+    leases: StdMutex<Leases>,
+}
+
+fn locked<T>(mutex: &StdMutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// What liveness knows, for whoever shows it, and the queue that its loop takes from.
 #[derive(Clone)]
 pub(crate) struct Renewals {
-    /// When each host's clock began, in this leader's term.
-    clocks: Arc<StdMutex<BTreeMap<HostId, Instant>>>,
+    /// They die with the term (P7).
+    clocks: Arc<StdMutex<Weak<Clocks>>>,
     requests: Arc<Mutex<mpsc::Receiver<Request>>>,
     sender: mpsc::Sender<Request>,
 }
@@ -65,18 +74,11 @@ impl Renewals {
         self.sender.try_send(request).ok();
     }
 
-    /// The table dies with the term (P7).
-    pub(crate) fn forget(&self) {
-        self.clocks(BTreeMap::clear);
-    }
-
-    /// How long ago the host's clock began; `None` when this node does not lead or does not know the host.
-    pub(crate) fn age(&self, host: HostId) -> Option<Duration> {
-        self.clocks(|clocks| clocks.get(&host).map(Instant::elapsed))
-    }
-
-    fn clocks<R>(&self, f: impl FnOnce(&mut BTreeMap<HostId, Instant>) -> R) -> R {
-        f(&mut self.clocks.lock().unwrap_or_else(PoisonError::into_inner))
+    /// How long ago the clock of a host epoch began; `None` when this node does not lead or does not know it.
+    pub(crate) fn age(&self, host: HostId, host_epoch: Epoch) -> Option<Duration> {
+        let clocks = locked(&self.clocks).upgrade()?;
+        let since = locked(&clocks.leases).since(host, host_epoch)?;
+        Some(clocks.origin.elapsed().saturating_sub(since))
     }
 }
 
@@ -85,34 +87,40 @@ pub(crate) struct Liveness {
     term: Term,
     renewals: Renewals,
     lease: Duration,
-    origin: Instant,
-    leases: Leases,
+    clocks: Arc<Clocks>,
+    idle_per_second: u32,
 }
 
 impl Liveness {
-    pub(crate) fn new(term: Term, renewals: Renewals) -> Self {
+    pub(crate) fn new(term: Term, renewals: Renewals, idle_per_second: u32) -> Self {
         let lease = Duration::from_millis(term.raft.read(|state| numbers(state).ttl_ms));
-        Self { term, renewals, lease, origin: Instant::now(), leases: Leases::new(Moment::ZERO) }
+        let clocks = Arc::new(Clocks { origin: Instant::now(), leases: Leases::new(Moment::ZERO).into() });
+        *locked(&renewals.clocks) = Arc::downgrade(&clocks);
+        Self { term, renewals, lease, clocks, idle_per_second }
     }
 
     fn now(&self) -> Moment {
-        self.origin.elapsed()
+        self.clocks.origin.elapsed()
+    }
+
+    fn leases(&self) -> MutexGuard<'_, Leases> {
+        locked(&self.clocks.leases)
     }
 
     /// Runs until the term ends. What waits for an answer then is dropped with it: no grant may outlive the term (P7).
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
             () = self.serve() => {}
         }
     }
 
-    async fn serve(&mut self) {
+    async fn serve(&self) {
         let requests = self.renewals.requests.clone();
         let mut requests = requests.lock().await;
         // P7: the clocks of this term begin with its own first commit, which a confirmed lead implies.
         self.quorum().await;
-        self.leases = Leases::new(self.now());
+        *self.leases() = Leases::new(self.now());
         let pause = self.lease / LOOKS_PER_LEASE;
         let mut batch = Vec::new();
         let mut looked = Instant::now();
@@ -144,17 +152,14 @@ impl Liveness {
     }
 
     /// Answers a batch after one quorum round that began when all of it had arrived (P5).
-    async fn answer(&mut self, batch: &mut Vec<Request>) {
+    async fn answer(&self, batch: &mut Vec<Request>) {
         self.quorum().await;
         let (mut returned, mut judged, mut later) = (Vec::new(), Vec::new(), Vec::new());
         for Request { host, renewal, received, reply } in batch.drain(..) {
-            let received = received.saturating_duration_since(self.origin);
-            let leases = &mut self.leases;
-            let Verdict { reachable, word, granted, due } =
-                self.term.raft.read_with_index(|state, at| judge(leases, state, at, host, renewal, received));
-            if let Some(host_epoch) = granted {
-                self.show(host, host_epoch);
-            }
+            let received = received.saturating_duration_since(self.clocks.origin);
+            let Verdict { reachable, word, due } = self.term.raft.read_with_index(|state, at| {
+                judge(&mut self.leases(), state, at, host, renewal, received, self.idle_per_second)
+            });
             returned.extend(reachable);
             later.extend(due);
             judged.push((reply, word));
@@ -170,37 +175,15 @@ impl Liveness {
         self.propose(later).await;
     }
 
-    /// For `hosts`: since when this host's lease runs.
-    fn show(&self, host: HostId, host_epoch: Epoch) {
-        let Some(since) = self.leases.since(host, host_epoch) else { return };
-        let since = self.origin + since;
-        self.renewals.clocks(|clocks| clocks.insert(host, since));
-    }
-
-    async fn look(&mut self) {
+    async fn look(&self) {
         let now = self.now();
-        let leases = &mut self.leases;
-        let due = self.term.raft.read(|state| leases.on_tick(now, state));
+        let due = self.term.raft.read(|state| self.leases().on_tick(now, state));
         self.propose(due).await;
-        self.refresh_shown();
-    }
-
-    /// Hosts that are gone are not shown; those that never renewed in this term are shown since its beginning.
-    fn refresh_shown(&self) {
-        let live = self.term.raft.read(|state| {
-            let live = state.hosts().filter_map(|host| Some((host.id, host.host_epoch?)));
-            live.collect::<Vec<_>>()
-        });
-        let since = |(host, host_epoch): (HostId, Epoch)| {
-            Some((host, self.origin + self.leases.since(host, host_epoch)?))
-        };
-        let shown: BTreeMap<HostId, Instant> = live.into_iter().filter_map(since).collect();
-        self.renewals.clocks(|clocks| *clocks = shown);
     }
 
     /// Many to an entry: one after the other, thousands of hosts that fall silent or come back would keep this loop from
     /// every renewal for longer than a lease, and so make more of them.
-    async fn propose(&mut self, mut due: Vec<Command>) {
+    async fn propose(&self, mut due: Vec<Command>) {
         due.iter().for_each(announce);
         while !due.is_empty() {
             let rest = due.split_off(first_entry(&due));
@@ -208,9 +191,9 @@ impl Liveness {
         }
     }
 
-    async fn propose_entry(&mut self, commands: Vec<Command>) {
+    async fn propose_entry(&self, commands: Vec<Command>) {
         let proposed = self.term.propose_all(commands.clone()).await;
-        commands.iter().for_each(|command| self.leases.on_proposed(command, proposed.is_ok()));
+        commands.iter().for_each(|command| self.leases().on_proposed(command, proposed.is_ok()));
         match proposed {
             Ok(replies) => {
                 let refused =

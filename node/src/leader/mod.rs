@@ -4,6 +4,7 @@
 pub(crate) mod ahead;
 mod budgets;
 mod ca;
+mod idle;
 pub(crate) mod judge;
 pub(crate) mod lease;
 pub(crate) mod liveness;
@@ -85,6 +86,7 @@ pub(crate) struct Leader {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
     pub(crate) renewals: Renewals,
+    pub(crate) idle_renewals_per_second: u32,
     pub(crate) placement: PlacementCounters,
     pub(crate) quarantine: Quarantine,
     pub(crate) history: History,
@@ -144,7 +146,8 @@ impl Leader {
         );
         tasks.spawn_infallible(TaskKind::LeaderLoop, schedules::run(term.clone(), stop.clone()));
         self.history.start(&self.raft, &tasks);
-        tasks.spawn_infallible(TaskKind::LeaderLoop, Liveness::new(term, self.renewals.clone()).run(stop));
+        let liveness = Liveness::new(term, self.renewals.clone(), self.idle_renewals_per_second);
+        tasks.spawn_infallible(TaskKind::LeaderLoop, liveness.run(stop));
         tasks
     }
 
@@ -152,7 +155,6 @@ impl Leader {
         if !tasks.stop(STOP_GRACE).await {
             tracing::warn!("a leader loop did not end in time");
         }
-        self.renewals.forget();
         self.history.shared.end_term();
     }
 }

@@ -222,11 +222,12 @@ impl Parts {
         groups.loops.spawn(TaskKind::Announce, announce.run(groups.loops.token().clone()));
     }
 
-    pub(super) fn start_leader(&self, groups: &Groups) {
+    pub(super) fn start_leader(&self, groups: &Groups, idle_renewals_per_second: u32) {
         let leader = Leader {
             node: self.node,
             raft: self.raft.clone(),
             renewals: self.renewals.clone(),
+            idle_renewals_per_second,
             placement: self.placement.clone(),
             quarantine: self.quarantine.clone(),
             history: self.history.clone(),

@@ -300,6 +300,7 @@ impl World {
         let mut found = Found::new();
         if let Word::Grant(grant) = word {
             p07_fence_or_grant::check(self, node, grant, &mut found);
+            *self.watched.tally.entry("host.paused").or_insert(0) += u64::from(grant.idle_renew_ms > 0);
         }
         self.say(found);
     }

@@ -66,6 +66,12 @@ fn some_seeds_hold() {
     }
 }
 
+#[test]
+fn p5_a_world_whose_idle_hosts_pause_holds() {
+    let outcome = holds(&Case::new(8, 3));
+    assert!(outcome.tally["host.paused"] > 0 && outcome.tally["runner.placed"] > 0, "{:?}", outcome.tally);
+}
+
 /// What becomes of hosts that come back in every way that there is.
 #[test]
 fn hosts_come_back_and_their_work_goes_on() {

@@ -76,6 +76,11 @@ fn p10_a_start_order_is_good_under_its_host_epoch_only() {
 }
 
 #[test]
+fn p10_an_order_does_not_renew_the_lease_of_an_idle_host() {
+    two_incarnations_follow_from(Mistake::LeaseFromOrder);
+}
+
+#[test]
 fn p11_a_process_ends_at_its_deadline_whoever_is_stopped() {
     two_incarnations_follow_from(Mistake::NoTimer);
 }

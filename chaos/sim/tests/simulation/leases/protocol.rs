@@ -35,6 +35,8 @@ pub(crate) enum Mistake {
     NewBootIsDeath,
     /// P3, P10: a start order is good under any host epoch.
     LateOrder,
+    /// P10: an idle host, whose grant is old, counts the first deadline from the order.
+    LeaseFromOrder,
     /// P11: nothing ends a process whose agent has stopped.
     NoTimer,
     /// The assumption behind all of it: a host's clock is not slower than this by more than 1 %.
@@ -187,9 +189,10 @@ impl Protocol {
     /// P10: armed with the newest grant of the host epoch that the order names, if that leaves any time.
     fn start(&self, world: &mut World, host: usize) -> Option<()> {
         let now_ns = self.clock_ns(world.now);
-        let host = &mut world.hosts[host];
+        let (now, host) = (world.now, &mut world.hosts[host]);
         let named = host.order.take()? == host.epoch || self.is(Mistake::LateOrder);
-        let deadline_ns = self.deadline_ns(host.granted?);
+        let from = host.granted.map(|sent| if self.is(Mistake::LeaseFromOrder) { now } else { sent });
+        let deadline_ns = self.deadline_ns(from?);
         (named && host.deadline_ns.is_none() && deadline_ns > now_ns)
             .then(|| host.deadline_ns = Some(deadline_ns))
     }
@@ -313,6 +316,10 @@ impl Model for Protocol {
             Property::<Self>::sometimes("what ran before a boot lives on", |_, world| {
                 let old = |host: usize| world.applied.hosts[host].rebooted == Some(world.hosts[host].epoch);
                 (0..HOSTS).any(|host| old(host) && world.hosts[host].deadline_ns.is_some())
+            }),
+            // Hosts renew whenever they like here, so the pauses of idle ones are among the orders of events.
+            Property::<Self>::sometimes("an order meets a grant that is half a lease old", |_, world| {
+                world.hosts.iter().any(|host| host.order.is_some() && host.granted == Some(world.now - 1))
             }),
             Property::<Self>::sometimes("a deposed leader believes to lead", |_, world| {
                 (0..NODES).any(|node| world.nodes[node].leases.is_some() && !has_quorum(world, node))
