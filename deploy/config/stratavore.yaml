@@ -77,6 +77,14 @@ sessions:
   archive_access_key: ""
   archive_secret_key: ""
 
+# stratavored: quotas of all projects together, the same on every node. A leader takes them over when the section has changed;
+# `none` removes one. For example {max_runners: 200, max_memory: 512G, max_cpu: 128, max_tokens_per_day: 50M}: docs/quotas.md.
+quotas:
+  max_runners: null
+  max_memory: null
+  max_cpu: null
+  max_tokens_per_day: null
+
 # stratavored: /metrics, /healthz and /readyz over plain HTTP, so on loopback unless you say otherwise.
 metrics:
   prometheus:

@@ -263,6 +263,8 @@ mod tests {
             command: vec!["sh".into(), "a,b".into(), "\"\n\u{e9}\\".into(), String::new()],
             max_runners: 1,
             agent: String::new(),
+            max_memory_bytes: 0,
+            time_zone: String::new(),
         };
         let told = AuditRecord::of(&Command::CreateProject(create), DONE, true).arguments;
         let command = r#"command=sh,"a,b","\"\x0aé\\","""#;
@@ -273,6 +275,8 @@ mod tests {
             command: vec![],
             max_runners: 1,
             agent: String::new(),
+            max_memory_bytes: 0,
+            time_zone: String::new(),
         };
         for marks_cut in [false, true] {
             let told = AuditRecord::of(&Command::CreateProject(long.clone()), DONE, marks_cut).arguments;

@@ -120,6 +120,12 @@ pub struct ClusterRecord {
     /// Countable resources that belong to no host.
     #[serde(skip_serializing_if = "Amounts::is_empty")]
     pub resources: Amounts,
+    /// Of all placed runners together.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub quotas: crate::Quotas,
+    /// The section `quotas` of the configuration that a leader has last taken over. Until it changes, `quotas set` prevails.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub configured_quotas: String,
 }
 
 impl Maintenance {

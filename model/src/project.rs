@@ -36,4 +36,15 @@ pub struct ProjectRecord {
     /// When a runner of it was last placed, to the minute. 0 before cluster version 6.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub served_at: Millis,
+    /// Quotas of its placed runners together; 0 = none.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub max_cpu_milli: u64,
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub max_memory_bytes: u64,
+    /// The default of its budgets and schedules; empty = it has none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub time_zone: String,
+    /// As it was at the last launch in its directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<Box<crate::ProjectFile>>,
 }

@@ -175,6 +175,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::ResetBudget(reset) => of_budget(&reset.scope),
         Command::DeclareRunnerDead(dead) => of_runner(Operator, &dead.runner),
         Command::SetQuota(_) | Command::UpdateProject(_) => roles.require(Operator, command.project()),
+        Command::SetResourceQuotas(_) => roles.require(Operator, command.project()),
         Command::AdoptRunner(_)
         | Command::CordonHost(_)
         | Command::DrainHost(_)

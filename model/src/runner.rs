@@ -234,6 +234,11 @@ pub struct RunnerSpec {
     pub god: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Arc<Constraints>>,
+    /// Of each new session over its whole life; 0 = none.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub token_limit: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<Box<crate::ProjectFile>>,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.
@@ -384,6 +389,8 @@ pub struct Marks {
     /// It was asked to stop for that.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub overdue: bool,
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub share: crate::quota::Share,
 }
 
 impl Marks {

@@ -2,10 +2,10 @@
 
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use stratavore_model::{Millis, Rejected};
 
 use crate::convert::id;
+use crate::time_zone;
 
 const PATTERN_BYTES_MAX: usize = 256;
 
@@ -24,14 +24,7 @@ pub(crate) fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Mill
     // As Vixie cron at a change of the clocks.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
     let cron = parser.parse(pattern).map_err(|error| wrong(error.to_string()))?;
-    let zone = if matches!(zone, "" | "UTC") { Ok(TimeZone::UTC) } else { TimeZone::get(zone) };
-    let zone = zone.map_err(|_| {
-        Rejected::bad_argument(
-            "time_zone",
-            "the node does not know that time-zone",
-            "name one like Europe/Berlin; the nodes need the package tzdata",
-        )
-    })?;
+    let zone = time_zone::find(zone)?;
     let now = Timestamp::from_second(id::millis(now) / 1000).ok().map(|now| now.to_zoned_datetime(zone));
     let next = now.and_then(|now| cron.find_next_occurrence(&now, false).ok());
     Ok(next.and_then(|next| u64::try_from(next.timestamp().as_millisecond()).ok()).map(Millis))

@@ -32,10 +32,12 @@ mod listen;
 mod pace;
 mod peer;
 pub mod program;
+mod project_file;
 mod propose;
 pub mod server;
 mod sessions;
 mod spending;
+mod time_zone;
 
 pub use address::Advertise;
 pub use program::main;

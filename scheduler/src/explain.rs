@@ -4,7 +4,7 @@ use stratavore_model::constraints::{EACH_HOST, shortages};
 use stratavore_model::restart::{RESTART_BACKOFF, RESTART_LIMIT, RESTARTS_MAX};
 use stratavore_model::{
     HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
-    fits_nowhere, misfit, misfits,
+    fits_nowhere, misfit, misfits, quota,
 };
 
 use crate::advice::advice;
@@ -287,15 +287,13 @@ fn pending(
     // One that no host would take has lent its quota place, and a free one would not help it.
     let nowhere =
         !hosts.is_empty() && fits_nowhere(view.hosts.iter().map(|(host, _)| *host), &Need::of(runner));
-    if !runner.admitted && !nowhere {
-        let max = view.state.project(project).map_or(0, |project| project.max_runners);
-        let admitted = view.state.admitted(project);
-        return format!(
-            "quota_reached: project {project} has {admitted} of {max} runners \
-             (raise it with `stratavore quotas set {project} max-runners N`)"
-        );
+    if !runner.admitted && !nowhere && !quota::never_fits(view.state, runner) {
+        return format!("quota_reached: {}", quota::no_place(view.state, project));
     }
     if let Some(why) = backs_off(runner, now) {
+        return why;
+    }
+    if let Some(why) = crate::quota::why(view, runner, now).filter(|_| !nowhere) {
         return why;
     }
     if view.state.may_live_unlisted(runner) {

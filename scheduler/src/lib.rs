@@ -18,6 +18,7 @@ mod plan;
 mod planner;
 mod preview;
 mod queue;
+mod quota;
 mod score;
 mod view;
 

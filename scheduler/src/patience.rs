@@ -56,6 +56,7 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
             && now.since(runner.created_at) >= steps * PRIORITY_STEP_MS
             && runner.batch().is_none()
             && planner.view.may_start(runner, now)
+            && planner.quotas.can_spare(runner)
             && shapes.insert(need.fingerprint());
         let given = if waits { give(planner, runner, &need) } else { None };
         let mut placed = false;

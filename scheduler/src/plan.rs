@@ -60,7 +60,7 @@ impl Plan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unplaced {
     pub runner: RunnerId,
-    /// Shared by all with the same needs. Empty: there is no host, it waits for hosts to report (P30), or for its next
+    /// Shared by all with the same needs. Empty: there is no host, it waits for a quota, for hosts to report (P30), or for its next
     /// start by its restart policy.
     pub reasons: Arc<[Reason]>,
 }
@@ -98,6 +98,11 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
         {
             plan.more = true;
             break;
+        }
+        if !placed.contains(&runner.id) && !planner.quotas.admits(view, runner, batch.len().max(1), now) {
+            queue.done(&next, false);
+            plan.unplaced.push(Unplaced { runner: runner.id, reasons: Arc::from([]) });
+            continue;
         }
         for (member, host) in batch::place(&mut planner, &batch, now) {
             free_slots = free_slots.saturating_sub(runner.spec.slots.into());
@@ -146,7 +151,7 @@ fn lend(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis) {
     for runner in plan.unplaced.iter().filter_map(|unplaced| state.runner(unplaced.runner)) {
         if runner.spec.god.is_empty()
             && state.waiting(&runner.project).next().is_some()
-            && planner.fits_nowhere(&Need::of(runner))
+            && (stratavore_model::quota::never_fits(state, runner) || planner.fits_nowhere(&Need::of(runner)))
         {
             *lenders.entry(&runner.project).or_default() += 1;
         }

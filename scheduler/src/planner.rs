@@ -8,6 +8,7 @@ use stratavore_model::{HostId, Millis, Misfit, Need, RunnerRecord, fits_nowhere,
 
 use crate::candidates::{Candidates, Domains, Hosts, Standing};
 use crate::filter::{Reason, reasons};
+use crate::quota::Ledger;
 use crate::score::Policy;
 use crate::view::View;
 
@@ -27,6 +28,7 @@ pub(crate) struct Planner<'v, 'a> {
     pub(crate) hosts: Hosts<'v, 'a>,
     /// The same of the shared resources.
     pub(crate) shared: Amounts,
+    pub(crate) quotas: Ledger<'a>,
     /// How many hosts were looked at, as a measure of the time taken.
     pub(crate) effort: usize,
     /// Runners with equal needs share their candidates in `open`, or why there are none.
@@ -58,6 +60,7 @@ impl<'v, 'a> Planner<'v, 'a> {
                 failures.get(&host.id).is_none_or(|runners| *runners < FAILING_SINCE)
             }),
             shared: view.state.shared_in_use().clone(),
+            quotas: Ledger::of(view.state),
             effort: 0,
             needs: BTreeMap::new(),
             open: Vec::new(),
@@ -68,8 +71,11 @@ impl<'v, 'a> Planner<'v, 'a> {
         }
     }
 
-    /// Places a runner on the host that is the first of its [`Self::choices`] to fit.
+    /// Places a runner on the host that is the first of its [`Self::choices`] to fit, if the quotas allow it.
     pub(crate) fn place_again(&mut self, runner: &'a RunnerRecord) -> Result<HostId, Arc<[Reason]>> {
+        if !self.quotas.allows(runner) {
+            return Err(Arc::from([]));
+        }
         let (need, failed) = (Need::of(runner), failed_on(runner));
         self.check_shared(&need)?;
         let at = match self.tree(runner, &failed).filter(|at| self.hosts.passes(*at, &need, |_| true)) {
@@ -85,6 +91,7 @@ impl<'v, 'a> Planner<'v, 'a> {
                 best => best,
             },
         };
+        self.quotas.take(runner);
         Ok(self.take(at, &need))
     }
 

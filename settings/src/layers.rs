@@ -11,7 +11,7 @@ use crate::error::ConfigError;
 use crate::loaded::{Loaded, Origin, is_hidden, is_secret};
 use crate::sources::{Environment, Flag, Sources};
 use crate::yaml::{Leaf, Place};
-use crate::{file, interpolate, sections, tilde, tree, yaml};
+use crate::{file, interpolate, quotas, sections, tilde, tree, yaml};
 
 /// Keys that end so name a file or a directory.
 const PATHS: [&str; 3] = ["_file", "_dir", "_socket"];
@@ -70,6 +70,8 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         let wrong =
             |((line, column), message)| ConfigError::File { path: path.to_owned(), line, column, message };
         let mut leaves = yaml::leaves(&text).map_err(wrong)?;
+        let old_quotas = leaves.iter_mut().filter(|_| self.own.contains("quotas")).filter_map(quotas::rename);
+        self.loaded.warnings.extend(old_quotas.map(|text| format!("{}: {text}", path.display())));
         // Today's name of a key wins over its old one.
         leaves.sort_by_key(|leaf| sections::renamed(&leaf.path).is_none());
         for mut leaf in leaves {

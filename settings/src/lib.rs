@@ -5,6 +5,7 @@
 //! This crate knows no other crate of the project: what may be configured is the type that the caller asks for.
 
 pub mod agent;
+pub mod amount;
 pub mod context;
 pub mod dirs;
 mod error;
@@ -15,6 +16,8 @@ mod layers;
 mod loaded;
 pub mod log;
 pub mod owner;
+pub mod project;
+pub mod quotas;
 mod sections;
 mod sources;
 mod stderr;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 /// Top-level sections of all programs. A name that is neither here nor in the caller's type is a mistake.
-pub const SECTIONS: [&str; 11] = [
+pub const SECTIONS: [&str; 12] = [
     "agent",
     "cli",
     "daemon",
@@ -13,6 +13,7 @@ pub const SECTIONS: [&str; 11] = [
     "log",
     "messaging",
     "metrics",
+    "quotas",
     "raft",
     "sessions",
 ];

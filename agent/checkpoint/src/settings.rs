@@ -20,13 +20,16 @@ pub struct Settings {
 
 #[derive(Deserialize)]
 struct Document {
+    #[serde(alias = "Workspace", alias = "WORKSPACE")]
     workspace: Option<Section>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Section {
+    #[serde(alias = "Carry", alias = "CARRY")]
     carry: Option<Vec<String>>,
+    #[serde(alias = "Setup", alias = "SETUP")]
     setup: Option<String>,
 }
 

@@ -27,6 +27,8 @@ impl World {
             command: vec!["run".into()],
             max_runners: RUNNERS,
             agent: String::new(),
+            max_memory_bytes: 0,
+            time_zone: String::new(),
         };
         self.insist(Command::CreateProject(create));
         self.at(self.now + 3 * SECOND, What::Crowd(machine));

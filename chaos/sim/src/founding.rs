@@ -92,6 +92,8 @@ impl World {
                 command: vec!["run".into()],
                 max_runners,
                 agent: String::new(),
+                max_memory_bytes: 0,
+                time_zone: String::new(),
             };
             self.establish(admin(), Command::CreateProject(create));
         }

@@ -27,7 +27,12 @@ impl LocalFarm {
                 number += 1;
                 let request_id = uuid::Uuid::now_v7().to_string();
                 let max_runners = 10_000 + number % 2;
-                let request = SetQuotaRequest { request_id, project: "demo".to_owned(), max_runners };
+                let request = SetQuotaRequest {
+                    request_id,
+                    project: "demo".to_owned(),
+                    max_runners,
+                    ..Default::default()
+                };
                 let mut client = client.clone();
                 runtime.spawn(async move { client.set_quota(request).await })
             });

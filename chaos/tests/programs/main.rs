@@ -32,6 +32,7 @@ mod placement;
 mod planned_stop;
 mod power_cut;
 mod queue;
+mod quotas;
 mod releases;
 mod request_id;
 mod restart_policy;

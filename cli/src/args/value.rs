@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use stratavore_adapter::Kind;
+pub(crate) use stratavore_settings::amount::{bytes, cpu_milli};
 
 use jiff::Timestamp;
 
@@ -14,43 +15,6 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         return Ok(Duration::from_secs(seconds));
     }
     humantime::parse_duration(text).map_err(|error| format!("{error}; write it like 30s, 5m or 1h30m"))
-}
-
-/// Bytes: `512M`, `2G`, `1.5GiB`; K, M, G, T are powers of 1024.
-pub(crate) fn bytes(text: &str) -> Result<u64, String> {
-    const HELP: &str = "write it like 512M, 2G or 1.5GiB";
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| HELP.to_owned())?;
-    let power = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "ki" | "kib" => 1,
-        "m" | "mb" | "mi" | "mib" => 2,
-        "g" | "gb" | "gi" | "gib" => 3,
-        "t" | "tb" | "ti" | "tib" => 4,
-        _ => return Err(HELP.to_owned()),
-    };
-    let bytes = number * 1024f64.powi(power);
-    // Beyond 2^53 a float no longer names every byte, and no machine has that much.
-    if !(1.0..=9_007_199_254_740_992.0).contains(&bytes) {
-        return Err(HELP.to_owned());
-    }
-    Ok(bytes as u64)
-}
-
-/// CPU in thousandths of a core: `2`, `0.5`, `500m`.
-pub(crate) fn cpu_milli(text: &str) -> Result<u32, String> {
-    const HELP: &str = "write it like 2, 0.5 or 500m (thousandths of a core)";
-    let milli = match text.strip_suffix('m') {
-        Some(milli) => milli.parse::<f64>(),
-        None => text.parse::<f64>().map(|cores| cores * 1000.0),
-    }
-    .map_err(|_| HELP.to_owned())?;
-    if !(1.0..=f64::from(u32::MAX)).contains(&milli) {
-        return Err(HELP.to_owned());
-    }
-    Ok(milli.round() as u32)
 }
 
 /// `key=value`; the value may hold further equal signs.

@@ -10,7 +10,7 @@ use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{client, view};
 
-const PERIODS: [&str; 4] = ["hourly", "daily", "weekly", "monthly"];
+const PERIODS: [&str; 5] = ["hourly", "daily", "weekly", "monthly", "total"];
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct BudgetArgs {
@@ -40,7 +40,7 @@ enum Action {
 
 #[derive(Debug, Clone, Args)]
 struct SetArgs {
-    /// How often it begins anew.
+    /// How often it begins anew; a session's total never does.
     #[arg(value_parser = PERIODS)]
     period: String,
     /// Tokens, like 500000 or 2.5M; with --usd dollars, like 12.50.
@@ -52,7 +52,7 @@ struct SetArgs {
     /// A request that it does not cover waits (park, the default), fails (stop) or goes out (warn).
     #[arg(long, value_parser = ["park", "stop", "warn"])]
     action: Option<String>,
-    /// Where its periods begin, like Europe/Berlin; by default as for the scope's other budgets, else UTC.
+    /// Where its periods begin, like Europe/Berlin; by default the project's, else as for the scope's other budgets, else UTC.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
 }
@@ -144,15 +144,8 @@ fn unit(usd: bool) -> String {
     if usd { "micro_usd" } else { "tokens" }.into()
 }
 
-/// By moving the decimal point, so nothing is rounded.
 fn amount(text: &str, usd: bool) -> Option<u64> {
-    let suffixes = [(['k', 'K'], 3), (['m', 'M'], 6), (['g', 'G'], 9)];
-    let scaled = suffixes.into_iter().find_map(|(suffix, places)| Some((text.strip_suffix(suffix)?, places)));
-    let (number, places) = scaled.unwrap_or((text, 0));
-    let places = places + if usd { 6 } else { 0 };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let is_whole = number.ends_with(|last: char| last.is_ascii_digit()) && fraction.len() <= places;
-    format!("{whole}{fraction:0<places$}").parse().ok().filter(|_| is_whole)
+    stratavore_settings::amount::scaled(text, if usd { 6 } else { 0 })
 }
 
 #[cfg(test)]

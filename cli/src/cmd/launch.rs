@@ -9,7 +9,7 @@ use clap::{ArgAction, Args, ValueEnum};
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
-use super::{OK, attach, constraints, dry_run, explain, launch_file, new, outfit, schedules};
+use super::{OK, attach, constraints, dry_run, explain, launch_file, new, outfit, schedules, tuning};
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
@@ -45,12 +45,14 @@ pub(crate) enum Restart {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LaunchArgs {
-    /// The project (stratavore projects); with --from by default the directory's name.
+    /// The project (stratavore projects); with --from by default as in .stratavore.yaml, else the directory's name.
     #[arg(value_name = "PROJECT", required_unless_present_any = ["from", "file"], add = complete::projects())]
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) project: String,
     #[command(flatten)]
     pub(crate) session: outfit::SessionArgs,
+    #[command(flatten)]
+    pub(crate) tuning: tuning::TuningArgs,
     /// How many runners to start.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=COUNT_MAX))]
     pub(crate) count: u32,
@@ -127,10 +129,12 @@ pub(crate) struct LaunchArgs {
 }
 
 impl LaunchArgs {
-    /// With `--from` the directory gives the project its name.
+    /// With `--from` the tree's file, else the directory, gives the project its name.
     pub(super) fn name_project(&mut self) -> Result<()> {
         if let Some(from) = self.session.from.as_deref().filter(|_| self.project.is_empty()) {
-            self.project = new::name_of(&crate::session::tree::source(from)?)?;
+            let tree = crate::session::tree::source(from)?;
+            let name = tuning::read(&tree)?.name.replace('/', "-");
+            self.project = new::name_of(if name.is_empty() { &tree } else { name.as_ref() })?;
         }
         Ok(())
     }
@@ -183,11 +187,21 @@ pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunner
     let window = raw::window_size().filter(|_| attaches(app, args) && args.has_terminal());
     let mut spec = spec(args, window.unwrap_or_default())?;
     spec.god = god(app)?;
+    if let Some(from) = &args.session.from {
+        spec.file = match tuning::read(&crate::session::tree::source(from)?) {
+            Err(_) if !spec.god.is_empty() => None,
+            file => Some(tuning::to_proto(file?)),
+        };
+    }
     // A request that is repeated from another terminal must stay the same request.
     if window.is_some() && args.request_id.is_none() {
         spec.env.splice(..0, kind::variables(crate::session::variable));
     }
     let kind = Box::pin(outfit::complete(app, args, &mut spec)).await?;
+    // That there is no such project is for the launch to say.
+    if args.tuning.needs_agent() && crate::read::project_for_launch(app, &args.project).await?.is_some() {
+        args.tuning.apply(kind, &mut spec)?;
+    }
     if kind != stratavore_adapter::Kind::Command && args.on_disconnect.is_none() {
         spec.set_on_disconnect(v1::OnDisconnect::Stop);
     }
@@ -224,7 +238,7 @@ pub(crate) async fn send(
     let call = async |channel, request_id| {
         client::runners(channel).launch_runners(LaunchRunnersRequest { request_id, ..request.clone() }).await
     };
-    Box::pin(app.client()?.mutate(doing, id, call)).await
+    Box::pin(app.client()?.mutate(doing, id, call)).await.inspect(|answer| tuning::tell(&answer.notes))
 }
 
 /// Prints what was launched, or attaches to it.
@@ -253,6 +267,7 @@ pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: b
 }
 
 pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSpec> {
+    args.tuning.check()?;
     let restart = match args.restart {
         Restart::Never => v1::RestartPolicy::Never,
         Restart::OnFailure => v1::RestartPolicy::OnFailure,
@@ -294,6 +309,8 @@ pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSp
         priority: args.priority,
         together: args.together,
         god: String::new(),
+        token_limit: 0,
+        file: None,
         max_runtime_ms: args
             .max_runtime
             .map_or(0, |most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),

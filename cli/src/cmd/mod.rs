@@ -37,6 +37,7 @@ mod pull;
 mod quotas;
 mod relocate;
 mod renew;
+mod resources;
 mod restart;
 mod resume;
 mod rewind;
@@ -52,6 +53,7 @@ mod snapshot;
 mod status;
 mod token;
 mod tokens;
+mod tuning;
 #[cfg(target_os = "linux")]
 mod up;
 mod users;
@@ -87,6 +89,9 @@ pub(crate) enum Command {
     Projects(projects::ProjectsArgs),
     /// Show or change quotas.
     Quotas(quotas::QuotasArgs),
+    /// What the projects have reserved of the hosts' slots, CPU and memory.
+    #[command(after_help = "Example:\n  stratavore resources -o json")]
+    Resources,
     /// Start runners of a project.
     Launch(Box<launch::LaunchArgs>),
     /// Launches that happen later (launch --at, --cron).
@@ -251,7 +256,8 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Watch(args) => Box::pin(watch::run(app, args)).await,
         Command::New(args) => new::run(app, args).await,
         Command::Projects(args) => Box::pin(projects::run(app, args)).await,
-        Command::Quotas(args) => quotas::run(app, args).await,
+        Command::Quotas(args) => Box::pin(quotas::run(app, args)).await,
+        Command::Resources => Box::pin(resources::run(app)).await,
         Command::Hosts(args) => hosts::run(app, args).await,
         Command::Cluster(args) => cluster::run(app, args).await,
         Command::Token(args) => token::run(app, args).await,

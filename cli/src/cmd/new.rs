@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{CreateProjectRequest, Project};
+use stratavore_settings::quotas::Quota;
 use uuid::Uuid;
 
 use super::OK;
@@ -30,6 +31,12 @@ pub(crate) struct NewArgs {
     /// How many runners may live at once (default 5).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_runners: Option<u32>,
+    /// Quota of memory for its runners together: MB, or like 16G.
+    #[arg(long, value_name = "MB", value_parser = |text: &str| Quota::Memory.amount(text))]
+    pub(crate) memory_limit: Option<u64>,
+    /// Of its budgets and schedules, like Europe/Berlin.
+    #[arg(long, value_name = "ZONE")]
+    pub(crate) time_zone: Option<String>,
     /// The adapter of its sessions, and without COMMAND that agent's program.
     #[arg(long, value_parser = value::agent())]
     pub(crate) agent: Option<Kind>,
@@ -78,6 +85,8 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
                 name: args.name.clone(),
                 path: path.clone(),
                 max_runners: args.max_runners.unwrap_or_default(),
+                max_memory_bytes: args.memory_limit.unwrap_or_default(),
+                time_zone: args.time_zone.clone().unwrap_or_default(),
                 command: args
                     .agent
                     .filter(|_| args.command.is_empty())

@@ -33,7 +33,7 @@ pub(crate) struct ProjectsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum ProjectsCommand {
-    /// Change the directory or the command of later launches, or the weight.
+    /// Change the directory or the command of later launches, the weight or the time zone.
     Set(SetArgs),
     /// Remove a project, with its ended runners and its secrets. Its directory and its history stay.
     Remove {
@@ -58,6 +58,9 @@ struct SetArgs {
     /// Its part of a full farm, against that of other projects: 1 (the default) to 1000.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
+    /// Of its budgets and later schedules, like Europe/Berlin.
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
     /// The adapter, and without COMMAND that agent's program; `command` alone is the host's $SHELL.
     #[arg(long, value_parser = value::agent())]
     agent: Option<Kind>,
@@ -107,6 +110,7 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
     let request = UpdateProjectRequest {
         request_id: String::new(),
         weight: args.weight,
+        time_zone: args.time_zone.clone(),
         project: project.into(),
         path: args.path.as_deref().map(|path| new::host_path(Some(path))).transpose()?,
         sets_command: args.agent.is_some() || !args.command.is_empty(),
@@ -116,16 +120,24 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
             .map_or_else(|| args.command.clone(), Kind::default_command),
         agent: args.agent.map(|kind| kind.name().into()).unwrap_or_default(),
     };
-    if request.path.is_none() && request.weight.is_none() && !request.sets_command {
+    if request.path.is_none()
+        && request.weight.is_none()
+        && request.time_zone.is_none()
+        && !request.sets_command
+    {
         return Err(Failure::usage("nothing is to be changed")
-            .cause("neither --path, --weight, --agent nor a command is given")
+            .cause("neither --path, --weight, --time-zone, --agent nor a command is given")
             .next("stratavore projects set --help"));
     }
     let call = async |channel, request_id| {
         client::projects(channel).update_project(UpdateProjectRequest { request_id, ..request.clone() }).await
     };
     let answer = app.client()?.mutate(&format!("change project {project}"), args.request_id, call).await?;
-    view::project::print(app.output(), answer.project.as_slice(), args.weight.is_some())?;
+    view::project::print(
+        app.output(),
+        answer.project.as_slice(),
+        args.weight.is_some() || args.time_zone.is_some(),
+    )?;
     OK
 }
 

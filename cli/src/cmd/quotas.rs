@@ -2,17 +2,21 @@
 
 use std::process::ExitCode;
 
-use clap::{Args, Subcommand, ValueEnum};
-use stratavore_proto::v1::SetQuotaRequest;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use stratavore_proto::v1::{ListProjectsRequest, ResetBudgetRequest, SetBudgetRequest, SetQuotaRequest};
+use stratavore_settings::quotas::Quota;
 use uuid::Uuid;
 
 use super::OK;
 use crate::app::App;
 use crate::client;
 use crate::complete;
-use crate::errors::Result;
-use crate::read;
+use crate::errors::{Failure, Result};
 use crate::view;
+
+/// Stands where the project does: `global` may be a project's name.
+const GLOBAL: &str = "--global";
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct QuotasArgs {
@@ -22,27 +26,42 @@ pub(crate) struct QuotasArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum QuotasCommand {
-    /// Show every project's quota.
+    /// Show the global quotas and every project's, and what is used of them.
+    #[command(alias = "show")]
     List,
-    /// Change a quota.
-    Set {
-        #[arg(add = complete::projects())]
-        project: String,
-        /// How many of its runners may live at once.
-        #[arg(value_enum, ignore_case = true)]
-        quota: Quota,
-        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-        value: u32,
-        /// Idempotency key.
-        #[arg(long, value_name = "UUID")]
-        request_id: Option<Uuid>,
-    },
+    /// Change a quota. Lowering one ends no runner.
+    #[command(after_help = "Examples:\n  stratavore quotas set web max-runners 10\n  \
+        stratavore quotas set web max-memory 16G\n  stratavore quotas set --global max-tokens-per-day 50M")]
+    Set(SetArgs),
 }
 
-/// What can be limited.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Quota {
-    MaxRunners,
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SetArgs {
+    /// A project, or --global for all of them together.
+    #[arg(allow_hyphen_values = true, add = complete::projects())]
+    project: String,
+    /// What is limited.
+    #[arg(ignore_case = true, value_parser = quota())]
+    quota: Quota,
+    /// Runners; cores (4, 0.5); memory (16G; a bare number is MiB); tokens (2.5M); or none.
+    #[arg(allow_negative_numbers = true)]
+    value: String,
+    /// Idempotency key.
+    #[arg(long, value_name = "UUID")]
+    request_id: Option<Uuid>,
+}
+
+/// With or without `max-`.
+fn quota() -> impl TypedValueParser<Value = Quota> {
+    let short = |quota: Quota| quota.name().trim_start_matches("max-");
+    PossibleValuesParser::new(Quota::ALL.map(|it| PossibleValue::new(it.name()).alias(short(it)))).map(
+        move |typed| {
+            Quota::ALL
+                .into_iter()
+                .find(|it| typed.to_lowercase().ends_with(short(*it)))
+                .unwrap_or(Quota::Runners)
+        },
+    )
 }
 
 /// Shows the quotas, or changes one.
@@ -50,23 +69,85 @@ pub(crate) enum Quota {
 /// # Errors
 /// The cluster's refusal.
 pub(crate) async fn run(app: &App, args: QuotasArgs) -> Result<ExitCode> {
-    let (project, value, request_id) = match args.command {
-        None | Some(QuotasCommand::List) => {
-            view::project::print_quotas(app.output(), &read::projects(app, "", false).await?)?;
-            return OK;
-        }
-        Some(QuotasCommand::Set { project, quota: Quota::MaxRunners, value, request_id }) => {
-            (project, value, request_id)
+    let only = match args.command {
+        None | Some(QuotasCommand::List) => None,
+        Some(QuotasCommand::Set(args)) => {
+            Box::pin(set(app, &args)).await?;
+            Some(args.project)
         }
     };
-    let doing = format!("set the quota of {project}");
-    let answer = app
-        .client()?
-        .mutate(&doing, request_id, async |channel, request_id| {
-            let request = SetQuotaRequest { request_id, project: project.clone(), max_runners: value };
-            client::projects(channel).set_quota(request).await
-        })
-        .await?;
-    view::project::print_quotas(app.output(), &answer.project.into_iter().collect::<Vec<_>>())?;
+    let name = only.clone().filter(|name| name != GLOBAL).unwrap_or_default();
+    let call = async |channel| {
+        client::projects(channel).list_projects(ListProjectsRequest { read: None, name: name.clone() }).await
+    };
+    let mut answer = app.client()?.read("list the quotas", call).await?;
+    if only.as_deref() == Some(GLOBAL) {
+        answer.projects.clear();
+    }
+    view::quota::print(app.output(), &answer)?;
     OK
+}
+
+async fn set(app: &App, args: &SetArgs) -> Result<()> {
+    let SetArgs { quota, value, request_id, .. } = args;
+    let project = Some(args.project.as_str()).filter(|name| *name != GLOBAL);
+    let wrong = |why: String| {
+        Failure::usage(format!("{} cannot be {value:?}", quota.name()))
+            .cause(why)
+            .next("stratavore quotas set --help")
+    };
+    let is_admission = *quota == Quota::Runners && project.is_some();
+    let amount = match quota.amount(value) {
+        Ok(0) | Err(_) if is_admission => Err("a project has a quota of 1 runner at least".into()),
+        amount => amount,
+    };
+    let amount = amount.map_err(wrong)?;
+    let doing =
+        project.map_or_else(|| "set the global quota".into(), |name| format!("set the quota of {name}"));
+    if *quota == Quota::TokensPerDay {
+        let scope = project.map_or_else(|| "global".into(), |name| format!("project:{name}"));
+        return Box::pin(set_tokens(app, &doing, *request_id, scope, amount)).await;
+    }
+    let mut request = SetQuotaRequest { project: project.unwrap_or_default().into(), ..Default::default() };
+    if is_admission {
+        request.max_runners = amount.try_into().unwrap_or(u32::MAX);
+    } else {
+        (request.quota, request.amount) = (quota.name().into(), amount);
+    }
+    let call = async |channel, request_id| {
+        client::projects(channel).set_quota(SetQuotaRequest { request_id, ..request.clone() }).await
+    };
+    app.client()?.mutate(&doing, *request_id, call).await.map(drop)
+}
+
+/// The daily budget of tokens; 0 removes it.
+async fn set_tokens(app: &App, doing: &str, id: Option<Uuid>, scope: String, amount: u64) -> Result<()> {
+    let call = async |channel, request_id| {
+        let (scope, period, unit) = (scope.clone(), "daily".into(), "tokens".into());
+        let mut budgets = client::budgets(channel);
+        if amount == 0 {
+            budgets.reset_budget(ResetBudgetRequest { request_id, scope, period, unit, remove: true }).await
+        } else {
+            budgets
+                .set_budget(SetBudgetRequest {
+                    request_id,
+                    scope,
+                    period,
+                    unit,
+                    amount,
+                    ..Default::default()
+                })
+                .await
+        }
+    };
+    let budgets = match app.client()?.mutate(doing, id, call).await {
+        Err(failure) if failure.reason() == "budget_not_found" => return Ok(()),
+        answer => answer?.budgets,
+    };
+    if budgets.iter().any(|it| it.period == "daily" && it.unit == "tokens" && it.action == "warn") {
+        view::tell(&format!(
+            "this budget only warns; to make it hold: stratavore budget set --scope {scope} daily {amount} --action park"
+        ));
+    }
+    Ok(())
 }

@@ -24,7 +24,7 @@ pub(crate) struct WhenArgs {
     /// Launch again and again: '0 3 * * mon-fri', @daily.
     #[arg(long, value_name = "PATTERN", group = "later", conflicts_with = "from")]
     cron: Option<String>,
-    /// Of --at and --cron, like Europe/Berlin; by default this machine's.
+    /// Of --at and --cron, like Europe/Berlin; by default the project's, else this machine's.
     #[arg(long, value_name = "ZONE", requires = "later")]
     time_zone: Option<String>,
 }
@@ -87,7 +87,9 @@ pub(super) async fn create(
             .cause(why)
             .next("give one like --time-zone Europe/Berlin")
     };
-    let zone = match &when.time_zone {
+    let project = crate::read::project_for_launch(app, &launch.project).await?;
+    let of_project = project.map(|project| project.time_zone).filter(|zone| !zone.is_empty());
+    let zone = match when.time_zone.as_ref().or(of_project.as_ref()) {
         Some(name) => {
             TimeZone::get(name).map_err(|_| unknown(&format!("this machine has no zone {name:?}")))?
         }
@@ -114,6 +116,7 @@ pub(super) async fn create(
     };
     let answer =
         Box::pin(app.client()?.mutate(&format!("schedule a launch in {}", launch.project), id, call)).await?;
+    super::tuning::tell(&answer.notes);
     view::schedule::print(app.output(), answer.schedule.as_slice())?;
     OK
 }

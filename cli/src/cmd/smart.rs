@@ -48,7 +48,8 @@ impl SmartArgs {
                     "workspace",
                     "from",
                 ])
-                .any(|id| {
+                .chain(&["model", "token_limit", "temperature"])
+            .any(|id| {
                     typed
                         .value_source(id)
                         .is_some_and(|source| source == clap::parser::ValueSource::CommandLine)
@@ -95,10 +96,10 @@ async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
                     return Box::pin(resume::resume(app, &id, &resume::GoOnArgs::default())).await;
                 }
             }
-            [only] => return attach::to(app, &only.name).await,
+            [only] => return Box::pin(attach::to(app, &only.name)).await,
             several => {
                 if let Some(runner) = pick("Attach to", several, runner_line)? {
-                    return attach::to(app, &runner.name).await;
+                    return Box::pin(attach::to(app, &runner.name)).await;
                 }
             }
         }

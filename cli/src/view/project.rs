@@ -1,4 +1,4 @@
-//! Projects and their quotas, as table and as JSON.
+//! Projects, as table and as JSON.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -20,6 +20,12 @@ pub(crate) struct ProjectJson {
     runners: u32,
     #[serde(skip_serializing_if = "String::is_empty")]
     agent: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    time_zone: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    description: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    quotas: Vec<serde_json::Value>,
 }
 
 impl From<&v1::Project> for ProjectJson {
@@ -32,6 +38,9 @@ impl From<&v1::Project> for ProjectJson {
             weight: project.weight.max(1),
             runners: project.runners,
             agent: project.agent.clone(),
+            time_zone: project.time_zone.clone(),
+            description: project.description.clone(),
+            quotas: project.quotas.iter().map(super::quota::quota_json).collect(),
         }
     }
 }
@@ -46,25 +55,10 @@ pub(crate) fn print(output: Output, projects: &[v1::Project], verbose: bool) -> 
     })
 }
 
-/// Prints projects with their quotas in front.
-///
-/// # Errors
-/// When stdout is closed.
-pub(crate) fn print_quotas(output: Output, projects: &[v1::Project]) -> Result<()> {
-    super::list(output, "ProjectList", projects.iter().map(ProjectJson::from).collect(), || {
-        let mut table = Table::new(&["PROJECT", "QUOTA", "USED", "LIMIT"]);
-        for project in projects {
-            let (used, limit) = (used(project), project.max_runners.to_string().into());
-            table.row(vec![project.name.as_str().into(), "max-runners".into(), used, limit]);
-        }
-        table
-    })
-}
-
 fn table(projects: &[v1::Project], verbose: bool) -> Table {
     let mut heads = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
     if verbose {
-        heads.extend(["AGE", "WEIGHT"]);
+        heads.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION"]);
     }
     heads.push("COMMAND");
     let mut table = Table::new(&heads).complete(verbose);
@@ -79,6 +73,8 @@ fn table(projects: &[v1::Project], verbose: bool) -> Table {
         if verbose {
             row.push(time::age(project.created_at_unix_ms).into());
             row.push(project.weight.max(1).to_string().into());
+            let texts = [&project.time_zone, &project.description];
+            row.extend(texts.map(|text| if text.is_empty() { "-" } else { text }.into()));
         }
         row.push(command.into());
         table.row(row);
@@ -106,7 +102,7 @@ mod tests {
             runners: 2,
             created_at_unix_ms: 1,
             agent: String::new(),
-            weight: 0,
+            ..Default::default()
         };
         assert_eq!(
             compact(&ProjectJson::from(&project)),

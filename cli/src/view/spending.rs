@@ -63,7 +63,11 @@ pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
                 ),
                 shown(budget.granted).into(),
                 budget.action.as_str().into(),
-                time::until(budget.until_unix_ms).into(),
+                if budget.period == "total" {
+                    "never".into()
+                } else {
+                    time::until(budget.until_unix_ms).into()
+                },
                 budget.time_zone.as_str().into(),
             ]);
         }

@@ -177,6 +177,8 @@ impl CreateProjects {
             command: vec![],
             max_runners: 1,
             agent: String::new(),
+            max_memory_bytes: 0,
+            time_zone: String::new(),
         };
         entry(lab, Command::CreateProject(create))
     }

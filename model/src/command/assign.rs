@@ -8,6 +8,7 @@ use crate::fit::{Need, fits_nowhere, misfit};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
 use crate::lease::{placed_hold, placed_policy};
 use crate::project::ProjectRecord;
+use crate::quota::{self, Usage};
 use crate::reply::{Code, RefusedPlacement, Rejected, Reply};
 use crate::restart::RESTART_BACKOFF;
 use crate::runner::{Marks, QUOTA_REACHED, RunnerRecord, RunnerState};
@@ -64,6 +65,9 @@ impl Body for Assign {
 /// Whether `placements` begin with one for each runner of the batch, and all of those fit.
 fn starts_whole(state: &State, first: &RunnerRecord, placements: &[Placement]) -> bool {
     let (need, mut loads, mut placements) = (Need::of(first), BTreeMap::new(), placements.iter());
+    if Usage::of(state).excess(&first.project, &first.spec, state.batch_of(first).count()).is_some() {
+        return false;
+    }
     state.batch_of(first).count() <= state.shared_room(need.constraints)
         && state.batch_of(first).all(|runner| {
             let placement =
@@ -111,6 +115,9 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if state.may_live_unlisted(runner) {
         return Err("hosts that may have it have not reported since the recovery".into());
     }
+    if Usage::of(state).excess(&runner.project, &runner.spec, 1).is_some() {
+        return Err(QUOTA_REACHED.into());
+    }
     if let Some(misfit) = misfit(host, &state.host_load(host.id), &Need::of(runner)) {
         return Err(misfit.as_str().into());
     }
@@ -130,6 +137,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         launched_in: Some(epoch.incarnation),
         marks: Marks {
             deadline: (runner.spec.max_runtime_ms > 0).then(|| tx.now().plus(runner.spec.max_runtime_ms)),
+            share: quota::share(state, &runner.project, &runner.spec),
             ..runner.marks
         },
         ..runner.clone()
@@ -144,7 +152,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     Ok(epoch)
 }
 
-/// Whose quota place somebody else of the project may have: a runner that no host would take. It stays in front of those who
+/// Whose quota place somebody else of the project may have: a runner that no host or quota would take. It stays in front of those who
 /// wait, so it has the next place that gets free.
 fn lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     if !state.is_at(REVISED_SINCE) {
@@ -153,7 +161,10 @@ fn lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     let queued = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
     let mut queued = state.runners_of(project).filter(queued);
     queued
-        .find(|runner| runner.spec.god.is_empty() && fits_nowhere(state.hosts(), &Need::of(runner)))
+        .find(|runner| {
+            runner.spec.god.is_empty()
+                && (quota::never_fits(state, runner) || fits_nowhere(state.hosts(), &Need::of(runner)))
+        })
         .cloned()
 }
 

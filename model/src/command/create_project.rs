@@ -25,6 +25,11 @@ pub struct CreateProject {
     /// The adapter of its sessions; empty = by the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
+    /// 0 = no quota. Like the next, refused by the API before cluster version 6.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub max_memory_bytes: u64,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub time_zone: String,
 }
 
 impl Body for CreateProject {
@@ -44,6 +49,10 @@ impl Body for CreateProject {
         audit.add("project", &self.name);
         audit.words("path", [&self.path]);
         audit.add("max_runners", self.max_runners);
+        if self.max_memory_bytes > 0 {
+            audit.add("max_memory", self.max_memory_bytes);
+        }
+        audit.words("time_zone", Some(&self.time_zone).filter(|zone| !zone.is_empty()));
         audit.words("command", &self.command);
     }
 
@@ -61,6 +70,7 @@ impl Body for CreateProject {
         check_command(tx.state(), "command", &self.command)?;
         let max_runners = if self.max_runners == 0 { MAX_RUNNERS_DEFAULT } else { self.max_runners };
         check_quota(max_runners)?;
+        crate::quota::check_amount(crate::quota::Resource::Memory, self.max_memory_bytes)?;
         let created_at = tx.now();
         tx.put(Row::from(ProjectRecord {
             name: self.name.clone(),
@@ -71,6 +81,10 @@ impl Body for CreateProject {
             names_given: 0,
             weight: 0,
             served_at: crate::Millis(0),
+            max_cpu_milli: 0,
+            max_memory_bytes: self.max_memory_bytes,
+            time_zone: bounded(&self.time_zone),
+            file: None,
             // P22: nodes of the first release would not keep it.
             agent: if tx.state().is_at(REVISED_SINCE) { bounded(&self.agent) } else { String::new() },
         }));
@@ -112,6 +126,8 @@ mod tests {
             command: vec![],
             max_runners: 1,
             agent: String::new(),
+            max_memory_bytes: 0,
+            time_zone: String::new(),
         };
         let rejected = lab.user(crate::Command::CreateProject(relative)).unwrap_err();
         assert_eq!(rejected.field.as_deref(), Some("path"));

@@ -3,6 +3,7 @@
 use crate::command::{Body, Command, Growth, REVISED_SINCE, Success, Verdict, Who};
 use crate::event::EventKind;
 use crate::id::RunnerId;
+use crate::quota::ProjectFile;
 use crate::reply::{Code, Rejected, Reply};
 use crate::role;
 use crate::row::RowKey;
@@ -19,6 +20,8 @@ pub struct FireSchedule {
     /// None = this was its last time.
     pub next_at: Option<Millis>,
     pub runners: Vec<RunnerId>,
+    /// The project's file as the leader has just read it; none = as when the schedule was made.
+    pub file: Option<Box<ProjectFile>>,
 }
 
 impl Body for FireSchedule {
@@ -67,7 +70,10 @@ impl FireSchedule {
         if schedule.runners.iter().filter_map(|id| tx.state().runner(*id)).any(RunnerRecord::is_live) {
             return Err("still_running");
         }
-        let (launch, person) = (schedule.launch(self.runners.clone()), &schedule.created_by);
+        let (mut launch, person) = (schedule.launch(self.runners.clone()), &schedule.created_by);
+        if let Some(file) = &self.file {
+            launch.spec.file = Some(file.clone()).filter(|file| **file != ProjectFile::default());
+        }
         let allowed = role::check(tx.state(), person, &Command::Launch(launch.clone()));
         allowed.and_then(|()| launch.apply_for(tx, person)).map_err(|refused| refused.code.as_str())
     }

@@ -327,6 +327,10 @@ fn quarantine(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool 
             agent: String::new(),
             served_at: crate::Millis(0),
             weight: 0,
+            max_cpu_milli: 0,
+            max_memory_bytes: 0,
+            time_zone: String::new(),
+            file: None,
         }));
     }
     let runner = RunnerRecord {

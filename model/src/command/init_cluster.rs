@@ -63,6 +63,8 @@ impl Body for InitCluster {
             has_store: false,
             resources: Default::default(),
             began_with_roles: self.version >= crate::REVISED_SINCE,
+            quotas: Default::default(),
+            configured_quotas: String::new(),
         })));
         tx.put_clock(ClockRecord { now, age: now, dedup_floor: Millis(0) });
         tx.put(Row::from(NodeRecord {

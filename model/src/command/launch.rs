@@ -59,8 +59,8 @@ impl Launch {
             project: &self.project,
             count: self.ids.len(),
             name: self.name.as_ref(),
-            // A request that is repeated from another window is the same request.
-            spec: RunnerSpec { rows: 0, cols: 0, session, ..self.spec.clone() },
+            // A request that is repeated from another window, or finds the project's file changed, is the same request.
+            spec: RunnerSpec { rows: 0, cols: 0, file: None, session, ..self.spec.clone() },
             no_queue: self.no_queue,
         }
     }
@@ -104,15 +104,16 @@ impl Launch {
         crate::spending::check_launch(tx, person, &self.project, &spec, self.no_queue)?;
         let names = self.names(tx, project)?;
         let admitted = self.admit(tx)?;
-        let queued = self.why_queued(tx, &spec, pinned, admitted)?;
+        let fitting = crate::quota::room(tx.state(), &self.project, &spec, admitted, self.no_queue)?;
+        let queued = self.why_queued(tx, &spec, pinned, fitting)?;
         let spec = Arc::new(spec);
         for (at, (id, name)) in self.ids.iter().zip(names).enumerate() {
             let admitted = at < admitted;
-            let reason = if admitted { queued.unplaced } else { QUOTA_REACHED };
+            let reason = if at < fitting { queued.unplaced } else { QUOTA_REACHED };
             self.create(tx, *id, name, Arc::clone(&spec), pinned, admitted, (at, reason, person));
         }
         let runners = self.ids.clone();
-        let queued = queued.shown(admitted < runners.len()).to_owned();
+        let queued = queued.shown(fitting < runners.len()).to_owned();
         Ok(Success::launched(runners, queued))
     }
 
@@ -152,6 +153,7 @@ impl Launch {
             *constraints = Arc::new(constraints.completed(tx.state(), &self.project)?);
         }
         crate::queue::check_batch(project, &spec, self.ids.len())?;
+        crate::quota::check(tx.state(), &self.project, &spec, self.ids.len())?;
         owner::complete(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(cluster) = tx.state().cluster() {
             check_hold(&spec, cluster)?;
@@ -306,6 +308,7 @@ impl Launch {
         };
         tx.runner_event(EventKind::RunnerLaunched, &runner, "");
         let runner = owner::take(tx, runner);
+        crate::quota::note_launch(tx, &runner);
         if !reason.is_empty() {
             tx.runner_event(EventKind::RunnerQueued, &runner, reason);
         }

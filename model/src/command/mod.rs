@@ -60,6 +60,7 @@ mod set_node_address;
 mod set_prices;
 mod set_quota;
 mod set_resources;
+mod set_resource_quotas;
 mod set_roles;
 mod set_secret;
 mod stop_overdue;
@@ -246,6 +247,7 @@ commands! {
     raise_incarnation::RaiseIncarnation,
     create_project::CreateProject,
     set_quota::SetQuota,
+    set_resource_quotas::SetResourceQuotas,
     update_project::UpdateProject,
     remove_project::RemoveProject,
     use_terminal::UseTerminal,

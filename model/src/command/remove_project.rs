@@ -45,7 +45,8 @@ impl Body for RemoveProject {
             .filter(|runner| runner.project == *project)
             .map(|runner| RowKey::Runner(runner.id));
         let secrets = state.secrets_of(holder(tx.actor, Some(project)));
-        let budgets = crate::spending::budgets(state, Some(&format!("project:{project}")));
+        let scopes = [format!("project:{project}"), crate::quota::file_scope(project.as_str())];
+        let budgets = scopes.iter().flat_map(|scope| crate::spending::budgets(state, Some(scope)));
         let rows: Vec<_> = runners
             .chain(secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())))
             .chain(budgets.map(|budget| RowKey::Spending(budget.key())))

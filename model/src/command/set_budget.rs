@@ -7,13 +7,13 @@ use crate::limits::bounded;
 use crate::query::known_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::session;
-use crate::spending::{Action, Budget, Charge, GLOBAL, Period, Spending, Unit, Window, budgets, charges};
+use crate::spending::{
+    AMOUNT_MAX, Action, Budget, Charge, GLOBAL, Period, Spending, Unit, Window, budgets, charges,
+};
 use crate::state::State;
 use crate::time::DAY_MS;
 use crate::tx::Tx;
 
-/// A billion dollars. Readers of JSON hold it exactly.
-const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
 const BUDGETS_MAX: usize = 10_000;
 
 /// Makes a budget, or changes one and keeps what is spent of it.
@@ -89,10 +89,16 @@ impl SetBudget {
             let message = format!("a budget has at most {AMOUNT_MAX} tokens, or a billion dollars");
             return Err(Rejected::bad_argument("amount", message, "for no limit: stratavore budget remove"));
         }
+        if self.period == Period::Total && !self.scope.starts_with("session:") {
+            let next = "add --scope session:NAME, or choose a period";
+            return Err(Rejected::bad_argument("period", "only a session has a total budget", next));
+        }
         let bad_name = |error| Rejected::bad_name("scope", &error);
         match self.scope.split_once(':') {
             None if self.scope == GLOBAL => Ok(()),
-            Some(("project", name)) => known_project(state, &name.parse().map_err(bad_name)?).map(drop),
+            Some(("project" | "file", name)) => {
+                known_project(state, &name.parse().map_err(bad_name)?).map(drop)
+            }
             Some(("session", id)) => {
                 session::known(state, id.parse().map_err(|_| session::not_found(id))?).map(drop)
             }

@@ -10,6 +10,7 @@ use crate::limits::{bounded, check_command, check_path};
 use crate::project::WEIGHT_MAX;
 use crate::query::known_project;
 use crate::reply::Rejected;
+use crate::spending;
 use crate::tx::Tx;
 
 /// Changes the defaults of later launches. Runners and sessions keep what they were launched with.
@@ -22,6 +23,9 @@ pub struct UpdateProject {
     pub command: Vec<String>,
     pub agent: String,
     pub weight: Option<u32>,
+    /// Empty: it has none any more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
 }
 
 impl Body for UpdateProject {
@@ -42,6 +46,7 @@ impl Body for UpdateProject {
         audit.add("project", &self.project);
         audit.words("path", &self.path);
         self.weight.iter().for_each(|weight| audit.add("weight", weight));
+        audit.words("time_zone", &self.time_zone);
         audit.words("command", &self.command);
     }
 
@@ -63,7 +68,12 @@ impl Body for UpdateProject {
             check_command(tx.state(), "command", &self.command)?;
             (project.command, project.agent) = (self.command.clone(), bounded(&self.agent));
         }
+        let former_zone = spending::time_zone_of(tx.state(), &self.project).to_owned();
+        if let Some(zone) = &self.time_zone {
+            project.time_zone = bounded(zone);
+        }
         tx.put(project.into());
+        spending::follow_time_zone(tx, &self.project, &former_zone);
         tx.project_event(EventKind::ProjectUpdated, &self.project, "");
         Ok(Success::project(self.project.clone()))
     }

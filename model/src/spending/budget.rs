@@ -5,10 +5,11 @@ use std::fmt;
 use serde::Serialize;
 use uuid::Uuid;
 
-use super::{Cost, Grant, Meter, budgets};
+use super::{Cost, Grant, Meter, Spending, budgets};
 use crate::event::EventKind;
 use crate::id::{Epoch, ProjectName};
 use crate::identity::Actor;
+use crate::quota::file_scope;
 use crate::reply::{Code, Rejected};
 use crate::runner::RunnerSpec;
 use crate::secret;
@@ -16,8 +17,10 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// The scope of all sessions. The others are `project:NAME`, `user:NAME` and `session:ID`.
+/// The scope of all sessions. The others are `project:NAME`, `file:PROJECT`, `user:NAME` and `session:ID`.
 pub const GLOBAL: &str = "global";
+/// A billion dollars. Readers of JSON hold it exactly.
+pub(crate) const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
 const WARNINGS: [u32; 2] = [75, 90];
 
 macro_rules! words {
@@ -42,7 +45,7 @@ macro_rules! words {
 
 words! {
     /// How often a budget begins anew.
-    Period { Hourly "hourly", Daily "daily", Weekly "weekly", Monthly "monthly" }
+    Period { Hourly "hourly", Daily "daily", Weekly "weekly", Monthly "monthly", Total "total" }
     /// What a budget counts.
     Unit { Tokens "tokens", MicroUsd "micro_usd" }
     /// What becomes of a request that a budget does not cover.
@@ -66,6 +69,9 @@ pub struct Window {
 }
 
 impl Window {
+    /// Of [`Period::Total`], which never begins anew.
+    pub const TOTAL: Self = Self { since: Millis(0), until: Millis(1 << 47) };
+
     #[must_use]
     pub fn contains(self, time: Millis) -> bool {
         (self.since..self.until).contains(&time)
@@ -159,7 +165,8 @@ impl Budget {
     }
 
     pub(crate) fn event(scope: &str, tx: &mut Tx<'_>, kind: EventKind, reason: &str) {
-        match scope.strip_prefix("project:").and_then(|name| name.parse().ok()) {
+        let project = scope.strip_prefix("project:").or_else(|| scope.strip_prefix("file:"));
+        match project.and_then(|name| name.parse().ok()) {
             Some(project) => tx.project_event(kind, &project, reason),
             None => tx.event(kind, reason),
         }
@@ -189,10 +196,34 @@ pub fn scopes(project: &str, person: &Actor, session: Uuid) -> [String; 4] {
 #[must_use]
 pub fn project_of(state: &State, scope: &str) -> Option<ProjectName> {
     match scope.split_once(':')? {
-        ("project", name) => name.parse().ok(),
+        ("project" | "file", name) => name.parse().ok(),
         ("session", id) => state.session(id.parse().ok()?).map(|session| session.project.clone()),
         _ => None,
     }
+}
+
+/// The zone of a project's budgets where nobody names one: its own, else that of its other budgets, else the global ones'.
+#[must_use]
+pub fn time_zone_of<'a>(state: &'a State, project: &ProjectName) -> &'a str {
+    let own = state.project(project).map(|project| &project.time_zone).filter(|zone| !zone.is_empty());
+    let mut others = budgets(state, Some(&format!("project:{project}"))).chain(budgets(state, Some(GLOBAL)));
+    own.or_else(|| others.next().map(|budget| &budget.time_zone)).map_or("UTC", String::as_str)
+}
+
+/// Moves the budgets of a project and its sessions that were in its `former` zone to its present one, from their next period on.
+pub(crate) fn follow_time_zone(tx: &mut Tx<'_>, project: &ProjectName, former: &str) {
+    let state = tx.state();
+    let zone = time_zone_of(state, project);
+    if zone == former {
+        return;
+    }
+    let follows =
+        |it: &&Budget| it.time_zone == former && project_of(state, &it.scope).as_ref() == Some(project);
+    let moved: Vec<_> = budgets(state, None)
+        .filter(follows)
+        .map(|it| Budget { time_zone: zone.into(), ..it.clone() })
+        .collect();
+    moved.into_iter().for_each(|budget| tx.put(Spending::Budget(budget).into()));
 }
 
 fn scopes_of(project: &str, person: &str, session: Uuid) -> [String; 4] {
@@ -214,7 +245,9 @@ impl Meter {
     }
 
     pub(super) fn budgets<'a>(&self, state: &'a State) -> Vec<&'a Budget> {
-        self.scopes().iter().flat_map(|scope| budgets(state, Some(scope))).collect()
+        let runner = self.runner.and_then(|id| state.runner(id));
+        let file = runner.filter(|runner| runner.spec.has_file_budget()).map(|_| file_scope(&self.project));
+        self.scopes().iter().chain(&file).flat_map(|scope| budgets(state, Some(scope))).collect()
     }
 
     /// Whether the budget can hold it back.
@@ -265,8 +298,15 @@ pub(crate) fn check_launch(
             && (budget.unit == Unit::Tokens || !may_be_covered())
     };
     let scopes = scopes(project.as_str(), person, session.id);
-    scopes.iter().flat_map(|scope| budgets(tx.state(), Some(scope))).find(refuses).map_or(Ok(()), |budget| {
-        let next = "`stratavore budget status` shows when it renews, `stratavore budget set` raises it";
-        Err(Rejected::new(Code::BudgetExhausted, format!("{budget} is spent"), next))
-    })
+    // A file that has been raised raises its budget with this launch.
+    let in_file = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
+    let file = budgets(tx.state(), Some(&file_scope(project.as_str())));
+    let all = scopes.iter().flat_map(|scope| budgets(tx.state(), Some(scope)));
+    all.chain(file.filter(|budget| (1..=budget.amount).contains(&in_file))).find(refuses).map_or(
+        Ok(()),
+        |budget| {
+            let next = "`stratavore budget status` shows when it renews, `stratavore budget set` raises it";
+            Err(Rejected::new(Code::BudgetExhausted, format!("{budget} is spent"), next))
+        },
+    )
 }

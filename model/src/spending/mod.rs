@@ -11,8 +11,10 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
-pub(crate) use self::budget::check_launch;
-pub use self::budget::{Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of, scopes};
+pub(crate) use self::budget::{AMOUNT_MAX, check_launch, follow_time_zone};
+pub use self::budget::{
+    Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of, scopes, time_zone_of,
+};
 pub(crate) use self::settle::settle;
 pub use self::settle::{Ask, Total, UsageReport};
 use crate::id::{Epoch, HostId, RunnerId};

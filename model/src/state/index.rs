@@ -27,6 +27,8 @@ pub(super) struct Index {
     pub(super) shared: Amounts,
     pub(super) queue: BTreeSet<(QueuePlace, RunnerId)>,
     pub(super) queued_slots: u64,
+    /// What all placed runners count as in quotas.
+    pub(super) quota_use: [u128; 3],
     /// Those of the queue that are not to be placed before a time.
     pub(super) backing_off: BTreeSet<(Millis, RunnerId)>,
     /// Of placed runners that nobody has asked to stop.
@@ -57,6 +59,8 @@ pub(super) struct ProjectUse {
     pub(super) placed: [u128; 3],
     /// Their countable resources.
     pub(super) named: Amounts,
+    /// What those count as in quotas.
+    pub(super) quota_use: [u128; 3],
 }
 
 /// Adds to or takes from a set in a map; an empty set leaves, so that equal rows give equal indexes.
@@ -178,11 +182,17 @@ impl Index {
         let takes = if pending { [0; 3] } else { runner.spec.resources() };
         let named =
             runner.spec.constraints.iter().filter(|_| !pending).flat_map(|constraints| constraints.amounts());
+        let counts = if pending { [0; 3] } else { runner.marks.share.counted(&runner.spec) };
+        let counted = |sums: [u128; 3]| {
+            std::array::from_fn(|at| if enter { sums[at] + counts[at] } else { sums[at] - counts[at] })
+        };
+        self.quota_use = counted(self.quota_use);
         if enter {
             let uses = self.projects.entry(runner.project.clone()).or_default();
             uses.live.insert(runner.id);
             count(&mut uses.named, named, true);
             uses.placed = std::array::from_fn(|at| uses.placed[at] + takes[at]);
+            uses.quota_use = counted(uses.quota_use);
             if runner.admitted {
                 uses.admitted += 1;
                 if pending {
@@ -195,6 +205,7 @@ impl Index {
             uses.live.remove(&runner.id);
             count(&mut uses.named, named, false);
             uses.placed = std::array::from_fn(|at| uses.placed[at] - takes[at]);
+            uses.quota_use = counted(uses.quota_use);
             if runner.admitted {
                 uses.admitted -= 1;
                 uses.queued.remove(runner);

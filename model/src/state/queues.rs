@@ -27,6 +27,20 @@ impl State {
         &self.index.shared
     }
 
+    /// What the placed runners of a project, or all, count as in quotas, by [`crate::quota::Resource`].
+    #[must_use]
+    pub fn quota_use(&self, project: Option<&ProjectName>) -> [u128; 3] {
+        project.map_or(self.index.quota_use, |project| {
+            self.index.projects.get(project).map_or([0; 3], |uses| uses.quota_use)
+        })
+    }
+
+    /// Slots, milli CPU and bytes that the placed runners of a project reserve on hosts.
+    #[must_use]
+    pub fn reserved(&self, project: &ProjectName) -> [u128; 3] {
+        self.index.projects.get(project).map_or([0; 3], |uses| uses.placed)
+    }
+
     /// Who waits for a quota place, in their order.
     pub fn waiting<'a>(&'a self, project: &ProjectName) -> impl Iterator<Item = RunnerId> + use<'a> {
         self.index.projects.get(project).into_iter().flat_map(|uses| uses.waiting.in_order(self))

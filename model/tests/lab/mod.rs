@@ -171,6 +171,8 @@ impl Lab {
             command: vec!["/bin/true".into()],
             max_runners,
             agent: String::new(),
+            max_memory_bytes: 0,
+            time_zone: String::new(),
         }))
     }
 

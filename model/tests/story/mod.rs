@@ -129,8 +129,15 @@ fn audit(lab: &mut Lab) {
     lab.cordon("g", true).unwrap_err();
     lab.cordon("h", false).unwrap();
     let (path, command) = (String::from("/srv/a b"), vec![String::from("sh"), String::from("\u{e9},\n")]);
-    let create =
-        CreateProject { name: "audit".parse().unwrap(), path, command, max_runners: 2, agent: String::new() };
+    let create = CreateProject {
+        name: "audit".parse().unwrap(),
+        path,
+        command,
+        max_runners: 2,
+        agent: String::new(),
+        max_memory_bytes: 0,
+        time_zone: String::new(),
+    };
     lab.user(Command::CreateProject(create)).unwrap();
     lab.launch("audit", 3);
     lab.token(Role::User);
@@ -260,6 +267,8 @@ fn operators(lab: &mut Lab) {
             command: vec![],
             max_runners: 1,
             agent: String::new(),
+            max_memory_bytes: 0,
+            time_zone: String::new(),
         };
         let command = Command::CreateProject(create);
         Entry { actor: admin(), request_id: None, at: lab.now, term: None, command }

@@ -71,6 +71,7 @@ fn projects(lab: &mut Lab) {
         command: vec!["a".into(); 300],
         agent: "acp".into(),
         weight: Some(3),
+        time_zone: None,
     }))
     .unwrap();
     people(lab);
@@ -116,6 +117,7 @@ fn schedules(lab: &mut Lab) {
         due_at,
         next_at: Some(due_at.plus(9)),
         runners: runners.clone(),
+        file: None,
     });
     lab.system(fire.clone()).unwrap();
     lab.system(fire).expect_err("a second leader fires it for the same time");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use stratavore_model::command::{ResetBudget, SetBudget, SetPrices};
 use stratavore_model::spending::{self, Action, Budget, GLOBAL, Meter, Period, Unit};
-use stratavore_model::{Actor, Command, Rejected, State, session};
+use stratavore_model::{Actor, Command, Rejected, State, quota, session};
 use stratavore_proto::v1::{self, ListBudgetsResponse, PriceList};
 
 use crate::api::Api;
@@ -27,14 +27,16 @@ impl Api {
         let (scope, now) = (&scopes[0], self.raft.read(|state| self.time(state)));
         let time_zone = Some(request.time_zone).filter(|zone| !zone.is_empty()).unwrap_or_else(|| {
             self.raft.read(|state| {
-                let same =
+                let mut same =
                     spending::budgets(state, Some(scope)).filter(|it| (it.period, it.unit) == (period, unit));
-                same.chain(budgets(state, &scopes))
-                    .next()
-                    .map_or("UTC", |budget| &budget.time_zone)
-                    .to_owned()
+                let project = spending::project_of(state, scope).and_then(|name| state.project(&name));
+                let of_project = project.map(|project| &project.time_zone).filter(|zone| !zone.is_empty());
+                let of_others = || budgets(state, &scopes).first().map(|budget| &budget.time_zone);
+                let zone = same.next().map(|budget| &budget.time_zone).or(of_project).or_else(of_others);
+                zone.map_or("UTC", String::as_str).to_owned()
             })
         });
+        let time_zone = crate::time_zone::spelled(&time_zone)?;
         let window = calendar::window(period, &time_zone, now)?;
         let set = SetBudget {
             scope: scope.clone(),
@@ -162,13 +164,14 @@ fn word<T>(field: &str, text: &str, parse: fn(&str) -> Option<T>) -> Result<Opti
 fn scopes(state: &State, text: &str) -> Result<Vec<String>, Rejected> {
     match text.split_once(':') {
         None if text.is_empty() || text == GLOBAL => Ok(vec![GLOBAL.into()]),
-        Some(("project" | "user", _)) => Ok(vec![text.into(), GLOBAL.into()]),
+        Some(("project" | "file" | "user", _)) => Ok(vec![text.into(), GLOBAL.into()]),
         Some(("session" | "runner", name)) => {
             let session = session::resolve(state, name)?;
             let person = session.owner(state).map_or(&session.created_by, |owner| &owner.created_by);
             let [global, project, person, own] =
                 spending::scopes(session.project.as_str(), person, session.id);
-            Ok(vec![own, project, person, global])
+            let file = session.spec.has_file_budget().then(|| quota::file_scope(session.project.as_str()));
+            Ok([own, project, person, global].into_iter().chain(file).collect())
         }
         _ => Err(Rejected::bad_argument(
             "scope",

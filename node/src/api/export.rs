@@ -235,6 +235,8 @@ mod tests {
             has_store: false,
             resources: Default::default(),
             began_with_roles: false,
+            quotas: Default::default(),
+            configured_quotas: String::new(),
         })));
         assert_eq!(cluster["ca_cert_der"], "01ff");
         assert_eq!(cluster["former_cas"][0]["ca_cert_der"], "02fe");

@@ -16,6 +16,7 @@ mod history;
 mod hosts;
 mod preview;
 mod projects;
+mod quotas;
 mod runners;
 mod schedules;
 mod secrets;
@@ -48,6 +49,7 @@ use crate::leader::liveness::Renewals;
 use crate::link::certificate::Issuer;
 use crate::link::hub::Hub;
 use crate::peer::channels::Channels;
+use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::sessions::Sessions;
 
@@ -86,6 +88,7 @@ pub(crate) struct Api {
     pub(crate) clock: Clock,
     pub(crate) history: History,
     pub(crate) sessions: Sessions,
+    pub(crate) project_files: ProjectFiles,
     pub(crate) issuer: Issuer,
     /// P24: reads are refused while this node's state is not what it should be.
     pub(crate) quarantine: Quarantine,

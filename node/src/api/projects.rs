@@ -12,6 +12,7 @@ use crate::api::Api;
 use crate::api::caller::{Authorized, Manage, Operate, Own, Read};
 use crate::api::error::ApiError;
 use crate::convert::{command, id, project};
+use crate::time_zone;
 
 fn shown(state: &State, reply: &Reply) -> Option<Project> {
     let Reply::Project(name) = reply else { return None };
@@ -25,6 +26,10 @@ impl Api {
         mut request: CreateProjectRequest,
     ) -> Result<CreateProjectResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
+        request.time_zone = time_zone::spelled(&request.time_zone)?;
+        if request.max_memory_bytes > 0 || !request.time_zone.is_empty() {
+            self.check_finalized("each of --memory-limit and --time-zone").await?;
+        }
         let show = |state: &State, reply: &Reply| {
             shown(state, reply).map(|project| CreateProjectResponse { project: Some(project) })
         };
@@ -51,7 +56,8 @@ impl Api {
                     .collect()),
             }
         })?;
-        Ok(ListProjectsResponse { projects, info: Some(info) })
+        let global_quotas = self.raft.read(project::global_quotas);
+        Ok(ListProjectsResponse { projects, info: Some(info), global_quotas })
     }
 
     pub(crate) async fn update_project(
@@ -59,8 +65,16 @@ impl Api {
         who: Authorized<Manage>,
         request: UpdateProjectRequest,
     ) -> Result<UpdateProjectResponse, ApiError> {
-        let UpdateProjectRequest { request_id, project, path, sets_command, command, agent, weight } =
-            request;
+        let UpdateProjectRequest {
+            request_id,
+            project,
+            path,
+            sets_command,
+            command,
+            agent,
+            weight,
+            time_zone,
+        } = request;
         let update = UpdateProject {
             project: id::parse("project", &project)?,
             path,
@@ -68,6 +82,7 @@ impl Api {
             command,
             agent,
             weight,
+            time_zone: time_zone.as_deref().map(time_zone::spelled).transpose()?,
         };
         let show =
             |state: &State, reply: &Reply| Some(UpdateProjectResponse { project: shown(state, reply) });
@@ -89,9 +104,7 @@ impl Api {
         who: Authorized<Manage>,
         request: SetQuotaRequest,
     ) -> Result<SetQuotaResponse, ApiError> {
-        let show = |state: &State, reply: &Reply| {
-            shown(state, reply).map(|project| SetQuotaResponse { project: Some(project) })
-        };
+        let show = |state: &State, reply: &Reply| Some(SetQuotaResponse { project: shown(state, reply) });
         self.mutate(&who, &request.request_id, command::set_quota(&request), show).await
     }
 }

@@ -28,7 +28,8 @@ fn shown(state: &State, ids: &[RunnerId]) -> Vec<Runner> {
 
 fn launched(state: &State, reply: &Reply) -> Option<LaunchRunnersResponse> {
     let Reply::Launched { runners, queued } = reply else { return None };
-    Some(LaunchRunnersResponse { runners: shown(state, runners), queued_reason: queued.clone() })
+    let notes = super::quotas::notes(state, runners);
+    Some(LaunchRunnersResponse { runners: shown(state, runners), queued_reason: queued.clone(), notes })
 }
 
 fn stopping(state: &State, reply: &Reply) -> Option<KillRunnersResponse> {
@@ -59,16 +60,18 @@ impl Api {
         mut request: LaunchRunnersRequest,
     ) -> Result<LaunchRunnersResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
-        self.prepare_launch(&who, &mut request).await?;
-        self.mutate(&who, &request_id, command::launch(request), launched).await
+        let warnings = self.prepare_launch(&who, &mut request).await?;
+        let mut answer = self.mutate(&who, &request_id, command::launch(request), launched).await?;
+        answer.notes.splice(..0, warnings);
+        Ok(answer)
     }
 
-    /// What apply cannot fill in or check.
+    /// What apply cannot fill in or check; warnings for the person.
     pub(super) async fn prepare_launch(
         &self,
         who: &Authorized<Operate>,
         request: &mut LaunchRunnersRequest,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Vec<String>, ApiError> {
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
             let lease =
                 self.raft.read(|state| state.cluster().map(|cluster| cluster.lease)).unwrap_or_default();
@@ -96,7 +99,7 @@ impl Api {
         }) {
             self.check_finalized("each of --stdin, --priority, --together, --max-runtime and --god").await?;
         }
-        Ok(())
+        Box::pin(self.read_project_file(who, request)).await
     }
 
     pub(crate) async fn list_runners(

@@ -35,7 +35,14 @@ impl Api {
         who: Authorized<Operate>,
         request: CreateScheduleRequest,
     ) -> Result<CreateScheduleResponse, ApiError> {
-        let CreateScheduleRequest { launch, at_unix_ms, cron, time_zone } = request;
+        let CreateScheduleRequest { launch, at_unix_ms, cron, mut time_zone } = request;
+        let mut launch = launch.unwrap_or_default();
+        if time_zone.is_empty() && !cron.is_empty() {
+            self.fresh(None).await?;
+            let of_project =
+                |state: &State| Some(state.project(&launch.project.parse().ok()?)?.time_zone.clone());
+            time_zone = self.raft.read(of_project).unwrap_or_default();
+        }
         let first_at = match (cron.as_str(), at_unix_ms) {
             ("", 1..) => Some(Millis(at_unix_ms)),
             _ => cron::next(&cron, &time_zone, self.raft.read(|state| self.time(state)))?,
@@ -43,15 +50,14 @@ impl Api {
         let first_at = first_at.ok_or_else(|| {
             Rejected::bad_argument("cron", "no day to come fits that cron pattern", "check its day and month")
         })?;
-        let mut launch = launch.unwrap_or_default();
         let request_id = std::mem::take(&mut launch.request_id);
-        self.prepare_launch(&who, &mut launch).await?;
+        let notes = self.prepare_launch(&who, &mut launch).await?;
         let id = data_encoding::HEXLOWER
             .encode(&canonical::hash(&(who.actor(), id::request_id(&request_id)?))[..5]);
         let create =
             CreateSchedule { id: id.clone(), launch: command::launch_of(launch)?, cron, time_zone, first_at };
         let show = |state: &State, _: &_| {
-            Some(CreateScheduleResponse { schedule: state.schedule(&id).map(|row| shown(row, state)) })
+            Some(CreateScheduleResponse { schedule: state.schedule(&id).map(|row| shown(row, state)), notes })
         };
         self.mutate(&who, &request_id, Ok(Command::CreateSchedule(Box::new(create))), show).await
     }

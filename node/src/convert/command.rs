@@ -2,8 +2,9 @@
 
 use stratavore_model::command::{
     AdoptRunner, CordonHost, CreateProject, CreateToken, Joiner, Kill, LAUNCH_COUNT_MAX, LabelHost, Launch,
-    RedeemToken, RemoveHost, Restart, RevokeToken, Selector, SetQuota,
+    RedeemToken, RemoveHost, Restart, RevokeToken, Selector, SetQuota, SetResourceQuotas,
 };
+use stratavore_model::quota::Resource;
 use stratavore_model::{Command, HostId, NodeAddresses, Rejected, RunnerId, RunnerName};
 use stratavore_proto::v1;
 
@@ -16,12 +17,30 @@ pub fn create_project(request: v1::CreateProjectRequest) -> Result<Command, Reje
         command: request.command,
         agent: request.agent,
         max_runners: request.max_runners,
+        max_memory_bytes: request.max_memory_bytes,
+        time_zone: request.time_zone,
     }))
 }
 
 pub fn set_quota(request: &v1::SetQuotaRequest) -> Result<Command, Rejected> {
-    let project = id::parse("project", &request.project)?;
-    Ok(Command::SetQuota(SetQuota { project, max_runners: request.max_runners }))
+    if request.quota.is_empty() {
+        let project = id::parse("project", &request.project)?;
+        return Ok(Command::SetQuota(SetQuota { project, max_runners: request.max_runners }));
+    }
+    let amounts = Resource::ALL.map(|it| (it.name() == request.quota).then_some(request.amount));
+    match (id::parse_optional("project", &request.project)?, amounts) {
+        (_, [None, None, None]) => {
+            let next = "use max-runners, max-cpu or max-memory; tokens a day are set as a budget";
+            Err(Rejected::bad_argument("quota", "there is no such quota", next))
+        }
+        (Some(project), [Some(runners), ..]) => {
+            Ok(Command::SetQuota(SetQuota { project, max_runners: runners.try_into().unwrap_or(u32::MAX) }))
+        }
+        (project, [runners, cpu_milli, memory_bytes]) => {
+            let set = SetResourceQuotas { project, runners, cpu_milli, memory_bytes, configured: None };
+            Ok(Command::SetResourceQuotas(set))
+        }
+    }
 }
 
 /// Fills in the runner ids; apply checks that they are free.

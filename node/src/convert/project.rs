@@ -1,12 +1,23 @@
-//! Projects.
+//! Projects, their quotas and their file.
 
-use stratavore_model::State;
 use stratavore_model::project::ProjectRecord;
+use stratavore_model::quota::{self, Resource};
+use stratavore_model::spending::GLOBAL;
+use stratavore_model::{ProjectFile, ProjectName, Quotas, State};
 use stratavore_proto::v1;
 
 use crate::convert::id;
 
 pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
+    let (name, file) = (&record.name, record.file.as_deref().cloned().unwrap_or_default());
+    let [slots, cpu_milli, memory_bytes] = state.reserved(name).map(narrow);
+    let runners = narrow(state.quota_use(Some(name))[Resource::Runners as usize]);
+    let mut own = quotas(state, "project", Some(name), record.quotas());
+    // Its places are taken at admission.
+    own.iter_mut().take(1).for_each(|runners| runners.used = state.admitted(name).into());
+    own.extend(tokens(state, "project", &format!("project:{name}")));
+    own.extend(quotas(state, "file", Some(name), file.quotas));
+    own.extend(tokens(state, "file", &quota::file_scope(name.as_str())).filter(|_| file.tokens_per_day > 0));
     v1::Project {
         name: record.name.to_string(),
         path: record.path.clone(),
@@ -16,5 +27,75 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         weight: record.weight.max(1),
         runners: u32::try_from(state.live(&record.name)).unwrap_or(u32::MAX),
         created_at_unix_ms: id::millis(record.created_at),
+        time_zone: record.time_zone.clone(),
+        description: file.description,
+        quotas: own,
+        reserved: Some(v1::Resources { runners, slots, cpu_milli, memory_bytes }),
     }
+}
+
+pub(crate) fn global_quotas(state: &State) -> Vec<v1::Quota> {
+    quotas(state, GLOBAL, None, state.global_quotas())
+        .into_iter()
+        .chain(tokens(state, GLOBAL, GLOBAL))
+        .collect()
+}
+
+fn quotas(state: &State, scope: &str, project: Option<&ProjectName>, limits: Quotas) -> Vec<v1::Quota> {
+    let used = state.quota_use(project).map(narrow);
+    let quota = |it: Resource| v1::Quota {
+        name: it.name().into(),
+        scope: scope.into(),
+        limit: limits.of(it),
+        used: used[it as usize],
+    };
+    Resource::ALL.into_iter().map(quota).filter(|quota| quota.limit > 0).collect()
+}
+
+fn tokens(state: &State, scope: &str, of_budget: &str) -> Option<v1::Quota> {
+    let budget = quota::tokens_per_day(state, of_budget)?;
+    Some(v1::Quota {
+        name: quota::TOKENS_PER_DAY.into(),
+        scope: scope.into(),
+        limit: budget.amount,
+        used: budget.spent,
+    })
+}
+
+fn narrow(sum: u128) -> u64 {
+    sum.try_into().unwrap_or(u64::MAX)
+}
+
+pub(crate) fn file_to_proto(file: &ProjectFile) -> v1::ProjectFile {
+    v1::ProjectFile {
+        max_runners: file.quotas.runners,
+        max_cpu_milli: file.quotas.cpu_milli,
+        max_memory_bytes: file.quotas.memory_bytes,
+        max_tokens_per_day: file.tokens_per_day,
+        description: file.description.clone(),
+        model: file.model.clone(),
+        max_tokens: file.max_tokens,
+    }
+}
+
+pub(crate) fn file_of(file: v1::ProjectFile) -> ProjectFile {
+    ProjectFile {
+        quotas: Quotas {
+            runners: file.max_runners,
+            cpu_milli: file.max_cpu_milli,
+            memory_bytes: file.max_memory_bytes,
+        },
+        tokens_per_day: file.max_tokens_per_day,
+        description: file.description,
+        model: file.model,
+        max_tokens: file.max_tokens,
+    }
+}
+
+/// The section `claude`, as the variables that Claude Code reads.
+pub(crate) fn variables(file: &ProjectFile) -> impl Iterator<Item = v1::EnvVar> {
+    let model = Some(file.model.clone()).filter(|model| !model.is_empty());
+    let most = Some(file.max_tokens).filter(|most| *most > 0).map(|most| most.to_string());
+    let all = [("ANTHROPIC_MODEL", model), ("CLAUDE_CODE_MAX_OUTPUT_TOKENS", most)];
+    all.into_iter().filter_map(|(name, value)| Some(v1::EnvVar { name: name.into(), value: value? }))
 }

@@ -8,7 +8,7 @@ use stratavore_model::runner::{
 use stratavore_model::{Actor, Epoch, LastStart, ProjectName, Rejected, RunnerId, State, secret};
 use stratavore_proto::v1;
 
-use crate::convert::{constraints, id, session};
+use crate::convert::{constraints, id, project, session};
 
 /// A runner as the API shows it.
 pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
@@ -36,6 +36,13 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
         created_by: record.created_by.to_string(),
         rev: record.rev,
         restarts: record.restarts,
+        share: Some(record.marks.share).filter(|share| *share != Default::default()).map(|share| {
+            v1::Resources {
+                cpu_milli: share.cpu_milli.into(),
+                memory_bytes: share.memory_bytes,
+                ..Default::default()
+            }
+        }),
         state_under_lost: if shown == ShownState::Lost { stored_state(record.state) as i32 } else { 0 },
         fence_weak: record.fence == stratavore_model::host::Fence::Weak,
         fence: record.fence.as_str().to_owned(),
@@ -179,6 +186,8 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         together: spec.together,
         god: spec.god.clone(),
         constraints: spec.constraints.as_deref().map(constraints::to_proto),
+        token_limit: spec.token_limit,
+        file: spec.file.as_deref().map(project::file_to_proto),
         max_runtime_ms: spec.max_runtime_ms,
         session: spec.session.as_deref().map(session::spec_to_proto),
         slots: spec.slots,
@@ -196,7 +205,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
     }
 }
 
-/// For a host only: the secrets of a person in a project, and behind them what the launch asked for, which wins.
+/// For a host only: what the project's file sets, the secrets of a person in the project, and what the launch asked for. The last wins.
 pub(crate) fn environment(
     state: &State,
     person: &Actor,
@@ -204,7 +213,9 @@ pub(crate) fn environment(
     spec: &RunnerSpec,
 ) -> Vec<v1::EnvVar> {
     let secrets = secret::variables(state, person, project).into_iter();
-    secrets.map(|(name, value)| v1::EnvVar { name, value }).chain(env_to_proto(spec)).collect()
+    let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == "claude");
+    let of_file = spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::variables);
+    of_file.chain(secrets.map(|(name, value)| v1::EnvVar { name, value })).chain(env_to_proto(spec)).collect()
 }
 
 fn env_to_proto(spec: &RunnerSpec) -> Vec<v1::EnvVar> {
@@ -228,6 +239,12 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
         together: message.together,
         god: message.god,
         constraints: message.constraints.map(constraints::of).transpose()?,
+        token_limit: message.token_limit,
+        file: message
+            .file
+            .filter(|file| *file != v1::ProjectFile::default())
+            .map(project::file_of)
+            .map(Box::new),
         max_runtime_ms: message.max_runtime_ms,
         session: message.session.map(session::spec_of).transpose()?,
         slots: message.slots,
@@ -283,8 +300,8 @@ pub(crate) fn start(
         rows: record.spec.rows,
         cols: record.spec.cols,
         no_stdin: record.spec.no_stdin,
-        cpu_milli: record.spec.cpu_milli,
-        memory_bytes: record.spec.memory_bytes,
+        cpu_milli: record.spec.cpu_milli.max(record.marks.share.cpu_milli),
+        memory_bytes: record.spec.memory_bytes.max(record.marks.share.memory_bytes),
         project: record.project.to_string(),
         name: record.name.to_string(),
         host_epoch: Some(id::epoch(host_epoch)),
@@ -352,6 +369,8 @@ mod tests {
     #[test]
     fn a_spec_survives_the_round_trip() {
         let message = v1::RunnerSpec {
+            token_limit: 6,
+            file: Some(v1::ProjectFile { max_runners: 7, ..Default::default() }),
             rows: 24,
             cols: 80,
             command: vec!["sh".into(), "-c".into(), "true".into()],

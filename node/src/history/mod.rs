@@ -21,6 +21,7 @@ pub(crate) mod pattern;
 mod progress;
 mod projector;
 pub(crate) mod query;
+mod quotas;
 mod reader;
 mod relay;
 mod replay;

@@ -139,6 +139,8 @@ mod tests {
             has_store: false,
             resources: Default::default(),
             began_with_roles: false,
+            quotas: Default::default(),
+            configured_quotas: String::new(),
         });
         let segment = |n: u64| {
             Row::Segment(SegmentRecord {

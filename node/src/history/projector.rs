@@ -17,6 +17,7 @@ use crate::history::database::{Database, Fault, bounded, statement};
 use crate::history::fork::{self, Fork};
 use crate::history::months::Month;
 use crate::history::progress::{Pause, Shared};
+use crate::history::quotas::QuotaRows;
 use crate::history::reader::Reader;
 use crate::history::rows::Batch;
 use crate::history::seal::{Gap, Seal};
@@ -55,6 +56,8 @@ pub(crate) struct Attempt {
     /// The newest row of `events` when the attempt began: up to it there may be rows already.
     newest: Option<EventId>,
     reader: Reader,
+    /// As they were last written.
+    quotas: Option<QuotaRows>,
 }
 
 impl Projector {
@@ -137,6 +140,7 @@ impl Projector {
             link,
             newest,
             reader,
+            quotas: None,
         })
     }
 
@@ -288,8 +292,8 @@ impl Projector {
         Ok(())
     }
 
-    /// Touches the cursor; if somebody has changed it, the attempt begins again. Makes the next month ahead, so that there are
-    /// weeks to mend what stands in the way.
+    /// Touches the cursor; if somebody has changed it, the attempt begins again. Writes budgets and quotas. Makes the next month
+    /// ahead, so that there are weeks to mend what stands in the way.
     async fn look(&self, attempt: &mut Attempt) -> Result<(), Fault> {
         let at = store::id(attempt.at);
         let touch = statement(sql::TOUCH_CURSOR)
@@ -300,6 +304,11 @@ impl Projector {
             .bind(attempt.link);
         if attempt.database.rows(touch).await?.is_empty() {
             return Err(Trouble::new("the cursor was changed", "the place is looked up again").into());
+        }
+        let (quotas, index) = self.raft.read_with_index(|state, index| (QuotaRows::of(state), index));
+        if attempt.quotas.as_ref() != Some(&quotas) {
+            bounded(Box::pin(quotas.write(&mut attempt.database, (attempt.incarnation, index)))).await?;
+            attempt.quotas = Some(quotas);
         }
         match self.make_month(attempt, Month::of(id::now()).next()).await {
             Ok(()) => self.shared.next_month(None),

@@ -187,6 +187,10 @@ mod tests {
             agent: String::new(),
             weight: 0,
             served_at: Millis(0),
+            max_cpu_milli: 0,
+            max_memory_bytes: 0,
+            time_zone: String::new(),
+            file: None,
         })
     }
 

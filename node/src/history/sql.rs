@@ -149,6 +149,30 @@ ON CONFLICT (project, resource) DO UPDATE SET
 WHERE (resource_quotas.seen_incarnation, resource_quotas.seen_index)
       <= (excluded.seen_incarnation, excluded.seen_index)";
 
+/// All rows but those of [`UPSERT_QUOTAS`].
+pub(crate) const REPLACE_QUOTAS: &str = "\
+WITH t AS (SELECT * FROM UNNEST($1::text[], $2::text[], $3::bigint[]) AS t(project, resource, amount)),
+gone AS (
+    DELETE FROM resource_quotas q WHERE (q.project = '*' OR q.resource <> 'max-runners')
+      AND NOT EXISTS (SELECT 1 FROM t WHERE (t.project, t.resource) = (q.project, q.resource)))
+INSERT INTO resource_quotas (project, resource, amount, seen_incarnation, seen_index)
+SELECT t.project, t.resource, t.amount, $4, $5 FROM t
+ON CONFLICT (project, resource) DO UPDATE SET
+    amount = excluded.amount, seen_incarnation = excluded.seen_incarnation, seen_index = excluded.seen_index
+WHERE resource_quotas.amount <> excluded.amount";
+
+pub(crate) const REPLACE_BUDGETS: &str = "\
+WITH t AS (
+    SELECT * FROM UNNEST($1::text[], $2::text[], $3::bigint[], $4::bigint[], $5::bigint[])
+        AS t(scope, period, amount, used, started)),
+gone AS (DELETE FROM token_budgets b WHERE NOT EXISTS (SELECT 1 FROM t WHERE (t.scope, t.period) = (b.scope, b.period)))
+INSERT INTO token_budgets (scope, period, amount, used, period_started_at)
+SELECT t.scope, t.period, t.amount, t.used, 'epoch'::timestamptz + t.started * interval '1 millisecond' FROM t
+ON CONFLICT (scope, period) DO UPDATE SET
+    amount = excluded.amount, used = excluded.used, period_started_at = excluded.period_started_at
+WHERE (token_budgets.amount, token_budgets.used, token_budgets.period_started_at)
+      <> (excluded.amount, excluded.used, excluded.period_started_at)";
+
 /// What a forgotten runner's row lacks stays as it was.
 pub(crate) const UPSERT_RUNNERS: &str = "\
 INSERT INTO runners (id, project, name, state, epoch, host_id, host, command, on_disconnect, restart, reason,

@@ -95,6 +95,12 @@ pub fn placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> 
     if launch.spec.constraints.is_some() {
         return Vec::new();
     }
+    if stratavore_model::quota::Usage::of(state)
+        .excess(&launch.project, &launch.spec, launch.ids.len())
+        .is_some()
+    {
+        return Vec::new();
+    }
     let need = Need::of_spec(&launch.spec, pinned);
     let now = at.max(state.now());
     let hosts = stratavore_scheduler::plan_ahead(&View::of(state), &need, launch.ids.len(), now);

@@ -85,6 +85,8 @@ mod tests {
             has_store: false,
             resources: Default::default(),
             began_with_roles: false,
+            quotas: Default::default(),
+            configured_quotas: String::new(),
         }));
         let node = |id: u64| {
             Row::from(NodeRecord {

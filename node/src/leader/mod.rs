@@ -12,6 +12,7 @@ mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod outlook;
 pub(crate) mod placement;
+mod quotas;
 mod schedules;
 pub(crate) mod timers;
 pub(crate) mod trimming;
@@ -23,6 +24,7 @@ use stratavore_model::{Actor, Command, Entry, Millis, NodeId, Reply};
 use stratavore_raft::{Applied, Handle, ProposeError};
 use tokio_util::sync::CancellationToken;
 
+use crate::config;
 use crate::convert::id;
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
@@ -30,6 +32,7 @@ use crate::leader::liveness::{Liveness, Renewals};
 use crate::leader::membership::Membership;
 use crate::leader::placement::{Placement, PlacementCounters};
 use crate::leader::timers::Timers;
+use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 
 /// Loops end at their next await; none of them waits for anything but raft.
@@ -90,6 +93,8 @@ pub(crate) struct Leader {
     pub(crate) placement: PlacementCounters,
     pub(crate) quarantine: Quarantine,
     pub(crate) history: History,
+    pub(crate) project_files: ProjectFiles,
+    pub(crate) quotas: config::Quotas,
     pub(crate) tasks: Tasks,
 }
 
@@ -144,7 +149,14 @@ impl Leader {
             TaskKind::LeaderLoop,
             Membership::new(term.clone(), self.node).run(stop.clone()),
         );
-        tasks.spawn_infallible(TaskKind::LeaderLoop, schedules::run(term.clone(), stop.clone()));
+        tasks.spawn_infallible(
+            TaskKind::LeaderLoop,
+            schedules::run(term.clone(), self.project_files.clone(), stop.clone()),
+        );
+        tasks.spawn_infallible(
+            TaskKind::LeaderLoop,
+            quotas::run(term.clone(), self.quotas.clone(), stop.clone()),
+        );
         self.history.start(&self.raft, &tasks);
         let liveness = Liveness::new(term, self.renewals.clone(), self.idle_renewals_per_second);
         tasks.spawn_infallible(TaskKind::LeaderLoop, liveness.run(stop));

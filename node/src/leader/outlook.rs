@@ -88,6 +88,8 @@ mod tests {
                 has_store: false,
                 resources: Default::default(),
                 began_with_roles: false,
+                quotas: Default::default(),
+                configured_quotas: String::new(),
             }))])
         };
         let second = Duration::from_secs(1);

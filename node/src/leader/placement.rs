@@ -223,12 +223,13 @@ async fn pause(rest: Duration) {
     }
 }
 
-/// Whether somebody was queued, the shared resources have changed, or a host has changed or lost a runner (which may be forgotten by now).
+/// Whether somebody was queued, a quota or a shared resource was set, or a host has changed or lost a runner (which may be
+/// forgotten by now).
 fn may_help(state: &State, batch: &AppliedBatch) -> bool {
     let leaves_or_waits = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupies().is_none());
-    batch.jumped
-        || !batch.hosts.is_empty()
-        || batch.events.iter().any(|event| event.kind == EventKind::ClusterResourcesSet)
+    let limit_is_set =
+        batch.events.iter().any(|event| matches!(event.kind, EventKind::QuotaSet | EventKind::ClusterResourcesSet));
+    batch.jumped || limit_is_set || !batch.hosts.is_empty()
         || batch.runners.iter().any(leaves_or_waits)
 }
 

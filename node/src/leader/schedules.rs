@@ -10,16 +10,19 @@ use tokio_util::sync::CancellationToken;
 use crate::convert::id;
 use crate::cron;
 use crate::leader::Term;
+use crate::project_file::{ProjectFiles, is_on_hosts};
 
 const LOOK: Duration = Duration::from_secs(1);
 
 /// The loop of one term.
-pub(crate) async fn run(term: Term, stop: CancellationToken) {
+pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken) {
     let work = async {
         loop {
             tokio::time::sleep(LOOK).await;
             let now = term.now();
-            for command in term.raft.read(|state| due(state, now)) {
+            let due = term.raft.read(|state| due(state, now));
+            let read = due.into_iter().map(|command| Box::pin(with_file(&files, command)));
+            for command in futures::future::join_all(read).await {
                 if let Err(error) = term.propose(command).await {
                     tracing::info!(%error, "what is due was not committed, and is proposed again");
                     break;
@@ -35,6 +38,23 @@ fn due(state: &State, now: Millis) -> Vec<Command> {
     overdue.into_iter().chain(state.schedules().filter_map(|schedule| fire(schedule, now))).collect()
 }
 
+/// Each launch reads the project's file. Nobody is there to mend a broken one, so the limits that were known hold.
+async fn with_file(files: &ProjectFiles, mut command: Command) -> Command {
+    if let Command::FireSchedule(fire) = &mut command
+        && let Some(row) = files
+            .raft
+            .read(|state| state.schedule(&fire.id).filter(|row| is_on_hosts(state, &row.spec)).cloned())
+    {
+        match files.read(&row.created_by, &row.project, &row.spec).await {
+            Ok(read) => fire.file = read.file.map(Box::new),
+            Err(error) => {
+                tracing::warn!(schedule = row.id, %error, "it fires with the file as it was when it was made")
+            }
+        }
+    }
+    command
+}
+
 /// The next time counts from now: all that an outage has missed fires once.
 fn fire(schedule: &ScheduleRecord, now: Millis) -> Option<Command> {
     let due_at = schedule.next_at.filter(|at| *at <= now)?;
@@ -45,5 +65,11 @@ fn fire(schedule: &ScheduleRecord, now: Millis) -> Option<Command> {
     };
     let runners =
         (0..schedule.count).map(|_| id::random().ok().map(RunnerId::from_random)).collect::<Option<_>>()?;
-    Some(Command::FireSchedule(FireSchedule { id: schedule.id.clone(), due_at, next_at, runners }))
+    Some(Command::FireSchedule(FireSchedule {
+        id: schedule.id.clone(),
+        due_at,
+        next_at,
+        runners,
+        file: None,
+    }))
 }

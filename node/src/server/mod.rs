@@ -115,7 +115,7 @@ impl Server {
         let parts = Parts::new(&node, raft.clone(), tls, known, made, &root, started)?;
         let secret = credentials.key().pkcs8_der();
         let farewell = parts.start_link(&groups, sockets.quic, secret, periods(&options.config))?;
-        parts.start_leader(&groups, options.config.daemon.idle_renewals_per_second);
+        parts.start_leader(&groups, options.config.daemon.idle_renewals_per_second, &options.config.quotas);
         parts.start_grpc(&groups, sockets.grpc, data_dir.path()).await;
         parts.start_raft(&groups, sockets.raft, raft_server);
         parts.start_join(&groups, sockets.join);

@@ -45,6 +45,7 @@ use crate::peer::search::Search;
 use crate::peer::service::Peers;
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::Failure;
+use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::sessions::Sessions;
 
@@ -222,7 +223,16 @@ impl Parts {
         groups.loops.spawn(TaskKind::Announce, announce.run(groups.loops.token().clone()));
     }
 
-    pub(super) fn start_leader(&self, groups: &Groups, idle_renewals_per_second: u32) {
+    fn project_files(&self) -> ProjectFiles {
+        ProjectFiles {
+            node: self.node,
+            raft: self.raft.clone(),
+            hub: self.hub.clone(),
+            channels: self.channels.clone(),
+        }
+    }
+
+    pub(super) fn start_leader(&self, groups: &Groups, idle_renewals_per_second: u32, quotas: &config::Quotas) {
         let leader = Leader {
             node: self.node,
             raft: self.raft.clone(),
@@ -231,6 +241,8 @@ impl Parts {
             placement: self.placement.clone(),
             quarantine: self.quarantine.clone(),
             history: self.history.clone(),
+            project_files: self.project_files(),
+            quotas: quotas.clone(),
             tasks: groups.leader.clone(),
         };
         groups.leader.spawn(TaskKind::Leader, leader.run(groups.leader.token().clone()));
@@ -238,6 +250,7 @@ impl Parts {
 
     pub(super) async fn start_grpc(&self, groups: &Groups, listener: TcpListener, data_dir: &Path) {
         let api = Api {
+            project_files: self.project_files(),
             sessions: self.sessions.clone(),
             node: self.node,
             raft: self.raft.clone(),

@@ -7,16 +7,15 @@ use stratavore_model::spending::{self, Period, Window};
 use stratavore_model::{Millis, Rejected, State};
 
 use crate::convert::id;
+use crate::time_zone;
 
 /// The period that holds `now`. Weeks begin on Monday.
 pub(crate) fn window(period: Period, zone: &str, now: Millis) -> Result<Window, Rejected> {
-    let found = if zone == "UTC" { Ok(TimeZone::UTC) } else { TimeZone::get(zone) };
-    found.and_then(|zone| window_in(period, &zone, now)).map_err(|_| {
-        let message = format!("the node knows no time zone {:?}", zone.chars().take(64).collect::<String>());
+    window_in(period, &time_zone::find(zone)?, now).map_err(|error| {
         Rejected::bad_argument(
-            "time_zone",
-            message,
-            "name one like Europe/Berlin; the nodes need the package tzdata",
+            "period",
+            format!("the period has no end: {error}"),
+            "check the clocks of the nodes",
         )
     })
 }
@@ -35,6 +34,7 @@ fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jif
         Period::Daily => (today, 1.day()),
         Period::Weekly => (today.checked_sub(today.weekday().to_monday_zero_offset().days())?, 1.week()),
         Period::Monthly => (today.first_of_month(), 1.month()),
+        Period::Total => return Ok(Window::TOTAL),
     };
     let start = |day: jiff::civil::Date| {
         day.to_zoned_datetime(zone.clone())

@@ -120,7 +120,12 @@ async fn over_quota_waits_with_the_reason_or_is_refused() {
     let node = Node::start().await;
     let mut client = Client::admin(&node).await;
     client.project("demo").await;
-    let quota = v1::SetQuotaRequest { request_id: request_id(), project: "demo".into(), max_runners: 1 };
+    let quota = v1::SetQuotaRequest {
+        request_id: request_id(),
+        project: "demo".into(),
+        max_runners: 1,
+        ..Default::default()
+    };
     let project = client.projects.set_quota(quota).await.unwrap().into_inner().project.unwrap();
     assert_eq!(project.max_runners, 1);
     client.launch("demo", 1).await;

@@ -81,6 +81,7 @@ impl Client {
             max_runners: 100,
             command: vec!["sleep".into(), "1000".into()],
             agent: String::new(),
+            ..Default::default()
         };
         self.projects.create_project(request).await.unwrap().into_inner().project.unwrap()
     }

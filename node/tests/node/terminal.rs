@@ -230,7 +230,12 @@ async fn what_cannot_be_attached_says_why_at_once() {
     let status = scene.client.terminal.get_screen(screen("nobody")).await.unwrap_err();
     assert_eq!(reason(&status), "runner_not_found");
     // Killed while it waits: it never had a terminal.
-    let quota = v1::SetQuotaRequest { request_id: request_id(), project: "demo".into(), max_runners: 1 };
+    let quota = v1::SetQuotaRequest {
+        request_id: request_id(),
+        project: "demo".into(),
+        max_runners: 1,
+        ..Default::default()
+    };
     scene.client.projects.set_quota(quota).await.unwrap();
     let waiting = scene.client.launch("demo", 1).await.runners[0].id.clone();
     let kill = v1::KillRunnersRequest {

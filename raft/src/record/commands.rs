@@ -21,15 +21,16 @@ commands! {
         node_version, admin, admin_spki, version, node_max_version
     }
     RaiseIncarnation { n, nonce, reason }
-    CreateProject { name, path, command, max_runners, agent }
+    CreateProject { name, path, command, max_runners, agent, max_memory_bytes, time_zone }
     SetQuota { project, max_runners }
-    UpdateProject { project, path, sets_command, command, agent, weight }
+    SetResourceQuotas { project, runners, cpu_milli, memory_bytes, configured }
+    UpdateProject { project, path, sets_command, command, agent, weight, time_zone }
     RemoveProject { project }
     UseTerminal { runner, how }
     SetRoles { user, role, projects, keeps_others }
     RemoveUser { user }
     CreateSchedule { id, launch, cron, time_zone, first_at: first_at_ms }
-    FireSchedule { id, due_at: due_at_ms, next_at: next_at_ms, runners }
+    FireSchedule { id, due_at: due_at_ms, next_at: next_at_ms, runners, file }
     RemoveSchedule { id }
     StopOverdue {}
     Launch { project, ids, name, spec, no_queue }

@@ -35,7 +35,11 @@ message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
-    rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, constraints
+    rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints
+});
+message!(model::ProjectFile as ProjectFile {
+    quotas: Quotas { runners: max_runners, cpu_milli: max_cpu_milli, memory_bytes: max_memory_bytes },
+    tokens_per_day, description, model, max_tokens
 });
 message!(model::constraints::Constraints as Constraints {
     group, spread, resources, shared, tolerations, require, forbid, prefer, avoid

@@ -2,6 +2,7 @@
 
 mod people;
 mod placement;
+mod quotas;
 mod runner;
 mod session;
 mod spending;
@@ -10,12 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::command::{
-    AdoptRunner, Assign, ChangeCa, ConfirmReboot, CordonHost, CreateProject, CreateToken, CutKeys,
-    DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory, EventRetention, FenceHost, Finalize,
-    ForgoList, HostConnect, HostReachable, HostUnreachable, InitCluster, Joiner, Kill, LabelHost, Launch,
-    LeaseBounded, NodeNote, NoteForgotten, NoteHistory, NoteNode, Observation, Placement, RaiseIncarnation,
-    RedeemToken, RegisterKey, RemoveHost, RemoveNode, Report, ReserveNode, ResetClock, Restart, RevokeToken,
-    Selector, SetMaintenance, SetNodeAddress, SetQuota, Trim,
+    AdoptRunner, Assign, ChangeCa, ConfirmReboot, CordonHost, CreateToken, CutKeys, DeclareHostDead,
+    DeclareRunnerDead, DrainHost, DropHistory, EventRetention, FenceHost, Finalize, ForgoList, HostConnect,
+    HostReachable, HostUnreachable, InitCluster, Joiner, Kill, LabelHost, Launch, LeaseBounded, NodeNote,
+    NoteForgotten, NoteHistory, NoteNode, Observation, Placement, RaiseIncarnation, RedeemToken, RegisterKey,
+    RemoveHost, RemoveNode, Report, ReserveNode, ResetClock, Restart, RevokeToken, Selector, SetMaintenance,
+    SetNodeAddress, SetQuota, Trim,
 };
 use model::{Actor, Command, Entry, Epoch, EventId, HostId, Millis, NodeId, Row, RunnerId, TokenId};
 use stratavore_model as model;
@@ -68,6 +69,8 @@ fn spec() -> model::RunnerSpec {
         together: true,
         god: "why".into(),
         max_runtime_ms: 4,
+        token_limit: 5,
+        file: Some(quotas::file()),
     }
 }
 
@@ -173,13 +176,8 @@ fn runner_commands() -> Vec<Command> {
     let kill = |selector| Command::Kill(Kill { selector, force: true });
     let report = Report { host: host(), host_epoch: EPOCH, connection: 3, observations: vec![observation()] };
     vec![
-        Command::CreateProject(CreateProject {
-            name: "p".parse().unwrap(),
-            path: "/p".into(),
-            command: vec!["c".into()],
-            max_runners: 3,
-            agent: String::new(),
-        }),
+        quotas::create_project(),
+        quotas::set(),
         Command::SetQuota(SetQuota { project: "p".parse().unwrap(), max_runners: 9 }),
         launch(None),
         launch(Some("n")),
@@ -372,6 +370,8 @@ fn small_rows() -> Vec<Row> {
             has_store: false,
             resources: [("licence".into(), 5)].into(),
             began_with_roles: true,
+            quotas: quotas::file().quotas,
+            configured_quotas: "q".into(),
         })),
         Row::Clock(model::ClockRecord { now: Millis(1), age: Millis(2), dedup_floor: Millis(3) }),
         Row::from(model::NodeRecord {
@@ -390,17 +390,7 @@ fn small_rows() -> Vec<Row> {
             token: Some(token()),
             removed: true,
         }),
-        Row::from(model::ProjectRecord {
-            name: "p".parse().unwrap(),
-            path: "/p".into(),
-            command: vec!["c".into()],
-            max_runners: 1,
-            created_at: Millis(2),
-            names_given: 3,
-            agent: String::new(),
-            weight: 4,
-            served_at: Millis(5),
-        }),
+        quotas::project(),
         segment(None),
         segment(Some(model::ChainRecord { before: [8; 32], head: [9; 32] })),
         Row::from(model::HistoryRecord {

@@ -31,7 +31,8 @@ impl Stored for Row {
 message!(model::ClusterRecord as ClusterRow {
     id, incarnation: Incarnation { n: incarnation, nonce: nonce }, created_at: created_at_ms, lease, ca_cert_der,
     ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_lost_at: ca_lost_at_index,
-    has_store, began_with_roles, resources
+    has_store, began_with_roles, resources, configured_quotas,
+    quotas: Quotas { runners: max_runners, cpu_milli: max_cpu_milli, memory_bytes: max_memory_bytes }
 });
 message!(model::Maintenance as Maintenance { until: until_ms, hold_ms, at: at_index, automatic });
 message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms });
@@ -43,7 +44,8 @@ message!(model::schedule::ScheduleRecord as ScheduleRow {
     id, project, count, name, spec, no_queue, created_by, cron, time_zone, next_at: next_at_ms, runners, skipped
 });
 message!(model::ProjectRecord as ProjectRow {
-    name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms
+    name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms,
+    max_cpu_milli, max_memory_bytes, time_zone, file
 });
 
 message!(model::HostRecord as HostRow {
@@ -100,18 +102,29 @@ impl Field for model::Marks {
     type Pb = Option<pb::Marks>;
 
     fn put(&self) -> Self::Pb {
-        let Self { moves, killed_in, boot, deadline, overdue } = self;
+        let Self { moves, killed_in, boot, deadline, overdue, share } = self;
         (!self.is_empty()).then(|| pb::Marks {
             moves: *moves,
             killed_in: *killed_in,
             boot: boot.put(),
             deadline_ms: deadline.put(),
             overdue: *overdue,
+            share_cpu_milli: share.cpu_milli,
+            share_memory_bytes: share.memory_bytes,
         })
     }
 
     fn take(field: Self::Pb, _: &'static str) -> Result<Self, RecordError> {
-        let Some(pb::Marks { moves, killed_in, boot, deadline_ms, overdue }) = field else {
+        let Some(pb::Marks {
+            moves,
+            killed_in,
+            boot,
+            deadline_ms,
+            overdue,
+            share_cpu_milli,
+            share_memory_bytes,
+        }) = field
+        else {
             return Ok(Self::default());
         };
         Ok(Self {
@@ -120,6 +133,7 @@ impl Field for model::Marks {
             boot: Field::take(boot, "boot")?,
             deadline: deadline_ms.map(model::Millis),
             overdue,
+            share: model::quota::Share { cpu_milli: share_cpu_milli, memory_bytes: share_memory_bytes },
         })
     }
 }

@@ -265,6 +265,8 @@ fn command(n: u64) -> model::Command {
         command: Vec::new(),
         max_runners: 0,
         agent: String::new(),
+        max_memory_bytes: 0,
+        time_zone: String::new(),
     })
 }
 

@@ -168,6 +168,8 @@ pub(crate) fn project(n: usize) -> model::Entry {
         command: Vec::new(),
         max_runners: 0,
         agent: String::new(),
+        max_memory_bytes: 0,
+        time_zone: String::new(),
     };
     entry(model::Actor::User("admin".parse().unwrap()), model::Command::CreateProject(create))
 }

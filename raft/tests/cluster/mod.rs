@@ -56,6 +56,8 @@ pub(crate) fn create_project(name: &str) -> Entry {
         command: vec!["/bin/true".into()],
         max_runners: 0,
         agent: String::new(),
+        max_memory_bytes: 0,
+        time_zone: String::new(),
     }))
 }
 

@@ -88,7 +88,7 @@ pub(crate) async fn to(app: &App, runner: &str) -> Result<ExitCode> {
 pub(crate) async fn to_launched(app: &App, launched: &Runner, queued: bool) -> Result<ExitCode> {
     let started = if queued { started(app, launched).await? } else { launched.clone() };
     if !view::runner::is_ended(&started) {
-        match to(app, &launched.name).await {
+        match Box::pin(to(app, &launched.name)).await {
             Err(failure) if failure.reason() == "runner_ended" => {}
             other => return other,
         }

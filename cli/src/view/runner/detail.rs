@@ -37,12 +37,17 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         word => format!(" (last reported {})", state_word(word)),
     };
     let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ");
+    let share = runner.share.unwrap_or_default();
     let limits = [
         (spec.max_runtime_ms != 0).then(|| {
             format!("run time {}", humantime::format_duration(Duration::from_millis(spec.max_runtime_ms)))
         }),
         (spec.cpu_milli != 0).then(|| format!("cpu {}", f64::from(spec.cpu_milli) / 1000.0)),
         (spec.memory_bytes != 0).then(|| format!("memory {} MiB", spec.memory_bytes >> 20)),
+        (share.cpu_milli != 0).then(|| format!("cpu {} (by quota)", view::quota::cores(share.cpu_milli))),
+        (share.memory_bytes != 0)
+            .then(|| format!("memory {} (by quota)", view::quota::memory(share.memory_bytes))),
+        (spec.token_limit != 0).then(|| format!("{} tokens", spec.token_limit)),
     ];
     let at = |ms: i64| time::rfc3339(ms).unwrap_or_default();
     let json = RunnerJson::from(runner);

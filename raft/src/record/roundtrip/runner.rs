@@ -58,6 +58,7 @@ pub(super) fn full_row() -> model::RunnerRecord {
             boot: Some(model::EarlierBoot { host_epoch: EPOCH, widened_ms: 19 }),
             deadline: Some(Millis(21)),
             overdue: true,
+            share: model::quota::Share { cpu_milli: 22, memory_bytes: 23 },
         },
     }
 }

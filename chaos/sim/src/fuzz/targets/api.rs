@@ -23,6 +23,7 @@ struct Asked {
 }
 
 #[derive(Clone, PartialEq, Oneof)]
+#[allow(clippy::large_enum_variant, reason = "there is one at a time")]
 enum Request {
     #[prost(message, tag = "1")]
     CreateProject(v1::CreateProjectRequest),

@@ -1,0 +1,111 @@
+//! What a launch says about the agent's model and tokens, and what `.stratavore.yaml` in a tree on this machine does.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use clap::Args;
+use stratavore_adapter::Kind;
+use stratavore_proto::v1::{self, RunnerSpec};
+use stratavore_settings::amount;
+use stratavore_settings::project::{NAME, ProjectFile};
+use stratavore_settings::quotas::Quota;
+
+use crate::errors::{Failure, Result};
+use crate::{filter, view};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct TuningArgs {
+    /// The model of Claude Code or Codex.
+    #[arg(long, value_name = "MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    model: Option<String>,
+    /// Tokens that each session may spend in all, like 500k; then its requests fail.
+    #[arg(long, value_name = "TOKENS", value_parser = tokens)]
+    token_limit: Option<u64>,
+    /// Refused: neither Claude Code nor Codex has such an option.
+    #[arg(long, value_name = "T")]
+    temperature: Option<String>,
+}
+
+fn tokens(text: &str) -> std::result::Result<u64, &'static str> {
+    amount::scaled(text, 0).filter(|tokens| *tokens > 0).ok_or("write it like 500000 or 2.5M")
+}
+
+impl TuningArgs {
+    /// What is wrong whatever the agent is.
+    pub(super) fn check(&self) -> Result<()> {
+        self.temperature.as_ref().map_or(Ok(()), |_| {
+            Err(Failure::usage("--temperature cannot be passed on")
+                .cause("neither Claude Code nor Codex has such an option")
+                .next("leave it out; another program's own options go behind --"))
+        })
+    }
+
+    pub(super) fn needs_agent(&self) -> bool {
+        self.model.is_some() || self.token_limit.is_some()
+    }
+
+    /// For a spec whose command is complete.
+    pub(super) fn apply(&self, kind: Kind, spec: &mut RunnerSpec) -> Result<()> {
+        if kind == Kind::Command && self.needs_agent() {
+            let flag = if self.model.is_some() { "--model" } else { "--token-limit" };
+            return Err(Failure::usage(format!("{flag} needs an agent"))
+                .cause("a plain command has no model, and its tokens are not counted")
+                .next("add --agent claude"));
+        }
+        spec.token_limit = self.token_limit.unwrap_or_default();
+        let Some(model) = &self.model else { return Ok(()) };
+        let refused = Failure::usage("--model cannot be passed on");
+        if kind == Kind::Acp {
+            return Err(refused
+                .cause("ACP agents have no common option for it")
+                .next("put the program's own behind --"));
+        }
+        let mut options = spec.command.iter().take_while(|word| *word != "--");
+        if options
+            .any(|word| word.split('=').next() == Some("--model") || (kind == Kind::Codex && word == "-m"))
+        {
+            return Err(refused
+                .cause("the command names a model already")
+                .next("give the command without it, behind --"));
+        }
+        spec.command.insert(spec.command.len().min(1), format!("--model={model}"));
+        Ok(())
+    }
+}
+
+/// The file of a tree that is taken along; its warnings are told.
+pub(super) fn read(tree: &Path) -> Result<ProjectFile> {
+    let file = ProjectFile::read(tree).map_err(|why| {
+        Failure::usage(format!("cannot use {}", tree.join(NAME).display()))
+            .cause(why)
+            .next("correct that file; nothing was launched")
+    })?;
+    tell(&file.warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>());
+    Ok(file)
+}
+
+pub(super) fn to_proto(file: ProjectFile) -> v1::ProjectFile {
+    let [max_runners, max_cpu_milli, max_memory_bytes, max_tokens_per_day] =
+        Quota::ALL.map(|it| file.quota(it));
+    let ProjectFile { description, model, max_tokens, .. } = file;
+    v1::ProjectFile {
+        max_runners,
+        max_cpu_milli,
+        max_memory_bytes,
+        max_tokens_per_day,
+        description,
+        model,
+        max_tokens,
+    }
+}
+
+/// Each once, though a file of launches brings it a thousand times.
+pub(super) fn tell(notes: &[String]) {
+    static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
+    notes
+        .iter()
+        .filter(|note| told.insert((*note).clone()))
+        .for_each(|note| view::tell(&filter::one_line(note)));
+}

@@ -1,0 +1,123 @@
+//! Quotas and reserved resources, as table and as JSON.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use stratavore_proto::v1::{self, Resources};
+
+use super::json::{self, List};
+use super::project::ProjectJson;
+use super::style::{CARE, PLAIN};
+use super::table::{self, Cell, Table};
+use crate::args::Output;
+use crate::errors::Result;
+
+/// A list, and beside it what belongs to no item.
+#[derive(Serialize)]
+struct Beside<T> {
+    #[serde(flatten)]
+    list: List<T>,
+    #[serde(flatten)]
+    rest: Value,
+}
+
+pub(super) fn quota_json(quota: &v1::Quota) -> Value {
+    json!({"name": quota.name, "scope": quota.scope, "limit": quota.limit, "used": quota.used})
+}
+
+pub(super) fn cores(milli: u64) -> String {
+    format!("{}.{:03}", milli / 1000, milli % 1000).trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+pub(super) fn memory(bytes: u64) -> String {
+    match bytes.div_ceil(1 << 20) {
+        0 => "0".into(),
+        mib if mib.is_multiple_of(1024) => format!("{} GiB", mib / 1024),
+        mib if mib > 10 * 1024 => format!("{}.{} GiB", mib / 1024, mib % 1024 * 10 / 1024),
+        mib => format!("{mib} MiB"),
+    }
+}
+
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn print(output: Output, answer: &v1::ListProjectsResponse) -> Result<()> {
+    if output == Output::Json {
+        let list = List::new("ProjectList", answer.projects.iter().map(ProjectJson::from).collect());
+        let global: Vec<_> = answer.global_quotas.iter().map(quota_json).collect();
+        return json::print(&Beside { list, rest: json!({"global_quotas": global}) });
+    }
+    let mut table = Table::new(&["PROJECT", "QUOTA", "USED", "LIMIT"]).complete(true);
+    answer.global_quotas.iter().for_each(|quota| table.row(row("(global)", quota)));
+    for project in &answer.projects {
+        // Nodes of the first release name none.
+        if project.quotas.is_empty() {
+            let (limit, used) = (project.max_runners.into(), project.runners.into());
+            table.row(row(
+                &project.name,
+                &v1::Quota { name: "max-runners".into(), limit, used, scope: String::new() },
+            ));
+        }
+        project.quotas.iter().for_each(|quota| table.row(row(&project.name, quota)));
+    }
+    super::print(&table.render(table::stdout_columns()))
+}
+
+fn row(project: &str, quota: &v1::Quota) -> Vec<Cell> {
+    let shown = |amount: u64| match quota.name.as_str() {
+        "max-cpu" => cores(amount),
+        "max-memory" => memory(amount),
+        _ => amount.to_string(),
+    };
+    let used = Cell::styled(if quota.used >= quota.limit { CARE } else { PLAIN }, shown(quota.used));
+    let source = if quota.scope == "file" { " (.stratavore.yaml)" } else { "" };
+    vec![project.into(), quota.name.as_str().into(), used, (shown(quota.limit) + source).into()]
+}
+
+pub(crate) fn sum(all: impl Iterator<Item = Resources>) -> Resources {
+    all.fold(Resources::default(), |sum, one| Resources {
+        runners: sum.runners.saturating_add(one.runners),
+        slots: sum.slots.saturating_add(one.slots),
+        cpu_milli: sum.cpu_milli.saturating_add(one.cpu_milli),
+        memory_bytes: sum.memory_bytes.saturating_add(one.memory_bytes),
+    })
+}
+
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered: Resources) -> Result<()> {
+    let reserved = |project: &v1::Project| project.reserved.unwrap_or_default();
+    let waiting =
+        |project: &v1::Project| u64::from(project.runners).saturating_sub(reserved(project).runners);
+    if output == Output::Json {
+        let item = |project: &v1::Project| {
+            let Resources { runners, slots, cpu_milli, memory_bytes } = reserved(project);
+            json!({
+                "project": project.name, "placed": runners, "waiting": waiting(project), "slots": slots,
+                "cpu_milli": cpu_milli, "memory_bytes": memory_bytes,
+            })
+        };
+        let Resources { slots, cpu_milli, memory_bytes, .. } = offered;
+        let rest = json!({"hosts": {"slots": slots, "cpu_milli": cpu_milli, "memory_bytes": memory_bytes}});
+        return json::print(&Beside {
+            list: List::new("ResourceList", projects.iter().map(item).collect()),
+            rest,
+        });
+    }
+    let mut table = Table::new(&["PROJECT", "PLACED", "WAITING", "SLOTS", "CPU", "MEMORY"]).complete(true);
+    let mut add = |name: &str, counts: Option<u64>, it: Resources| {
+        let [placed, waiting] =
+            counts.map(|waiting| [it.runners, waiting].map(|n| n.to_string())).unwrap_or_default();
+        let cells = [
+            name.into(),
+            placed,
+            waiting,
+            it.slots.to_string(),
+            cores(it.cpu_milli),
+            memory(it.memory_bytes),
+        ];
+        table.row(cells.into_iter().map(Cell::from).collect());
+    };
+    projects.iter().for_each(|project| add(&project.name, Some(waiting(project)), reserved(project)));
+    add("(total)", Some(projects.iter().map(waiting).sum()), sum(projects.iter().map(reserved)));
+    add("(ready hosts)", None, offered);
+    super::print(&table.render(table::stdout_columns()))
+}

@@ -1,0 +1,108 @@
+//! `stratavore quotas set`, for all but a project's runners; and the section `quotas` of the leader's configuration.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::cluster::ClusterRecord;
+use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::id::ProjectName;
+use crate::limits::bounded;
+use crate::project::ProjectRecord;
+use crate::query::known_project;
+use crate::quota::{Quotas, Resource, check_amount};
+use crate::reply::{Code, Rejected, Reply};
+use crate::tx::Tx;
+
+/// Changes quotas that are checked at placement: none = as it is, 0 = no limit. Lowering one ends no runner.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct SetResourceQuotas {
+    /// None: the global ones.
+    pub project: Option<ProjectName>,
+    /// Global only; a project's is [`super::SetQuota`].
+    pub runners: Option<u64>,
+    pub cpu_milli: Option<u64>,
+    pub memory_bytes: Option<u64>,
+    /// See [`ClusterRecord::configured_quotas`].
+    pub configured: Option<String>,
+}
+
+impl SetResourceQuotas {
+    fn changes(&self) -> impl Iterator<Item = (Resource, u64)> {
+        let amounts = Resource::ALL.into_iter().zip([self.runners, self.cpu_milli, self.memory_bytes]);
+        amounts.filter_map(|(resource, amount)| Some((resource, amount?)))
+    }
+
+    /// # Errors
+    /// An amount is out of bounds.
+    pub fn check(&self) -> Result<(), Rejected> {
+        if self.project.is_some() && self.runners.is_some() {
+            let next = "give a number of runners";
+            return Err(Rejected::bad_argument("runners", "a project always has a quota of runners", next));
+        }
+        self.changes().try_for_each(|(resource, amount)| check_amount(resource, amount))
+    }
+
+    fn changed(&self, before: Quotas) -> Quotas {
+        Quotas {
+            runners: self.runners.unwrap_or(before.runners),
+            cpu_milli: self.cpu_milli.unwrap_or(before.cpu_milli),
+            memory_bytes: self.memory_bytes.unwrap_or(before.memory_bytes),
+        }
+    }
+
+    /// For the events: stored, so in plain numbers.
+    fn reasons(&self, before: Quotas) -> Vec<String> {
+        let reason = |(resource, amount): (Resource, u64)| {
+            format!("{} {} -> {amount}", resource.name().replace('-', "_"), before.of(resource))
+        };
+        self.changes().map(reason).collect()
+    }
+}
+
+impl Body for SetResourceQuotas {
+    const NAME: &'static str = "set_resource_quotas";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+    const GROWTH: Growth = Growth::Wish;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn project(&self) -> Option<&ProjectName> {
+        self.project.as_ref()
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        self.project.iter().for_each(|project| audit.add("project", project));
+        self.changes().for_each(|(resource, amount)| audit.add(&resource.name().replace('-', "_"), amount));
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        self.check()?;
+        if let Some(name) = &self.project {
+            let project = known_project(tx.state(), name)?.clone();
+            for reason in self.reasons(project.quotas()) {
+                tx.project_event(EventKind::QuotaSet, name, &reason);
+            }
+            let Quotas { cpu_milli, memory_bytes, .. } = self.changed(project.quotas());
+            tx.put(
+                ProjectRecord { max_cpu_milli: cpu_milli, max_memory_bytes: memory_bytes, ..project }.into(),
+            );
+            return Ok(Success::project(name.clone()));
+        }
+        let cluster = tx.state().cluster().cloned();
+        let mut cluster: ClusterRecord =
+            cluster.ok_or_else(|| Rejected::new(Code::NotInitialized, "there is no cluster yet", ""))?;
+        for reason in self.reasons(cluster.quotas) {
+            tx.event(EventKind::QuotaSet, &reason);
+        }
+        cluster.quotas = self.changed(cluster.quotas);
+        if let Some(configured) = &self.configured {
+            cluster.configured_quotas = bounded(configured);
+        }
+        tx.put(cluster.into());
+        Ok(Success::done(Reply::Done))
+    }
+}

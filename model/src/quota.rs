@@ -1,0 +1,315 @@
+//! Quotas of memory and CPU, global quotas, and those that a project's file brings.
+//!
+//! They count what is placed and are checked at placement, so the queue's order decides who gets what becomes free. A project's
+//! `max_runners` alone is given out at admission ([`crate::lifecycle`]). Tokens a day are budgets.
+
+mod file;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use serde::Serialize;
+
+pub(crate) use self::file::note_launch;
+pub use self::file::{ProjectFile, file_scope};
+pub use self::usage::{Excess, Usage};
+use crate::fit::{Need, fits_nowhere};
+use crate::id::ProjectName;
+use crate::project::ProjectRecord;
+use crate::reply::{Code, Rejected};
+use crate::runner::{RunnerRecord, RunnerSpec};
+use crate::spending::{self, Action, Budget, Period, Unit};
+use crate::state::State;
+
+/// The name of the quota that is a budget.
+pub const TOKENS_PER_DAY: &str = "max-tokens-per-day";
+
+const MIB: u64 = 1 << 20;
+/// Less starts no agent.
+const SHARE_MIN: Share = Share { cpu_milli: 100, memory_bytes: 512 * MIB };
+/// Under a global quota that names no number of runners to divide by.
+const SHARE_DEFAULT: Share = Share { cpu_milli: 1000, memory_bytes: 2048 * MIB };
+/// Runners of the queue that a launch expects to be placed before it.
+const QUEUE_LOOKED_AT: usize = 1000;
+
+/// What a quota limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resource {
+    Runners,
+    Cpu,
+    Memory,
+}
+
+impl Resource {
+    pub const ALL: [Self; 3] = [Self::Runners, Self::Cpu, Self::Memory];
+
+    /// Of its quota, as people type it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Runners => "max-runners",
+            Self::Cpu => "max-cpu",
+            Self::Memory => "max-memory",
+        }
+    }
+
+    /// An amount of it, for people.
+    #[must_use]
+    pub fn show(self, amount: u128) -> String {
+        let cores = || {
+            let exact = format!("{}.{:03}", amount / 1000, amount % 1000);
+            exact.trim_end_matches('0').trim_end_matches('.').to_owned()
+        };
+        match self {
+            Self::Runners => amount.to_string(),
+            Self::Cpu if amount == 1000 => "1 core".into(),
+            Self::Cpu => format!("{} cores", cores()),
+            Self::Memory if amount > 0 && amount.is_multiple_of(1 << 30) => format!("{} GiB", amount >> 30),
+            Self::Memory => format!("{} MiB", amount.div_ceil(MIB.into())),
+        }
+    }
+}
+
+/// Whose quota it is, in the order in which they are asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    Project,
+    /// Counts all runners of the project, and holds back those that were launched with the file.
+    File,
+    Global,
+}
+
+/// The quotas of one scope; 0 = none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+pub struct Quotas {
+    pub runners: u64,
+    pub cpu_milli: u64,
+    pub memory_bytes: u64,
+}
+
+impl Quotas {
+    #[must_use]
+    pub const fn of(self, resource: Resource) -> u64 {
+        match resource {
+            Resource::Runners => self.runners,
+            Resource::Cpu => self.cpu_milli,
+            Resource::Memory => self.memory_bytes,
+        }
+    }
+}
+
+impl ProjectRecord {
+    #[must_use]
+    pub fn quotas(&self) -> Quotas {
+        let (cpu_milli, memory_bytes) = (self.max_cpu_milli, self.max_memory_bytes);
+        Quotas { runners: self.max_runners.into(), cpu_milli, memory_bytes }
+    }
+}
+
+impl State {
+    #[must_use]
+    pub fn global_quotas(&self) -> Quotas {
+        self.cluster().map(|cluster| cluster.quotas).unwrap_or_default()
+    }
+}
+
+/// What a start is limited to, and counts as, under a quota of something that its launch did not ask for; 0 = does not apply.
+/// It reserves nothing on a host, so no host is too small for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+pub struct Share {
+    pub cpu_milli: u32,
+    pub memory_bytes: u64,
+}
+
+impl Share {
+    /// One runner with this share, by [`Resource`].
+    pub(crate) fn counted(self, spec: &RunnerSpec) -> [u128; 3] {
+        [1, spec.cpu_milli.max(self.cpu_milli).into(), spec.memory_bytes.max(self.memory_bytes).into()]
+    }
+}
+
+/// The quotas that one launch is under.
+struct Rules {
+    project: Quotas,
+    file: Quotas,
+    global: Quotas,
+}
+
+impl Rules {
+    /// None where nothing but the project's `max_runners` can hold it back.
+    fn of(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Option<Self> {
+        let rules = Self {
+            project: state.project(project)?.quotas(),
+            file: spec.file.as_ref().map(|file| file.quotas).unwrap_or_default(),
+            global: state.global_quotas(),
+        };
+        (spec.god.is_empty() && rules.limits().next().is_some()).then_some(rules)
+    }
+
+    /// Those that are checked at placement. One of the file that lowers nothing is none.
+    fn limits(&self) -> impl Iterator<Item = (Scope, Resource, u64)> {
+        let scopes = [(Scope::Project, self.project), (Scope::File, self.file), (Scope::Global, self.global)];
+        let all = scopes
+            .into_iter()
+            .flat_map(|(scope, quotas)| Resource::ALL.map(|resource| (scope, resource, quotas.of(resource))));
+        all.filter(|&(scope, resource, limit)| match scope {
+            _ if limit == 0 => false,
+            Scope::Project => resource != Resource::Runners,
+            Scope::File => !(1..=limit).contains(&self.project.of(resource)),
+            Scope::Global => true,
+        })
+    }
+
+    fn share(&self, spec: &RunnerSpec) -> Share {
+        let cpu = self.share_of(Resource::Cpu, SHARE_MIN.cpu_milli.into(), SHARE_DEFAULT.cpu_milli.into());
+        let memory = self.share_of(Resource::Memory, SHARE_MIN.memory_bytes, SHARE_DEFAULT.memory_bytes);
+        Share {
+            cpu_milli: if spec.cpu_milli == 0 { cpu.try_into().unwrap_or(u32::MAX) } else { 0 },
+            memory_bytes: if spec.memory_bytes == 0 { memory - memory % MIB } else { 0 },
+        }
+    }
+
+    /// An equal part for each runner that the project's quota allows, else the global one; the file can make it smaller.
+    fn share_of(&self, resource: Resource, least: u64, default: u64) -> u64 {
+        let part = |quotas: Quotas, runners: u64| {
+            let limit = Some(quotas.of(resource)).filter(|limit| *limit > 0)?;
+            Some(limit.checked_div(runners).unwrap_or(default).max(least))
+        };
+        let granted =
+            part(self.project, self.project.runners).or_else(|| part(self.global, self.global.runners));
+        let runners = Some(self.file.runners).filter(|runners| (1..self.project.runners).contains(runners));
+        let own = part(self.file, runners.unwrap_or(self.project.runners));
+        let limits = self.limits().filter(|(_, of, _)| *of == resource).map(|(.., limit)| limit);
+        granted.into_iter().chain(own).chain(limits).min().unwrap_or(0)
+    }
+}
+
+/// What such a runner would be given if it were placed now.
+#[must_use]
+pub fn share(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Share {
+    Rules::of(state, project, spec).map(|rules| rules.share(spec)).unwrap_or_default()
+}
+
+/// Whether a quota that is checked at placement applies to it.
+#[must_use]
+pub fn applies(state: &State, project: &ProjectName, spec: &RunnerSpec) -> bool {
+    Rules::of(state, project, spec).is_some()
+}
+
+/// Whether it is larger than a whole quota, which has been lowered since its launch.
+#[must_use]
+pub fn never_fits(state: &State, runner: &RunnerRecord) -> bool {
+    Usage::of(state).excess(&runner.project, &runner.spec, 1).is_some_and(|excess| excess.is_permanent())
+}
+
+/// Which quota would hold a launch of `count` such runners back now, and what would make it fit.
+#[must_use]
+pub fn holds_back(state: &State, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Option<String> {
+    let (max, admitted) = (state.project(project)?.max_runners, state.admitted(project));
+    if !spec.god.is_empty() {
+        return None;
+    }
+    let excess = behind_queue(state, project, spec, count).excess(project, spec, count);
+    let is_full = count > max.saturating_sub(admitted) as usize;
+    match excess {
+        Some(excess) if excess.is_permanent() || !is_full => Some(excess.to_string()),
+        _ if is_full => Some(no_place(state, project)),
+        _ => spent_tokens(state, project, spec),
+    }
+}
+
+/// Why a runner of the project is not admitted.
+#[must_use]
+pub fn no_place(state: &State, project: &ProjectName) -> String {
+    let max = state.project(project).map_or(0, |project| project.max_runners);
+    format!(
+        "project {project} has {} of {max} runners (raise it with `stratavore quotas set {project} max-runners N`)",
+        state.admitted(project)
+    )
+}
+
+fn spent_tokens(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Option<String> {
+    let file = spec.has_file_budget().then(|| file_scope(project.as_str()));
+    let scopes = [format!("project:{project}"), spending::GLOBAL.into()].into_iter().chain(file);
+    let spent = scopes
+        .filter_map(|scope| tokens_per_day(state, &scope))
+        .find(|budget| spec.has_agent() && budget.is_exhausted() && budget.window.until > state.now())?;
+    Some(format!("{spent} is spent (raise it with `stratavore budget set --scope {} daily N`)", spent.scope))
+}
+
+/// The budget that is the scope's quota of tokens a day. One that only warns is no quota.
+#[must_use]
+pub fn tokens_per_day<'a>(state: &'a State, scope: &str) -> Option<&'a Budget> {
+    spending::budgets(state, Some(scope))
+        .find(|it| (it.period, it.unit) == (Period::Daily, Unit::Tokens) && it.action != Action::Warn)
+}
+
+/// What is in use once those of the queue that fit are placed. The queue is not read where it could change nothing.
+fn behind_queue<'a>(state: &'a State, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Usage<'a> {
+    let mut usage = Usage::of(state);
+    if count == 0 || !applies(state, project, spec) || usage.excess(project, spec, 1).is_some() {
+        return usage;
+    }
+    let is_shared = state.global_quotas() != Quotas::default();
+    for runner in state.queue().take(QUEUE_LOOKED_AT).filter_map(|id| state.runner(id)) {
+        if (is_shared || runner.project == *project)
+            && runner.backs_off(state.now()).is_none()
+            && usage.excess(&runner.project, &runner.spec, 1).is_none()
+            && !fits_nowhere(state.hosts(), &Need::of(runner))
+        {
+            usage.take(&runner.project, &runner.spec);
+        }
+    }
+    usage
+}
+
+/// Refuses what is wrong with the limits of a launch, and what would wait for ever.
+pub(crate) fn check(
+    state: &State,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+    count: usize,
+) -> Result<(), Rejected> {
+    file::check(spec)?;
+    let excess = Usage::of(state).excess(project, spec, if spec.together { count } else { 1 });
+    match excess.filter(Excess::is_permanent) {
+        Some(excess) => Err(Rejected::new(Code::QuotaReached, excess.cause(), excess.remedy())),
+        None => Ok(()),
+    }
+}
+
+/// How many of `count` admitted runners the quotas have room for; with `no_queue` all, or a refusal.
+pub(crate) fn room(
+    state: &State,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+    count: usize,
+    no_queue: bool,
+) -> Result<usize, Rejected> {
+    let usage = behind_queue(state, project, spec, count);
+    match usage.excess(project, spec, count) {
+        None => Ok(count),
+        Some(excess) if no_queue => {
+            let next = format!("{}, or leave out --no-queue", excess.remedy());
+            Err(Rejected::new(Code::QuotaReached, excess.cause(), next))
+        }
+        Some(_) if spec.together => Ok(0),
+        Some(_) => Ok((1..count).take_while(|some| usage.excess(project, spec, *some).is_none()).count()),
+    }
+}
+
+/// Refuses an amount that is a typing error.
+pub(crate) fn check_amount(resource: Resource, amount: u64) -> Result<(), Rejected> {
+    let (least, most) = match resource {
+        Resource::Runners => (1, crate::limits::RUNNERS_LIVE_MAX as u64),
+        Resource::Cpu => (10, u32::MAX.into()),
+        // Readers of JSON hold it exactly.
+        Resource::Memory => (16 * MIB, 1 << 53),
+    };
+    if amount == 0 || (least..=most).contains(&amount) {
+        return Ok(());
+    }
+    let [least, most] = [least, most].map(|bound| resource.show(bound.into()));
+    let message = format!("the quota {} is between {least} and {most}", resource.name());
+    Err(Rejected::bad_argument(resource.name(), message, "choose an amount between"))
+}

@@ -1,0 +1,95 @@
+use super::*;
+use crate::Command;
+use crate::command::SetResourceQuotas;
+use crate::id::RunnerId;
+use crate::lab::Lab;
+use crate::runner::QUOTA_REACHED;
+
+fn set_memory(lab: &mut Lab, project: Option<&str>, mib: u64) {
+    let project = project.map(|name| name.parse().unwrap());
+    let set = SetResourceQuotas { project, memory_bytes: Some(mib * MIB), ..Default::default() };
+    lab.user(Command::SetResourceQuotas(set)).unwrap();
+}
+
+fn launch(
+    lab: &mut Lab,
+    count: usize,
+    change: impl FnOnce(&mut RunnerSpec),
+) -> Result<Vec<RunnerId>, Rejected> {
+    let mut launch = lab.launch_command("web", count);
+    change(&mut launch.spec);
+    let ids = launch.ids.clone();
+    lab.user(Command::Launch(launch)).map(|_| ids)
+}
+
+fn file(runners: u64, mib: u64) -> Option<Box<ProjectFile>> {
+    let quotas = Quotas { runners, cpu_milli: 0, memory_bytes: mib * MIB };
+    Some(Box::new(ProjectFile { quotas, ..Default::default() }))
+}
+
+#[test]
+fn a_share_is_an_equal_part_that_the_file_can_only_lower() {
+    for (project, global, own, expected) in [
+        (0, 0, None, 0),
+        (4096, 0, None, 1024),
+        (1024, 0, None, 512),
+        (100, 0, None, 100),
+        (0, 65_536, None, 2048),
+        (65_536, 3000, None, 3000),
+        (0, 0, file(2, 2048), 1024),
+        (4096, 0, file(0, 2048), 512),
+        (4096, 0, file(1, 2048), 1024),
+        (4096, 0, file(1, 999_999), 1024),
+        (0, 65_536, file(1, 999_999), 2048),
+    ] {
+        let mut lab = Lab::new();
+        lab.create_project("web", 4).unwrap();
+        set_memory(&mut lab, Some("web"), project);
+        set_memory(&mut lab, None, global);
+        let spec = RunnerSpec { file: own, ..Default::default() };
+        let share = share(&lab.state, &lab.project("web").name, &spec);
+        assert_eq!(
+            share,
+            Share { cpu_milli: 0, memory_bytes: expected * MIB },
+            "{project} {global} {spec:?}"
+        );
+    }
+}
+
+#[test]
+fn apply_holds_a_quota_also_for_what_waited_before_it_was_set() {
+    let mut lab = Lab::new();
+    let host = lab.host("a", 9);
+    lab.create_project("web", 9).unwrap();
+    let runners = lab.launch("web", 3);
+    set_memory(&mut lab, None, 4096);
+    lab.assign(runners[0], host).unwrap();
+    lab.assign(runners[1], host).unwrap();
+    assert_eq!(lab.assign(runners[2], host).unwrap_err(), QUOTA_REACHED);
+    assert_eq!(lab.state.runner(runners[0]).unwrap().marks.share.memory_bytes, 2048 * MIB);
+    let god = launch(&mut lab, 1, |spec| spec.god = "why".into()).unwrap()[0];
+    lab.assign(god, host).unwrap();
+    assert_eq!(lab.state.quota_use(None), [3, 0, u128::from(4096 * MIB)]);
+    set_memory(&mut lab, None, 0);
+    lab.assign(runners[2], host).unwrap();
+}
+
+#[test]
+fn what_can_never_fit_is_refused_and_the_queue_counts_for_what_must_not_wait() {
+    let mut lab = Lab::new();
+    lab.host("a", 9);
+    lab.create_project("web", 9).unwrap();
+    set_memory(&mut lab, Some("web"), 100);
+    let large = launch(&mut lab, 1, |spec| spec.memory_bytes = 101 * MIB).unwrap_err();
+    assert_eq!(large.message, "the quota max-memory of project web is 100 MiB, and this needs 101 MiB");
+    let batch = launch(&mut lab, 3, |spec| (spec.memory_bytes, spec.together) = (40 * MIB, true));
+    assert_eq!(batch.unwrap_err().code, Code::QuotaReached);
+    let spec = RunnerSpec { memory_bytes: 40 * MIB, ..Default::default() };
+    let why = |lab: &Lab, count| holds_back(&lab.state, &lab.project("web").name, &spec, count);
+    assert!(why(&lab, 2).is_none() && why(&lab, 3).is_some());
+    assert!(why(&lab, 10).unwrap().contains("max-runners"));
+    let runners = launch(&mut lab, 3, |spec| spec.memory_bytes = 40 * MIB).unwrap();
+    let reasons: Vec<_> = runners.iter().map(|id| lab.state.runner(*id).unwrap().reason.as_str()).collect();
+    assert_eq!(reasons, ["", "", QUOTA_REACHED]);
+    assert!(why(&lab, 1).unwrap().contains("80 MiB in use and 40 MiB more needed"));
+}

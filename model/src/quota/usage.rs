@@ -1,0 +1,122 @@
+//! Whether more runners fit the quotas: the one rule behind planning, explaining and the check in apply.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::{Resource, Rules, Scope, share};
+use crate::id::ProjectName;
+use crate::runner::RunnerSpec;
+use crate::state::State;
+
+/// What placed runners count as, together with those that are about to be placed.
+#[derive(Debug, Clone)]
+pub struct Usage<'a> {
+    state: &'a State,
+    taken: [u128; 3],
+    taken_by: BTreeMap<&'a ProjectName, [u128; 3]>,
+}
+
+impl<'a> Usage<'a> {
+    #[must_use]
+    pub fn of(state: &'a State) -> Self {
+        Self { state, taken: [0; 3], taken_by: BTreeMap::new() }
+    }
+
+    /// Counts one more runner.
+    pub fn take(&mut self, project: &'a ProjectName, spec: &RunnerSpec) {
+        let counted = share(self.state, project, spec).counted(spec);
+        for sums in [&mut self.taken, self.taken_by.entry(project).or_default()] {
+            *sums = std::array::from_fn(|at| sums[at] + counted[at]);
+        }
+    }
+
+    /// The quota that `count` more such runners would exceed. One that they could never fit comes first.
+    #[must_use]
+    pub fn excess(&self, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Option<Excess> {
+        let rules = Rules::of(self.state, project, spec).filter(|_| count > 0)?;
+        let each = rules.share(spec).counted(spec);
+        let exceeded = rules.limits().filter_map(|(scope, resource, limit)| {
+            let at = resource as usize;
+            let used = match scope {
+                Scope::Global => self.state.quota_use(None)[at] + self.taken[at],
+                _ => {
+                    self.state.quota_use(Some(project))[at]
+                        + self.taken_by.get(project).map_or(0, |taken| taken[at])
+                }
+            };
+            let (needed, limit) = (each[at] * count as u128, u128::from(limit));
+            // Runners that need not start together can take turns.
+            let at_once = if spec.together { needed } else { each[at] };
+            (used + needed > limit).then(|| Excess {
+                scope,
+                resource,
+                project: project.clone(),
+                limit,
+                used,
+                needed,
+                at_once,
+            })
+        });
+        exceeded.min_by_key(|excess| !excess.is_permanent())
+    }
+}
+
+/// A quota that holds runners back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Excess {
+    pub scope: Scope,
+    pub resource: Resource,
+    project: ProjectName,
+    limit: u128,
+    used: u128,
+    needed: u128,
+    at_once: u128,
+}
+
+impl Excess {
+    /// Whether no end of other runners would help.
+    #[must_use]
+    pub const fn is_permanent(&self) -> bool {
+        self.at_once > self.limit
+    }
+
+    /// Which one it is.
+    #[must_use]
+    pub fn quota(&self) -> String {
+        let name = self.resource.name();
+        match self.scope {
+            Scope::Project => format!("the quota {name} of project {}", self.project),
+            Scope::File => format!("the quota {name} in .stratavore.yaml"),
+            Scope::Global => format!("the global quota {name}"),
+        }
+    }
+
+    #[must_use]
+    pub fn cause(&self) -> String {
+        let [limit, used, needed, at_once] =
+            [self.limit, self.used, self.needed, self.at_once].map(|amount| self.resource.show(amount));
+        if self.is_permanent() {
+            format!("{} is {limit}, and this needs {at_once}", self.quota())
+        } else {
+            format!("{} is {limit}, with {used} in use and {needed} more needed", self.quota())
+        }
+    }
+
+    #[must_use]
+    pub fn remedy(&self) -> String {
+        let (name, less) = (self.resource.name(), if self.is_permanent() { "ask for less, or " } else { "" });
+        match self.scope {
+            Scope::Project => {
+                format!("{less}raise it with `stratavore quotas set {} {name} N`", self.project)
+            }
+            Scope::File => format!("{less}raise it in that file and launch again"),
+            Scope::Global => format!("{less}raise it with `stratavore quotas set --global {name} N`"),
+        }
+    }
+}
+
+impl fmt::Display for Excess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.cause(), self.remedy())
+    }
+}

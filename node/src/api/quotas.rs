@@ -1,0 +1,97 @@
+//! What quotas add to a launch: the project's file before it, and notes for the person after it.
+
+use stratavore_model::quota::{self, Resource, Usage};
+use stratavore_model::runner::QUOTA_REACHED;
+use stratavore_model::{ProjectName, REVISED_SINCE, RunnerId, RunnerRecord, RunnerState, State};
+use stratavore_proto::v1;
+use stratavore_settings::project::NAME;
+
+use crate::api::Api;
+use crate::api::caller::{Authorized, Operate};
+use crate::api::error::ApiError;
+use crate::convert;
+use crate::project_file::{Reading, is_on_hosts};
+
+impl Api {
+    /// Gives the spec its `.stratavore.yaml` from the hosts, unless the tree comes with it; the warnings.
+    pub(super) async fn read_project_file(
+        &self,
+        who: &Authorized<Operate>,
+        request: &mut v1::LaunchRunnersRequest,
+    ) -> Result<Vec<String>, ApiError> {
+        let wanted = request.spec.get_or_insert_default();
+        if wanted.token_limit > 0 {
+            self.check_finalized("--token-limit").await?;
+        }
+        // What is wrong with project or role is for the launch to say.
+        let Ok(project) = request.project.parse::<ProjectName>() else { return Ok(Vec::new()) };
+        let is_open = |state: &State| state.project(&project).is_some() && who.may(state, Some(&project));
+        if !self.raft.read(is_open) {
+            // It may have been made through another node a moment ago.
+            self.confirmed().await.ok();
+        }
+        // P22: nodes of the first release would not keep it.
+        if !self.raft.read(|state| is_open(state) && state.is_at(REVISED_SINCE)) {
+            wanted.file = None;
+            return Ok(Vec::new());
+        }
+        let spec = convert::runner::spec_of(wanted.clone())?;
+        if !self.raft.read(|state| is_on_hosts(state, &spec)) {
+            return Ok(Vec::new());
+        }
+        let Reading { file, warnings } = match self.project_files.read(who.actor(), &project, &spec).await {
+            Err(refused) if !spec.god.is_empty() => Reading { file: None, warnings: vec![refused.message] },
+            read => read?,
+        };
+        let last = |state: &State| {
+            let project = state.project(&project)?;
+            project.file.clone().filter(|_| spec.workdir.is_empty() || spec.workdir == project.path)
+        };
+        let file = file.or_else(|| self.raft.read(last).or(spec.file).map(|file| *file));
+        wanted.file = file.as_ref().map(convert::project::file_to_proto);
+        Ok(warnings.into_iter().map(|warning| format!("warning: {warning}")).collect())
+    }
+}
+
+/// What quotas mean for the runners of one launch.
+pub(super) fn notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
+    let runners = || runners.iter().filter_map(|id| state.runner(*id));
+    let Some(first) = runners().next().filter(|runner| runner.spec.god.is_empty()) else { return Vec::new() };
+    let (project, spec) = (&first.project, &first.spec);
+    let share = quota::share(state, project, spec);
+    let shares = [
+        (Resource::Memory, share.memory_bytes, "--memory"),
+        (Resource::Cpu, share.cpu_milli.into(), "--cpu"),
+    ];
+    let limited = shares.into_iter().filter(|(_, amount, _)| *amount > 0).map(|(resource, amount, flag)| {
+        let (name, amount) = (resource.name(), resource.show(amount.into()));
+        format!("a runner without {flag} is limited to {amount}, its share of the quota {name}")
+    });
+    // The first that is held back stands behind those that are not, and have yet to be placed.
+    let is_pending = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
+    let held = runners().filter(is_pending).position(|runner| runner.reason == QUOTA_REACHED);
+    let count = |held: usize| if spec.together { runners().count() } else { held + 1 };
+    let waits = held.and_then(|held| Usage::of(state).excess(project, spec, count(held)));
+    raised(state, first).into_iter().chain(limited).chain(waits.map(|excess| excess.to_string())).collect()
+}
+
+/// A warning for each limit of the file that is above the project's or the global one.
+fn raised(state: &State, runner: &RunnerRecord) -> Vec<String> {
+    let (Some(file), Some(project)) = (&runner.spec.file, state.project(&runner.project)) else {
+        return Vec::new();
+    };
+    let warning = |name: &str, limit: String| {
+        format!("warning: {NAME} cannot raise {name}, which stays at {limit}; `stratavore quotas set` can")
+    };
+    let lowest =
+        |limits: [u64; 2], own: u64| limits.into_iter().filter(|limit| (1..own).contains(limit)).min();
+    let resources = Resource::ALL.into_iter().filter_map(|it| {
+        let limit = lowest([project.quotas().of(it), state.global_quotas().of(it)], file.quotas.of(it))?;
+        Some(warning(it.name(), it.show(limit.into())))
+    });
+    let budgets = [format!("project:{}", project.name), stratavore_model::spending::GLOBAL.into()]
+        .map(|scope| quota::tokens_per_day(state, &scope).map_or(0, |budget| budget.amount));
+    let tokens =
+        lowest(budgets, file.tokens_per_day).map(|limit| warning(quota::TOKENS_PER_DAY, limit.to_string()));
+    resources.chain(tokens).collect()
+}

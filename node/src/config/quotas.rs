@@ -1,0 +1,56 @@
+//! `quotas`: the global ones, which a leader takes over whenever the section has changed.
+
+use serde::{Deserialize, Serialize};
+use stratavore_model::command::SetResourceQuotas;
+use stratavore_settings::quotas::Quota;
+
+use crate::config::Problem;
+
+/// Section `quotas`, with amounts as `quotas set` takes them. What is not set stays as the cluster has it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Quotas {
+    pub max_runners: Option<String>,
+    pub max_cpu: Option<String>,
+    pub max_memory: Option<String>,
+    pub max_tokens_per_day: Option<String>,
+}
+
+impl Quotas {
+    const fn text(&self, quota: Quota) -> (&'static str, Option<&String>) {
+        match quota {
+            Quota::Runners => ("quotas.max_runners", self.max_runners.as_ref()),
+            Quota::Cpu => ("quotas.max_cpu", self.max_cpu.as_ref()),
+            Quota::Memory => ("quotas.max_memory", self.max_memory.as_ref()),
+            Quota::TokensPerDay => ("quotas.max_tokens_per_day", self.max_tokens_per_day.as_ref()),
+        }
+    }
+
+    /// 0 = no limit.
+    pub(crate) fn amount(&self, quota: Quota) -> Option<u64> {
+        quota.amount(self.text(quota).1?).ok()
+    }
+
+    /// All but the tokens, which are a budget.
+    pub(crate) fn command(&self) -> SetResourceQuotas {
+        let named =
+            Quota::ALL.into_iter().filter_map(|it| Some(format!("{}={}", it.name(), self.amount(it)?)));
+        SetResourceQuotas {
+            project: None,
+            runners: self.amount(Quota::Runners),
+            cpu_milli: self.amount(Quota::Cpu),
+            memory_bytes: self.amount(Quota::Memory),
+            configured: Some(named.collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty()),
+        }
+    }
+
+    pub(crate) fn validate(&self) -> Vec<Problem> {
+        let unreadable = Quota::ALL.into_iter().filter_map(|quota| {
+            let (key, Some(text)) = self.text(quota) else { return None };
+            Some(Problem::new(key, format!("it cannot be {text:?}; {}", quota.amount(text).err()?)))
+        });
+        let out_of_bounds =
+            self.command().check().err().map(|refused| Problem::new("quotas", refused.message));
+        unreadable.chain(out_of_bounds).collect()
+    }
+}

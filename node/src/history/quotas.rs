@@ -1,0 +1,90 @@
+//! The table `token_budgets`, and `resource_quotas` but for the projects' runners. What is spent changes without an event, so
+//! the rows are compared with the state every few seconds.
+
+use stratavore_model::State;
+use stratavore_model::quota::{self, Resource};
+use stratavore_model::spending::{self, GLOBAL, Unit};
+
+use crate::history::database::{Database, statement};
+use crate::history::sql;
+use crate::history::store::{ms, number};
+
+/// In place of a project, which cannot have this name.
+const ALL_PROJECTS: &str = "*";
+
+/// Both tables as they should be.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct QuotaRows {
+    budgets: Vec<BudgetRow>,
+    quotas: Vec<QuotaRow>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct BudgetRow {
+    scope: String,
+    period: &'static str,
+    amount: i64,
+    used: i64,
+    started_at_ms: i64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct QuotaRow {
+    project: String,
+    resource: &'static str,
+    amount: i64,
+}
+
+impl QuotaRows {
+    pub(crate) fn of(state: &State) -> Self {
+        let budgets =
+            spending::budgets(state, None).filter(|it| it.unit == Unit::Tokens).map(|it| BudgetRow {
+                scope: it.scope.clone(),
+                period: it.period.as_str(),
+                amount: number(it.amount),
+                used: number(it.spent),
+                started_at_ms: ms(it.window.since.0),
+            });
+        let projects = state.projects().map(|project| {
+            let quotas = quota::Quotas { runners: 0, ..project.quotas() };
+            (project.name.as_str(), quotas, format!("project:{}", project.name))
+        });
+        let mut rows = Vec::new();
+        for (project, quotas, scope) in projects.chain([(ALL_PROJECTS, state.global_quotas(), GLOBAL.into())])
+        {
+            let limits = Resource::ALL
+                .map(|it| (it.name(), quotas.of(it)))
+                .into_iter()
+                .filter(|(_, amount)| *amount > 0);
+            let tokens =
+                quota::tokens_per_day(state, &scope).map(|budget| (quota::TOKENS_PER_DAY, budget.amount));
+            let row =
+                |(resource, amount)| QuotaRow { project: project.into(), resource, amount: number(amount) };
+            rows.extend(limits.chain(tokens).map(row));
+        }
+        Self { budgets: budgets.collect(), quotas: rows }
+    }
+
+    /// `seen`: incarnation and index of the state.
+    pub(crate) async fn write(&self, database: &mut Database, seen: (u64, u64)) -> Result<(), sqlx::Error> {
+        let (budgets, quotas) = (|| self.budgets.iter(), || self.quotas.iter());
+        let mut tx = database.begin("").await?;
+        statement(sql::REPLACE_BUDGETS)
+            .bind(budgets().map(|row| row.scope.clone()).collect::<Vec<_>>())
+            .bind(budgets().map(|row| row.period.to_owned()).collect::<Vec<_>>())
+            .bind(budgets().map(|row| row.amount).collect::<Vec<_>>())
+            .bind(budgets().map(|row| row.used).collect::<Vec<_>>())
+            .bind(budgets().map(|row| row.started_at_ms).collect::<Vec<_>>())
+            .execute(&mut *tx)
+            .await?;
+        statement(sql::REPLACE_QUOTAS)
+            .bind(quotas().map(|row| row.project.clone()).collect::<Vec<_>>())
+            .bind(quotas().map(|row| row.resource.to_owned()).collect::<Vec<_>>())
+            .bind(quotas().map(|row| row.amount).collect::<Vec<_>>())
+            .bind(number(seen.0))
+            .bind(number(seen.1))
+            .execute(&mut *tx)
+            .await?;
+        tx.commit().await
+    }
+}

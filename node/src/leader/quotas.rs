@@ -1,0 +1,64 @@
+//! Takes over the section `quotas` of the configuration when it differs from the one that was last taken over. So a change by
+//! `quotas set` lasts through elections, and a leader without the section removes nothing.
+
+use std::time::Duration;
+
+use stratavore_model::command::{ResetBudget, SetBudget};
+use stratavore_model::spending::{self, GLOBAL, Period, Unit};
+use stratavore_model::{Command, Millis, REVISED_SINCE, Reply, State};
+use stratavore_settings::quotas::Quota;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Quotas;
+use crate::leader::Term;
+use crate::spending::calendar;
+
+const AGAIN: Duration = Duration::from_secs(1);
+
+/// Until the cluster has them, or the term ends.
+pub(super) async fn run(term: Term, quotas: Quotas, stop: CancellationToken) {
+    let work = async {
+        while quotas.command().configured.is_some() && !take_over(&term, &quotas).await {
+            tokio::time::sleep(AGAIN).await;
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+/// Whether it is done.
+async fn take_over(term: &Term, quotas: &Quotas) -> bool {
+    // Else a state that is behind would make the last leader's work look undone.
+    if term.raft.linearize().await.is_err() {
+        return false;
+    }
+    let (set, now) = (quotas.command(), term.now());
+    let (taken, budget) = term.raft.read(|state| {
+        let cluster = state.cluster().filter(|_| state.is_at(REVISED_SINCE));
+        let budget = quotas.amount(Quota::TokensPerDay).and_then(|tokens| budget(state, tokens, now));
+        (cluster.map(|cluster| cluster.configured_quotas.clone()), budget)
+    });
+    if taken.is_none() || taken == set.configured {
+        return taken.is_some();
+    }
+    let commands = budget.into_iter().chain([Command::SetResourceQuotas(set)]).collect();
+    let Ok(replies) = term.propose_all(commands).await else { return false };
+    if let Some(error) = replies.iter().find_map(Reply::rejected) {
+        tracing::warn!(%error, "the quotas of the configuration are refused");
+    }
+    replies.last().is_some_and(|reply| reply.rejected().is_none())
+}
+
+/// What makes the global daily budget so many tokens, 0 = none.
+fn budget(state: &State, amount: u64, now: Millis) -> Option<Command> {
+    let (scope, period, unit) = (GLOBAL.to_owned(), Period::Daily, Unit::Tokens);
+    let all = || spending::budgets(state, Some(GLOBAL));
+    let before = all().find(|it| (it.period, it.unit) == (period, unit));
+    if amount == 0 {
+        let remove = ResetBudget { scope, period: Some(period), unit: Some(unit), remove: true };
+        return before.map(|_| Command::ResetBudget(remove));
+    }
+    let time_zone = before.or_else(|| all().next()).map_or("UTC", |budget| &budget.time_zone).to_owned();
+    let window =
+        calendar::window(period, &time_zone, now).or_else(|_| calendar::window(period, "UTC", now)).ok()?;
+    Some(Command::SetBudget(SetBudget { scope, period, unit, amount, action: None, time_zone, window }))
+}

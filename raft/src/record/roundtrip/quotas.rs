@@ -1,0 +1,54 @@
+//! A project with its quotas and its file.
+
+use stratavore_model::command::{CreateProject, SetResourceQuotas};
+use stratavore_model::{Command, Millis, ProjectFile, ProjectRecord, Quotas, Row};
+
+pub(super) fn file() -> Box<ProjectFile> {
+    Box::new(ProjectFile {
+        quotas: Quotas { runners: 1, cpu_milli: 2, memory_bytes: 3 },
+        tokens_per_day: 4,
+        description: "d".into(),
+        model: "m".into(),
+        max_tokens: 5,
+    })
+}
+
+pub(super) fn create_project() -> Command {
+    Command::CreateProject(CreateProject {
+        name: "p".parse().unwrap(),
+        path: "/p".into(),
+        command: vec!["c".into()],
+        max_runners: 3,
+        agent: String::new(),
+        max_memory_bytes: 4,
+        time_zone: "z".into(),
+    })
+}
+
+pub(super) fn set() -> Command {
+    Command::SetResourceQuotas(SetResourceQuotas {
+        project: Some("p".parse().unwrap()),
+        runners: None,
+        cpu_milli: Some(0),
+        memory_bytes: Some(1),
+        configured: Some("c".into()),
+    })
+}
+
+pub(super) fn project() -> Row {
+    Row::from(ProjectRecord {
+        name: "p".parse().unwrap(),
+        path: "/p".into(),
+        command: vec!["c".into()],
+        max_runners: 1,
+        created_at: Millis(2),
+        names_given: 3,
+        agent: String::new(),
+        weight: 4,
+        served_at: Millis(5),
+        max_cpu_milli: 6,
+        max_memory_bytes: 7,
+        time_zone: "z".into(),
+        file: Some(file()),
+    })
+}

@@ -1,0 +1,109 @@
+//! Quotas within a plan. The queue's order says who gets what is free of one, and what gets free is kept for whoever has waited
+//! long: else small runners would take it, a little at a time, for ever.
+
+use std::collections::BTreeMap;
+
+use stratavore_model::quota::{self, Excess, Quotas, Scope, Usage};
+use stratavore_model::runner::QUOTA_REACHED;
+use stratavore_model::{Millis, Need, ProjectName, RunnerRecord, State, fits_nowhere};
+
+use crate::patience::PATIENCE_MS;
+use crate::queue::Queue;
+use crate::view::View;
+
+/// Of the queue, for an explanation.
+const LOOKED_AT: usize = 1000;
+
+/// What a plan has given out of the quotas, and whom it keeps them for.
+pub(crate) struct Ledger<'a> {
+    state: &'a State,
+    usage: Usage<'a>,
+    kept: BTreeMap<(Scope, Option<&'a ProjectName>), (&'a RunnerRecord, Excess)>,
+}
+
+impl<'a> Ledger<'a> {
+    pub(crate) fn of(state: &'a State) -> Self {
+        Self { state, usage: Usage::of(state), kept: BTreeMap::new() }
+    }
+
+    /// Whether it may be placed now.
+    pub(crate) fn allows(&self, runner: &'a RunnerRecord) -> bool {
+        self.excess(runner, 1).is_none() && self.keeper(runner).is_none()
+    }
+
+    /// Whether it may be placed ahead of its turn. The last of a global quota goes by priority and fair share.
+    pub(crate) fn can_spare(&self, runner: &'a RunnerRecord) -> bool {
+        self.allows(runner) && self.excess(runner, 2).is_none_or(|excess| excess.scope != Scope::Global)
+    }
+
+    /// Counts one that is placed.
+    pub(crate) fn take(&mut self, runner: &'a RunnerRecord) {
+        self.usage.take(&runner.project, &runner.spec);
+    }
+
+    /// Whether `count` like the runner whose turn it is may be placed. If not, and it has waited long, those behind it wait too.
+    pub(crate) fn admits(
+        &mut self,
+        view: &View<'_>,
+        runner: &'a RunnerRecord,
+        count: usize,
+        now: Millis,
+    ) -> bool {
+        if self.keeper(runner).is_some() {
+            return false;
+        }
+        let Some(excess) = self.excess(runner, count) else { return true };
+        if !excess.is_permanent()
+            && now.since(runner.created_at) >= PATIENCE_MS
+            && view.may_start(runner, now)
+            && !fits_nowhere(self.state.hosts(), &Need::of(runner))
+        {
+            self.kept.insert(key(excess.scope, runner), (runner, excess));
+        }
+        false
+    }
+
+    fn excess(&self, runner: &RunnerRecord, count: usize) -> Option<Excess> {
+        self.usage.excess(&runner.project, &runner.spec, count)
+    }
+
+    fn keeper(&self, runner: &'a RunnerRecord) -> Option<&(&'a RunnerRecord, Excess)> {
+        if self.kept.is_empty() || !runner.spec.god.is_empty() {
+            return None;
+        }
+        let has_file = runner.spec.file.as_ref().is_some_and(|file| file.quotas != Quotas::default());
+        let scopes = [Scope::Project, Scope::Global].into_iter().chain(has_file.then_some(Scope::File));
+        scopes.filter_map(|scope| self.kept.get(&key(scope, runner))).next()
+    }
+}
+
+fn key(scope: Scope, runner: &RunnerRecord) -> (Scope, Option<&ProjectName>) {
+    (scope, (scope != Scope::Global).then_some(&runner.project))
+}
+
+/// Which quota holds an admitted runner back, if one does.
+pub(crate) fn why<'a>(view: &View<'a>, runner: &'a RunnerRecord, now: Millis) -> Option<String> {
+    let state = view.state;
+    if !quota::applies(state, &runner.project, &runner.spec) {
+        return None;
+    }
+    let (mut ledger, mut queue) = (Ledger::of(state), Queue::of(state, now));
+    let size = |runner: &RunnerRecord| state.batch_of(runner).count().max(1);
+    if let Some(excess) = ledger.excess(runner, size(runner)) {
+        return Some(format!("{QUOTA_REACHED}: {excess}"));
+    }
+    for _ in 0..LOOKED_AT {
+        let Some(next) = queue.next().filter(|next| next.runner.id != runner.id) else { break };
+        if next.runner.batch().is_none() || next.runner.ordinal == 0 {
+            ledger.admits(view, next.runner, size(next.runner), now);
+        }
+        queue.done(&next, false);
+    }
+    let (keeper, excess) = ledger.keeper(runner)?;
+    Some(format!(
+        "{QUOTA_REACHED}: what is free of {} is kept for {}, which needs more and has waited long ({})",
+        excess.quota(),
+        keeper.name,
+        excess.remedy()
+    ))
+}

@@ -1,0 +1,56 @@
+//! Amounts as people type them, on a command line and in files.
+
+/// Bytes: `512M`, `2G`, `1.5GiB`; K, M, G, T are powers of 1024.
+///
+/// # Errors
+/// How to write it.
+pub fn bytes(text: &str) -> Result<u64, String> {
+    const HELP: &str = "write it like 512M, 2G or 1.5GiB";
+    let text = text.trim();
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits);
+    let number: f64 = number.parse().map_err(|_| HELP.to_owned())?;
+    let power = match unit.trim().to_ascii_lowercase().as_str() {
+        "" | "b" => 0,
+        "k" | "kb" | "ki" | "kib" => 1,
+        "m" | "mb" | "mi" | "mib" => 2,
+        "g" | "gb" | "gi" | "gib" => 3,
+        "t" | "tb" | "ti" | "tib" => 4,
+        _ => return Err(HELP.to_owned()),
+    };
+    let bytes = number * 1024f64.powi(power);
+    // Beyond 2^53 a float no longer names every byte, and no machine has that much.
+    if !(1.0..=9_007_199_254_740_992.0).contains(&bytes) {
+        return Err(HELP.to_owned());
+    }
+    Ok(bytes as u64)
+}
+
+/// CPU in thousandths of a core: `2`, `0.5`, `500m`.
+///
+/// # Errors
+/// How to write it.
+pub fn cpu_milli(text: &str) -> Result<u32, String> {
+    const HELP: &str = "write it like 2, 0.5 or 500m (thousandths of a core)";
+    let milli = match text.strip_suffix('m') {
+        Some(milli) => milli.parse::<f64>(),
+        None => text.parse::<f64>().map(|cores| cores * 1000.0),
+    }
+    .map_err(|_| HELP.to_owned())?;
+    if !(1.0..=f64::from(u32::MAX)).contains(&milli) {
+        return Err(HELP.to_owned());
+    }
+    Ok(milli.round() as u32)
+}
+
+/// `17` or `2.5M` in units of so many `decimals`. By moving the decimal point, so nothing is rounded.
+#[must_use]
+pub fn scaled(text: &str, decimals: usize) -> Option<u64> {
+    let suffixes = [(['k', 'K'], 3), (['m', 'M'], 6), (['g', 'G'], 9)];
+    let scaled = suffixes.into_iter().find_map(|(suffix, places)| Some((text.strip_suffix(suffix)?, places)));
+    let (number, places) = scaled.unwrap_or((text, 0));
+    let places = places + decimals;
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let is_whole = number.ends_with(|last: char| last.is_ascii_digit()) && fraction.len() <= places;
+    format!("{whole}{fraction:0<places$}").parse().ok().filter(|_| is_whole)
+}

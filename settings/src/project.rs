@@ -1,0 +1,150 @@
+//! `.stratavore.yaml` at the top of a work tree, as a launch reads it. Its section `workspace` is for checkpoints.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use serde_json::Value;
+
+use crate::quotas::{self, Quota};
+use crate::yaml::{self, Leaf};
+use crate::{amount, file};
+
+pub const NAME: &str = ".stratavore.yaml";
+
+/// Whoever may launch can make a host read it, so it costs little.
+const BYTES_MAX: u64 = 64 * 1024;
+const TEXT_BYTES_MAX: usize = 256;
+const WARNINGS_MAX: usize = 10;
+const SECTIONS: [&str; 3] = ["project", "quotas", "claude"];
+
+/// What the file says; 0 and empty = nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ProjectFile {
+    pub name: String,
+    pub description: String,
+    quotas: [Option<u64>; 4],
+    pub model: String,
+    pub max_tokens: u64,
+    /// For whoever launches.
+    pub warnings: Vec<String>,
+}
+
+impl ProjectFile {
+    /// Nothing, if the tree has no such file.
+    ///
+    /// # Errors
+    /// Why it cannot be used, with the line.
+    pub fn read(tree: &Path) -> Result<Self, String> {
+        // A host reads with more rights than whoever made the tree, so no link is followed; and a pipe must not block it.
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let opened = match rustix::fs::open(tree.join(NAME), flags, Mode::empty()) {
+            Ok(opened) => File::from(opened),
+            Err(Errno::NOENT) => {
+                let short = tree.join(".stratavore.yml").exists();
+                let warning = short.then(|| format!(".stratavore.yml is not read; rename it to {NAME}"));
+                return Ok(Self { warnings: warning.into_iter().collect(), ..Self::default() });
+            }
+            Err(Errno::LOOP) => return Err("it is a symbolic link; put the file itself there".into()),
+            Err(error) => return Err(error.to_string()),
+        };
+        if !opened.metadata().is_ok_and(|found| found.is_file()) {
+            return Err("it is no plain file".into());
+        }
+        let mut bytes = Vec::new();
+        opened.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+        if bytes.len() as u64 > BYTES_MAX {
+            return Err(format!("it is larger than {} KiB", BYTES_MAX / 1024));
+        }
+        Self::parse(&file::decode(&bytes).map_err(|error| error.to_string())?)
+    }
+
+    #[must_use]
+    pub fn quota(&self, quota: Quota) -> u64 {
+        self.quotas[quota as usize].unwrap_or(0)
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let leaves = yaml::leaves(text).map_err(|((line, _), why)| {
+            format!("line {line}: {}", why.replace("log: {level: info}", "quotas: {max_runners: 3}"))
+        })?;
+        let mut read = Self::default();
+        for mut leaf in leaves {
+            leaf.path = leaf.path.trim().to_lowercase().replace('-', "_");
+            let renamed = quotas::rename(&mut leaf);
+            let line = leaf.keys_at.last().map_or(1, |(line, _)| *line);
+            let warning = read.take(&leaf).map_err(|why| format!("line {line}: {}", one_line(&why)))?;
+            if let Some(warning) = warning.or(renamed).filter(|_| read.warnings.len() < WARNINGS_MAX) {
+                read.warnings.push(format!("{NAME}:{line}: {}", one_line(&warning)));
+            }
+        }
+        Ok(read)
+    }
+
+    /// Takes one key; a warning about it.
+    fn take(&mut self, leaf: &Leaf) -> Result<Option<String>, String> {
+        let path = leaf.path.as_str();
+        let (section, key) = path.split_once('.').unwrap_or((path, ""));
+        let text = match &leaf.value {
+            _ if section == "workspace" => return Ok(None),
+            Value::Null => return Ok(None),
+            // Most likely a limit, which a warning would leave without effect.
+            _ if path.starts_with("max_") || section == "quota" => {
+                return Err(format!("{path} belongs in the section quotas, indented below `quotas:`"));
+            }
+            _ if !SECTIONS.contains(&section) => {
+                return Ok(Some(format!(
+                    "{path} is ignored; the sections are {}, workspace",
+                    SECTIONS.join(", ")
+                )));
+            }
+            _ if key.is_empty() => {
+                return Err(format!(
+                    "{section} is a section: write `key: value` below it, with a space after the colon"
+                ));
+            }
+            Value::String(text) => text.trim(),
+            _ => return Err(format!("{path} takes one value, not a list")),
+        };
+        match (section, key) {
+            _ if text.is_empty() => {}
+            ("quotas", _) => self.take_quota(key, text)?,
+            ("project", "name") => self.name = text.into(),
+            ("project", "description") => self.description = one_line(text),
+            ("claude", "model") => self.model = one_line(text),
+            ("claude", "max_tokens") => {
+                let amount = amount::scaled(text, 0).filter(|amount| *amount > 0);
+                self.max_tokens =
+                    amount.ok_or_else(|| format!("{path} cannot be {text:?}; write it like 4096"))?;
+            }
+            ("claude", "temperature") => {
+                return Ok(Some(format!("{path} has no effect: Claude Code has no such option; remove it")));
+            }
+            ("project", _) => {
+                return Ok(Some(format!("{path} is ignored; project has name and description")));
+            }
+            _ => return Ok(Some(format!("{path} is ignored; claude has model and max_tokens"))),
+        }
+        Ok(None)
+    }
+
+    fn take_quota(&mut self, key: &str, text: &str) -> Result<(), String> {
+        let unknown = || format!("quotas has no key {key:?}, only {}", Quota::ALL.map(Quota::key).join(", "));
+        let quota = Quota::ALL.into_iter().find(|quota| quota.key() == key).ok_or_else(unknown)?;
+        let amount = quota.amount(text).map_err(|how| format!("quotas.{key} cannot be {text:?}; {how}"))?;
+        match self.quotas[quota as usize].replace(amount) {
+            Some(_) => Err(format!("quotas.{key} is given twice, perhaps under its old name")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Fit for a row and a terminal, whatever a repository brings.
+fn one_line(text: &str) -> String {
+    let words: Vec<_> =
+        text.split(|it: char| it.is_control() || it == ' ').filter(|it| !it.is_empty()).collect();
+    let line = words.join(" ");
+    line[..line.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}

@@ -1,0 +1,119 @@
+//! The section `quotas`, which `.stratavore.yaml` and the configuration of nodes write alike, and its amounts as `quotas set`
+//! takes them.
+
+use serde_json::Value;
+
+use crate::amount;
+use crate::yaml::Leaf;
+
+/// Of an amount: no limit.
+const NONE: [&str; 2] = ["none", "unlimited"];
+
+/// Keys of the predecessor, what they are called today, and the unit that their names have said.
+const RENAMED: [(&str, Quota, &str); 3] = [
+    ("max_concurrent_runners", Quota::Runners, ""),
+    ("max_memory_mb", Quota::Memory, "M"),
+    ("max_cpu_percent", Quota::Cpu, "%"),
+];
+
+/// What can be limited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quota {
+    Runners,
+    Cpu,
+    Memory,
+    TokensPerDay,
+}
+
+impl Quota {
+    pub const ALL: [Self; 4] = [Self::Runners, Self::Cpu, Self::Memory, Self::TokensPerDay];
+
+    /// On the command line.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Runners => "max-runners",
+            Self::Cpu => "max-cpu",
+            Self::Memory => "max-memory",
+            Self::TokensPerDay => "max-tokens-per-day",
+        }
+    }
+
+    /// In files.
+    #[must_use]
+    pub fn key(self) -> String {
+        self.name().replace('-', "_")
+    }
+
+    /// Runners, thousandths of a core, bytes or tokens; 0 for `none`.
+    ///
+    /// # Errors
+    /// How to write it.
+    pub fn amount(self, text: &str) -> Result<u64, String> {
+        let text = text.trim().to_lowercase();
+        if NONE.contains(&text.as_str()) {
+            return Ok(0);
+        }
+        let (amount, like) = match self {
+            Self::Runners => (text.parse().ok(), "5"),
+            Self::Cpu => (cpu_milli(&text), "4 or 0.5 (cores), or 80% (of one core)"),
+            Self::Memory => (memory_bytes(&text), "4G or 512M"),
+            Self::TokensPerDay => (amount::scaled(&text, 0), "500000 or 2.5M"),
+        };
+        amount
+            .filter(|amount| *amount > 0)
+            .ok_or_else(|| format!("write it like {like}, or none for no limit"))
+    }
+}
+
+fn cpu_milli(text: &str) -> Option<u64> {
+    match text.strip_suffix('%') {
+        Some(percent) => amount::scaled(percent.trim_end(), 1),
+        None => amount::cpu_milli(text).ok().map(u64::from),
+    }
+}
+
+/// A bare number is MiB. With a point it may be thousands.
+fn memory_bytes(text: &str) -> Option<u64> {
+    if text.ends_with(|last: char| last.is_ascii_digit()) {
+        return text.parse::<u64>().ok()?.checked_mul(1 << 20);
+    }
+    let is_grouped = text.split_once('.').is_some_and(|(_, rest)| {
+        rest.bytes().take_while(u8::is_ascii_digit).count() == 3 && rest.contains('m')
+    });
+    amount::bytes(text).ok().filter(|_| !is_grouped)
+}
+
+/// Gives a key of the predecessor today's name, and its value the unit that the old name has said; the warning for that.
+pub(crate) fn rename(leaf: &mut Leaf) -> Option<String> {
+    let (old, quota, unit) =
+        RENAMED.into_iter().find(|(old, ..)| leaf.path.strip_prefix("quotas.") == Some(old))?;
+    leaf.path = format!("quotas.{}", quota.key());
+    let Value::String(text) = &mut leaf.value else { return None };
+    if text.ends_with(|last: char| last.is_ascii_digit() || last == '}') {
+        text.push_str(unit);
+    }
+    Some(format!("quotas.{old} is an old name; write `{}: {text}`", quota.key()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amounts_have_one_reading_or_none() {
+        let all = |quota: Quota, texts: &[&str]| {
+            texts.iter().map(|text| quota.amount(text).ok()).collect::<Vec<_>>()
+        };
+        assert_eq!(all(Quota::Memory, &["2G", "2048", "2048 MB", "2.0GiB"]), [Some(2 << 30); 4]);
+        assert_eq!(all(Quota::Cpu, &["0.8", "80%", "80 %", "800m"]), [Some(800); 4]);
+        assert_eq!(all(Quota::TokensPerDay, &["100000", "100K", "0.1M"]), [Some(100_000); 3]);
+        for quota in Quota::ALL {
+            assert_eq!(
+                all(quota, &["None", "0", "-1", "", "1,000", "much"]),
+                [Some(0), None, None, None, None, None]
+            );
+        }
+        assert_eq!(all(Quota::Memory, &["2.048", "2.048M"]), [None; 2]);
+    }
+}

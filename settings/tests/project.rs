@@ -1,0 +1,59 @@
+//! `.stratavore.yaml` as people save and type it.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use stratavore_settings::project::{NAME, ProjectFile};
+use stratavore_settings::quotas::Quota;
+
+fn read(bytes: impl AsRef<[u8]>) -> Result<ProjectFile, String> {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join(NAME), bytes).unwrap();
+    ProjectFile::read(dir.path())
+}
+
+#[test]
+fn encodings_line_ends_letter_case_and_old_names_give_the_same_limits() {
+    let text = "quotas:\n  max_runners: 3\n  max_cpu: 0.8\n  max_memory: 2G\n  max_tokens_per_day: 100k\n";
+    let old = "quotas: {max_concurrent_runners: 3, max_cpu_percent: 80, max_memory_mb: '2048', max_tokens_per_day: 100000}";
+    let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let wide = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect::<Vec<_>>();
+    let typed = [text.into(), text.to_uppercase(), text.replace('_', "-"), marked.clone(), old.into()];
+    for bytes in
+        typed.map(String::into_bytes).into_iter().chain([wide(u16::to_le_bytes), wide(u16::to_be_bytes)])
+    {
+        let file = read(&bytes).unwrap();
+        assert_eq!(Quota::ALL.map(|quota| file.quota(quota)), [3, 800, 2 << 30, 100_000]);
+        assert_eq!(file.warnings.len(), if bytes == old.as_bytes() { 3 } else { 0 });
+    }
+    assert!(read(old).unwrap().warnings[2].ends_with("write `max_memory: 2048M`"));
+    for empty in
+        ["", "\u{feff}", "# later\n", "---\n", "quotas:\n", "quotas:\n  max_cpu:\n", "workspace: {setup: x}"]
+    {
+        assert_eq!(read(empty), Ok(ProjectFile::default()), "{empty}");
+    }
+}
+
+#[test]
+fn what_could_be_a_limit_and_cannot_be_read_is_refused_with_its_cause() {
+    let bad: [(&[u8], _); 10] = [
+        (b"quotas:\n  max_runers: 3", "line 2: quotas has no key \"max_runers\""),
+        (b"quotas:\nmax_runners: 3", "indented"),
+        (b"quotas:\n  max_runners:3", "space after the colon"),
+        (b"quotas:\n\tmax_runners: 3", "tab"),
+        (b"quotas:\n  max_runners: -1", "like 5"),
+        (b"quotas:\n  max_tokens_per_day: 100.000", "like 500000"),
+        (b"quotas: {max_runners: [3]}", "one value"),
+        (b"quotas: {max_memory: 1G, max_memory_mb: 5}", "twice"),
+        (b"- quotas", "sections are expected"),
+        (b"# \xe9", "UTF-8"),
+    ];
+    for (bytes, cause) in bad {
+        let message = read(bytes).unwrap_err();
+        assert!(message.contains(cause), "{message}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join(".stratavore.yml"), "").unwrap();
+    assert!(ProjectFile::read(dir.path()).unwrap().warnings[0].contains("rename"));
+    std::os::unix::fs::symlink(".stratavore.yml", dir.path().join(NAME)).unwrap();
+    assert!(ProjectFile::read(dir.path()).unwrap_err().contains("symbolic link"));
+}
