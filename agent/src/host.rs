@@ -17,12 +17,12 @@ pub(crate) fn boot_id() -> String {
 
 /// What placement may count on. `features` and `fence` are what the runner layer can enforce here.
 #[must_use]
-pub(crate) fn facts(slots: u32, features: Vec<String>, fence: &str) -> v1::HostFacts {
+pub(crate) fn facts(slots: u32, memory_bytes: u64, features: Vec<String>, fence: &str) -> v1::HostFacts {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     v1::HostFacts {
         slots,
         cpu_milli: (cpus as u64).saturating_mul(1000),
-        memory_bytes: meminfo_bytes("MemTotal:"),
+        memory_bytes,
         os: std::env::consts::OS.to_owned(),
         arch: std::env::consts::ARCH.to_owned(),
         features,
@@ -56,7 +56,7 @@ fn milli(text: &str) -> Option<u32> {
     whole.parse::<u32>().ok()?.checked_mul(1000)?.checked_add(part.parse().ok()?)
 }
 
-fn meminfo_bytes(field: &str) -> u64 {
+pub(crate) fn meminfo_bytes(field: &str) -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with(field));
     let kib =
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn this_machine_has_facts() {
-        let facts = facts(7, vec![], "weak");
+        let facts = facts(7, meminfo_bytes("MemTotal:"), vec![], "weak");
         assert!(facts.cpu_milli >= 1000 && facts.memory_bytes > 0 && facts.slots == 7);
         assert_eq!(boot_id().len(), 36);
         assert!(load(Path::new("/")).memory_available_bytes > 0);

@@ -16,6 +16,7 @@ mod dismiss;
 pub mod epoch;
 mod failure;
 mod host;
+mod host_memory;
 mod join;
 mod ledger;
 mod link;

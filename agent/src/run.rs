@@ -16,10 +16,12 @@ use crate::config::AgentConfig;
 use crate::control::Control;
 use crate::data_dir::{DataDir, lock_host};
 use crate::failure::{Code, Failure};
+use crate::host_memory::{Gauge, protect_agent};
 use crate::ledger::Ledger;
 use crate::link::{self, Link};
 use crate::membership::{JOIN_FIRST, Membership, Trust};
 use crate::registry::Registry;
+use crate::runner::Host;
 use crate::sessions::{self, Sessions};
 use crate::shell::{self, Ending, Shell};
 use crate::sockets::{launcher, sockets};
@@ -38,6 +40,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
     let _lock = dir.lock().map_err(|error| error.failure())?;
     let credentials = credentials(&dir, &membership)?;
     raise_open_files();
+    protect_agent();
     let leave = CancellationToken::new();
     watch_signals(leave.clone())?;
     tokio::task::spawn_blocking(systemd::warn_about_kill_mode);
@@ -139,8 +142,13 @@ async fn supervise(
     launcher.warm_up().await;
     let runners = launcher.host();
     let features = sessions::features();
-    let facts =
-        host::facts(membership.slots, [runners.features(), features.clone()].concat(), runners.fence());
+    let gauge = Gauge::new(Host::own_memory_group().as_deref().into_iter().chain(runners.memory_group()));
+    let facts = host::facts(
+        membership.slots,
+        gauge.total(),
+        [runners.features(), features.clone()].concat(),
+        runners.fence(),
+    );
     let registry = Arc::new(Registry::new(dir.clone()));
     let adopted = adopt_all(&launcher, &registry, ledger.seen()).await.map_err(unusable)?;
     let mut instance = [0_u8; 16];
@@ -155,7 +163,7 @@ async fn supervise(
     };
     Ok(shell::Parts {
         open: adopted.open,
-        sessions: Sessions::start(Arc::clone(&registry), config.agent.clone(), features),
+        sessions: Sessions::start(Arc::clone(&registry), config.agent.clone(), features, gauge),
         core: Core::new(identity, adopted.inventory),
         ledger,
         launcher,

@@ -12,6 +12,7 @@ pub mod eventually;
 pub mod farm;
 pub mod http;
 pub mod load;
+pub mod memory_group;
 pub mod network;
 pub mod numbered;
 pub mod ports;

@@ -102,6 +102,7 @@ agent:
   checkpoint_seconds: 30    # of a session within a turn
   model_proxy: on           # off: runners have the API keys themselves, and usage is estimated
   programs: claude, codex, opencode   # asked for their --version, for `launch --require program:NAME>=VERSION`
+  memory_reserve_percent: 10  # with less available nothing is placed here, with half of it sessions are parked
 
 # Both.
 log:

@@ -9,7 +9,8 @@
 //! a person: `down`, `stop --runners`         stays      stays      stays       stays      stays         at once
 //! its host could not start it                stays      elsewhere  elsewhere   elsewhere  stays         at once
 //! its machine or the cluster                 stays (*)  elsewhere  elsewhere   elsewhere  stays         at once
-//! the drain of its host                      -          at once    at once     at once    stays         at once
+//! the drain of its host, a move, parking     -          at once    at once     at once    stays         at once
+//! want of memory, for an agent's session     elsewhere  elsewhere  elsewhere   elsewhere  stays         at once
 //! ```
 //!
 //! `stays`: it has ended. `policy`: again after the waits of `--restart`, which may give up. `elsewhere`: again on whichever
@@ -19,11 +20,15 @@
 //! Nothing goes on before nothing of the old epoch is left (P8). Until that is proven the row remembers the answer.
 
 use crate::lifecycle::{End, HOST_REBOOTED};
+use crate::parking;
 use crate::restart::{RESTARTS_MAX, Retry, STABLE_MS, backoff, count_words};
 use crate::runner::{Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerState, Want};
 use crate::time::Millis;
 
 pub(crate) mod before;
+
+/// The waits after want of memory begin at 8 s, in which its host has said that it is short of it.
+const MEMORY_HEAD_START: u32 = 3;
 
 /// What ended an epoch: a row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +45,8 @@ pub(crate) enum Cause {
     Machine,
     /// It was asked to start anew, here or, as its host is being emptied, elsewhere.
     Drain,
+    /// Its host or the kernel, for want of memory, and it is a session that can go on.
+    Memory,
 }
 
 /// What was asked for: a column of the table.
@@ -83,6 +90,7 @@ pub(crate) const fn follows(cause: Cause, asked: Asked) -> Follows {
         (Cause::Machine, OnDisconnect::Keep, _) if !ran => Elsewhere,
         (Cause::NoStart | Cause::Machine, OnDisconnect::Keep, _) => Stays,
         (Cause::Drain, ..) => AtOnce,
+        (Cause::Memory, ..) => Elsewhere,
     }
 }
 
@@ -93,6 +101,7 @@ impl Cause {
         let said = exit.map(|exit| exit.reason.as_str()).filter(|reason| !reason.is_empty());
         let word = said.unwrap_or(&end.reason).split(':').next().unwrap_or_default();
         match word {
+            _ if parking::is_for_memory(runner, end) => Self::Memory,
             "" if exit.is_none() && runner.marks.moves => Self::Drain,
             "" | "exited" => match exit.and_then(|exit| exit.code) {
                 Some(0) => Self::Success,
@@ -102,7 +111,7 @@ impl Cause {
             "signaled" | "oom" => Self::Failure,
             "start_failed" | "workdir_missing" | "program_missing" => Self::NoStart,
             // A wish that the runner itself does not know of is one of a history that a recovery has lost (P30).
-            "restarted" => Self::Drain,
+            "restarted" | parking::PARKED => Self::Drain,
             "lease_expired" | "shim_lost" | "unkillable" | "host_shutdown" | "host_rebooted"
             | "host_fenced" | "host_removed" | "lost_with_host" | "declared_dead" => Self::Machine,
             // killed, host_stopped, stopped, closed_while_lost, and what a later version may say: nothing that somebody may
@@ -157,8 +166,11 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
         Follows::AtOnce => Next::Again { retry: before, why: end.reason.clone() },
         Follows::Elsewhere => {
             // A host that starts nothing would get one runner after the other, since it stays the emptiest.
-            let waited =
-                if cause == Cause::NoStart { Some(before.setbacks) } else { before.setbacks.checked_sub(1) };
+            let waited = match cause {
+                Cause::NoStart => Some(before.setbacks),
+                Cause::Memory => Some(before.setbacks.saturating_add(MEMORY_HEAD_START)),
+                _ => before.setbacks.checked_sub(1),
+            };
             let delay_ms = waited.map_or(0, backoff);
             let why = match delay_ms {
                 0 => end.reason.clone(),

@@ -127,17 +127,22 @@ kinds! {
     ScheduleFired = "schedule.fired",
     ScheduleSkipped = "schedule.skipped",
     ScheduleRemoved = "schedule.removed",
-    /// A request of it waits for a budget.
+    /// A request of it waits for a budget, or it has given up its host.
     SessionParked = "session.parked",
     BudgetSet = "budget.set",
     BudgetWarned = "budget.warned",
     BudgetExhausted = "budget.exhausted",
-    /// It has stopped a runner that no proxy holds back.
+    /// It has stopped or parked a runner that no proxy holds back.
     BudgetEnforced = "budget.enforced",
     /// By a new period, or by a person.
     BudgetRenewed = "budget.renewed",
     BudgetRemoved = "budget.removed",
     PricesSet = "prices.set",
+    /// It has given up its host and is pending; the reason says why.
+    RunnerParked = "runner.parked",
+    /// It is short of memory, and gets no new runners.
+    HostPressureBegan = "host.pressure_began",
+    HostPressureEnded = "host.pressure_ended",
 }
 
 impl fmt::Display for EventKind {

@@ -74,11 +74,12 @@ pub enum Misfit {
     AntiAffinity,
     /// It requires a group that is not there.
     Affinity,
+    Pressure,
 }
 
 impl Misfit {
     /// Every predicate.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Removed,
         Self::NotReady,
         Self::Cordoned,
@@ -93,6 +94,7 @@ impl Misfit {
         Self::Resource,
         Self::AntiAffinity,
         Self::Affinity,
+        Self::Pressure,
     ];
 
     /// A short stable word.
@@ -113,13 +115,14 @@ impl Misfit {
             Self::Resource => "resource",
             Self::AntiAffinity => "anti_affinity",
             Self::Affinity => "affinity",
+            Self::Pressure => "memory_pressure",
         }
     }
 
     /// Whether it passes when other runners end.
     #[must_use]
     pub const fn is_resource(self) -> bool {
-        matches!(self, Self::Slots | Self::Cpu | Self::Memory | Self::Resource | Self::AntiAffinity)
+        matches!(self, Self::Slots | Self::Cpu | Self::Memory | Self::Resource | Self::AntiAffinity | Self::Pressure)
     }
 
     /// Whether `host`, carrying `load`, fails `need` in this respect.
@@ -151,6 +154,7 @@ impl Misfit {
                 need.memory_bytes > 0
                     && need.memory_bytes > host.memory_bytes.saturating_sub(load.memory_bytes)
             }
+            Self::Pressure => host.memory_pressure,
         }
     }
 }
@@ -165,7 +169,7 @@ pub fn misfit(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Option<Mis
 /// others from what there is.
 #[must_use]
 pub fn fits_nowhere<'a>(hosts: impl IntoIterator<Item = &'a HostRecord>, need: &Need<'_>) -> bool {
-    let lasting = |misfit: &Misfit| !matches!(misfit, Misfit::NotReady | Misfit::Cordoned);
+    let lasting = |misfit: &Misfit| !matches!(misfit, Misfit::NotReady | Misfit::Cordoned | Misfit::Pressure);
     let empty = HostLoad::default();
     hosts
         .into_iter()

@@ -185,6 +185,9 @@ pub struct HostRecord {
     /// Sorted. A runner has to tolerate all of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<String>,
+    /// Its agent says that it is short of memory.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub memory_pressure: bool,
 }
 
 impl HostRecord {
@@ -220,6 +223,7 @@ impl HostRecord {
             strangers: 0,
             resources: Amounts::new(),
             taints: Vec::new(),
+            memory_pressure: false,
         }
     }
 }

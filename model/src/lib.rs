@@ -34,6 +34,7 @@ mod lease;
 mod lifecycle;
 pub mod limits;
 mod load;
+pub mod parking;
 pub mod project;
 pub mod query;
 pub mod queue;

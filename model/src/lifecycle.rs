@@ -7,6 +7,7 @@ use crate::end::{self, Next, before};
 use crate::event::EventKind;
 use crate::host::Fence;
 use crate::id::ProjectName;
+use crate::parking;
 use crate::restart::{EARLIER_STARTS_MAX, LastStart, RESTART_BACKOFF, RESTART_LIMIT, Retry};
 use crate::runner::{Exit, Lost, Marks, OnDisconnect, QUOTA_REACHED, RunnerRecord, RunnerState, Want};
 use crate::session::owner;
@@ -54,8 +55,10 @@ pub(crate) fn conclude(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
         (how.state, how.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
     }
     let project = runner.project.clone();
+    let parked = parking::mark_after(&runner, &how).filter(|_| matches!(next, Next::Again { .. }));
     let runner = note_end(tx, runner, how);
-    let marks = Marks { boot: runner.marks.boot.filter(|_| !runner.settled), moves: false, ..runner.marks };
+    let boot = runner.marks.boot.filter(|_| !runner.settled);
+    let marks = Marks { boot, moves: false, parked, ..runner.marks };
     let runner = RunnerRecord { restart_wanted: false, marks, ..runner };
     match next {
         Next::Stays | Next::GaveUp => tx.put_runner(runner),
@@ -131,19 +134,23 @@ pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     let admitted = !runner.spec.god.is_empty() || has_quota_place(tx, &runner.project);
     let queued = tx.next_place();
     let waits = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
-    let reason = match (admitted, waits) {
+    let parked = runner.marks.parked;
+    let reason = match (admitted, parked) {
         (false, _) => QUOTA_REACHED,
-        (true, true) => RESTART_BACKOFF,
-        (true, false) => "",
+        (true, Some(parked)) => parked.reason.as_str(),
+        (true, None) if waits => RESTART_BACKOFF,
+        (true, None) => "",
     };
     let runner = RunnerRecord {
         admitted,
         queued,
         reason: reason.into(),
         restarts: runner.restarts.saturating_add(1),
+        marks: Marks { parked, ..Marks::default() },
         ..unplaced(runner)
     };
     tx.runner_event(EventKind::RunnerRestarted, &runner, why);
+    parking::announce(tx, &runner);
     if !admitted {
         tx.runner_event(EventKind::RunnerQueued, &runner, QUOTA_REACHED);
     }
@@ -248,6 +255,7 @@ pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, af
         return;
     }
     let reason = match (after, force) {
+        (After::Move, _) if marks.parked.is_some() => "park",
         (After::Restart | After::Move, _) => "restart",
         (After::End, false) if marks.overdue => MAX_RUNTIME,
         (After::End, true) => "kill --force",

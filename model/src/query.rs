@@ -176,7 +176,9 @@ fn desired_line(runner: &RunnerRecord) -> Option<DesiredRunner> {
         (true, _) => DesiredWant::Gone,
         (false, Want::Run) => DesiredWant::Run,
         (false, Want::Stop { force }) => {
-            let reason = if runner.restart_wanted {
+            let reason = if runner.restart_wanted && runner.marks.parked.is_some() {
+                crate::parking::PARKED
+            } else if runner.restart_wanted {
                 "restarted"
             } else if runner.marks.overdue {
                 crate::lifecycle::MAX_RUNTIME

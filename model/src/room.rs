@@ -37,6 +37,9 @@ pub(crate) fn room(state: &State, need: &Need<'_>, count: usize) -> Room {
 pub(crate) fn places_behind_queue(state: &State, need: &Need<'_>, count: usize) -> usize {
     let mut hosts: Vec<_> = state.placeable().collect();
     for queued in state.queue().take(QUEUE_LOOKED_AT).filter_map(|id| state.runner(id)) {
+        if crate::parking::waits_for_budget(state, queued) {
+            continue;
+        }
         let need = Need::of(queued);
         let fits = hosts.iter_mut().filter(|(host, load)| misfit(host, load, &need).is_none());
         if let Some((_, load)) = fits.max_by_key(|(host, load)| (host.slots - load.slots, host.id)) {
@@ -59,7 +62,7 @@ pub(crate) fn scarce(state: &State, need: &Need<'_>) -> &'static str {
         |(host, load): (&HostRecord, HostLoad)| misfit(host, &load, need).filter(|m| m.is_resource());
     match state.placeable().find_map(resource) {
         Some(Misfit::Cpu) => "CPU",
-        Some(Misfit::Memory) => "memory",
+        Some(Misfit::Memory | Misfit::Pressure) => "memory",
         Some(Misfit::Resource) => "named resources",
         Some(Misfit::AntiAffinity) => "room apart from a forbidden group",
         _ if !need.constraints.shared.is_empty() => "slots or shared resources",

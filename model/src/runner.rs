@@ -9,6 +9,7 @@ use crate::constraints::Constraints;
 use crate::host::{Fence, Labels};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
+use crate::parking::Parked;
 use crate::restart::{LastStart, Retry};
 use crate::session::SessionSpec;
 use crate::time::Millis;
@@ -391,6 +392,11 @@ pub struct Marks {
     pub overdue: bool,
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub share: crate::quota::Share,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parked: Option<Parked>,
+    /// Of a pending one: where sessions were parked for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nominated: Option<HostId>,
 }
 
 impl Marks {

@@ -9,6 +9,7 @@ use crate::host::HostState;
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::limits::bounded;
+use crate::parking;
 use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
@@ -118,6 +119,12 @@ pub struct Summary {
     pub apart: bool,
     /// Its host has stored all that it will of this epoch.
     pub closed: bool,
+    /// Somebody's terminal is attached to it.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub attached: bool,
+    /// Its program ends with its turn.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub task: bool,
 }
 
 impl Summary {
@@ -228,13 +235,20 @@ impl SessionRecord {
         if owner.lost.is_some() || !owner.is_live() {
             "lost"
         } else if owner.state == RunnerState::Pending {
-            "pending"
+            if owner.marks.parked.is_some() { "parked" } else { "pending" }
         } else if owner.epoch != self.joint.map(|joint| joint.epoch) {
             "starting"
         } else {
             let told = ["starting", "working", "waiting", "idle", "throttled", "parked", "failed"];
             told.into_iter().find(|word| *word == self.summary.activity).unwrap_or("running")
         }
+    }
+
+    /// What it waits for, or its error.
+    #[must_use]
+    pub fn detail(&self, state: &State) -> String {
+        let parked = self.owner(state).filter(|owner| owner.state == RunnerState::Pending);
+        parked.and_then(|owner| parking::why(state, owner)).unwrap_or_else(|| self.summary.detail.clone())
     }
 
     /// S1: refuses what only a session without an owner allows.

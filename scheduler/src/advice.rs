@@ -70,6 +70,7 @@ fn steps(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>) ->
             });
             return step.collect();
         }
+        Misfit::Pressure => "wait until its runners use less memory".into(),
         Misfit::AntiAffinity => "wait until the runners that it must be apart from have ended".into(),
         Misfit::Affinity => {
             let absent = need.constraints.unmet(host, load).filter(|(_, wanted)| *wanted);

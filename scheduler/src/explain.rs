@@ -61,7 +61,7 @@ pub fn explain(view: &View<'_>, runner: RunnerId, now: Millis) -> Option<Explana
     let is_stuck = runner.state == RunnerState::Pending && !hosts.iter().any(|host| host.feasible);
     let advice = if is_stuck { advice(view, &Need::of(runner)) } else { String::new() };
     let queue_position = position(view, runner, now);
-    let summary = summary(view, runner, &hosts, &kept, now);
+    let summary = crate::preempt::explained(view, runner, summary(view, runner, &hosts, &kept, now), now);
     Some(Explanation { summary, advice, hosts, queue_position })
 }
 

@@ -75,6 +75,7 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
             let [free, all, needed] = [free, host.memory_bytes, need.memory_bytes].map(size);
             format!("has {free} of {all} of memory free, {needed} needed")
         }
+        Misfit::Pressure => "is short of memory, and takes nothing new until that has passed".into(),
     }
 }
 

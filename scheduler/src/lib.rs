@@ -17,6 +17,7 @@ mod patience;
 mod plan;
 mod planner;
 mod preview;
+pub mod preempt;
 mod queue;
 mod quota;
 mod score;

@@ -75,6 +75,10 @@ pub fn plan(view: &View<'_>, now: Millis) -> Plan {
 /// As [`plan`], for up to so many entries.
 #[must_use]
 pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
+    let nominated = view.nominees.placements(view.state);
+    if !nominated.is_empty() && !view.history_is_full {
+        return Plan { assign: nominated, more: true, ..Plan::default() };
+    }
     let mut planner = Planner::new(view, now);
     // Every runner takes a slot, so a long queue before a full cluster costs nothing.
     let mut free_slots = view.state.free_slots();

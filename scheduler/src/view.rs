@@ -1,7 +1,8 @@
 //! What the planner may see.
 
-use stratavore_model::{HostId, HostLoad, HostRecord, HostState, Millis, RunnerRecord, State};
+use stratavore_model::{HostId, HostLoad, HostRecord, HostState, Millis, RunnerRecord, State, parking};
 
+use crate::preempt::Nominees;
 use crate::score::Policy;
 
 /// A read of the state, for one plan or explanation.
@@ -10,6 +11,8 @@ pub struct View<'a> {
     pub(crate) state: &'a State,
     /// Hosts that are not removed, by id, with what they carry.
     pub(crate) hosts: Vec<(&'a HostRecord, HostLoad)>,
+    /// Those for whom sessions are being parked; their room counts as taken.
+    pub(crate) nominees: Nominees,
     pub(crate) policy: Policy,
     /// P26: there is no room for what a start would bring.
     pub(crate) history_is_full: bool,
@@ -22,9 +25,10 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn of(state: &'a State) -> Self {
         let hosts = state.hosts().filter(|host| host.state != HostState::Removed);
-        let hosts = hosts.map(|host| (host, state.host_load(host.id))).collect();
+        let nominees = Nominees::of(state);
+        let hosts = hosts.map(|host| (host, nominees.load(state, host.id))).collect();
         let history_is_full = state.backlog().is_full();
-        Self { state, hosts, policy: Policy::default(), history_is_full, expects_hosts: false }
+        Self { state, hosts, nominees, policy: Policy::default(), history_is_full, expects_hosts: false }
     }
 
     /// The same view under another policy.
@@ -50,6 +54,9 @@ impl<'a> View<'a> {
     pub(crate) fn may_start(&self, runner: &RunnerRecord, now: Millis) -> bool {
         let may_live =
             self.state.may_live_unlisted(runner) || (self.expects_hosts && self.state.is_from_before(runner));
-        !may_live && runner.backs_off(now).is_none()
+        !may_live
+            && runner.backs_off(now).is_none()
+            && !self.nominees.has(runner)
+            && !parking::waits_for_budget(self.state, runner)
     }
 }

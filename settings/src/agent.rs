@@ -33,6 +33,8 @@ pub struct AgentSection {
     pub model_proxy: ModelProxy,
     /// Programs that are run with `--version`, for launches that require one; commas between them.
     pub programs: String,
+    /// With less of its memory available the host takes nothing new, with half of it sessions are parked; 0 = never.
+    pub memory_reserve_percent: u32,
 }
 
 impl Default for AgentSection {
@@ -46,6 +48,7 @@ impl Default for AgentSection {
             checkpoint_seconds: 30,
             model_proxy: ModelProxy::On,
             programs: "claude, codex, opencode".into(),
+            memory_reserve_percent: 10,
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use stratavore_proto::v1;
 
+use crate::host_memory::oom_counter;
 use crate::shim::wire::{ControlFile, FenceOrder};
 use crate::systemd::unit_of;
 
@@ -48,6 +49,10 @@ pub struct Host {
     v2_controllers: Vec<String>,
     /// (controller, directory) of the v1 hierarchies that we may use.
     v1: Vec<(String, PathBuf)>,
+    /// The control group that counts the memory of runners.
+    memory_group: Option<PathBuf>,
+    /// Counts the OOM kills of runners that have no count of their own, among others.
+    shared_oom_counter: String,
     root: bool,
     user_namespaces: bool,
 }
@@ -76,6 +81,8 @@ impl Host {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let root = effective_capabilities() & SYS_ADMIN != 0;
         let mut host = Self { root, user_namespaces: user_namespaces_allowed(), ..Self::default() };
+        host.memory_group = memory_dir(&mounts, own);
+        host.shared_oom_counter = text(&oom_counter(host.memory_group()));
         let name = format!("stratavore-{scope}");
         if let Some(here) = v2_dir(&mounts, own) {
             if let Some((inhabitant, wanted)) = limits {
@@ -99,6 +106,17 @@ impl Host {
         self.v2_controllers = controllers(base);
         self.v2_controllers.retain(|controller| switch_on(base, controller));
         self.v2 = Some(base.to_owned());
+    }
+
+    /// The control group that counts the memory of this process.
+    pub(crate) fn own_memory_group() -> Option<PathBuf> {
+        let read = |name| fs::read_to_string(Path::new("/proc/self").join(name)).unwrap_or_default();
+        memory_dir(&read("mountinfo"), &read("cgroup"))
+    }
+
+    /// The one that counts that of runners: another where systemd starts services for them.
+    pub(crate) fn memory_group(&self) -> Option<&Path> {
+        self.memory_group.as_deref()
     }
 
     /// The fence a start gets here by default: `cgroup`, `pidns` or `weak`.
@@ -154,6 +172,13 @@ impl Host {
             user_namespace: wants_namespace && !self.root,
             ..Default::default()
         };
+        match leaf
+            .as_deref()
+            .filter(|_| wants_leaf && self.v2_controllers.iter().any(|name| name == "memory"))
+        {
+            Some(leaf) => order.oom_counter = text(&leaf.join("memory.events")),
+            None => order.shared_oom_counter.clone_from(&self.shared_oom_counter),
+        }
         let limits = [
             ("memory", start.memory_bytes),
             ("cpu", u64::from(start.cpu_milli)),
@@ -193,7 +218,6 @@ fn v2_limit(order: &mut FenceOrder, leaf: &Path, controller: &str, value: u64) {
         "memory" => {
             order.limits.push(control(leaf, "memory.max", value.to_string()));
             order.limits.push(control(leaf, "memory.oom.group", "1".into()));
-            order.oom_counter = text(&leaf.join("memory.events"));
         }
         "cpu" => order.limits.push(control(leaf, "cpu.max", format!("{} {CPU_PERIOD_US}", quota(value)))),
         _ => order.limits.push(control(leaf, "pids.max", value.to_string())),
@@ -270,6 +294,10 @@ fn with_probe(base: &Path, check: impl FnOnce(&Path) -> bool) -> bool {
     let able = fs::create_dir(&probe).is_ok() && check(&probe);
     drop(fs::remove_dir(&probe));
     able
+}
+
+fn memory_dir(mounts: &str, own: &str) -> Option<PathBuf> {
+    v1_dir(mounts, own, "memory").or_else(|| v2_dir(mounts, own))
 }
 
 /// Our own cgroup in the v2 hierarchy, if one is mounted.

@@ -209,6 +209,7 @@ impl Launcher {
             log_segment_bytes: shared.log_limits.0,
             log_segments: shared.log_limits.1,
             lease: Some(spec.lease),
+            oom_score_adj: Some(crate::host_memory::score_of(&spec.start)),
         })
     }
 

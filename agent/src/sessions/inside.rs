@@ -14,6 +14,7 @@ use stratavore_journal::progress::{Meter, Unit};
 
 use super::locked;
 use super::place::{self, Place, Plan};
+use crate::host_memory::{COMMAND_SCORE, set_score};
 
 /// First arguments of `stratavore-agent`.
 pub const SESSION: &str = "session";
@@ -98,6 +99,8 @@ fn run(Plan { mut start, setup, .. }: Plan) -> Result<ExitCode, String> {
 /// Becomes the command in its arguments, in a process session of its own, with stdin as its terminal if that is one.
 #[must_use]
 pub fn exec() -> ExitCode {
+    // It has inherited the agent's protection.
+    set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     rustix::process::setsid().ok();
     rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).ok();
     let mut words = std::env::args_os().skip(2);

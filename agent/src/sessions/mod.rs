@@ -14,6 +14,7 @@ mod notes;
 mod place;
 mod prepare;
 mod programs;
+mod pressure;
 pub mod proxy;
 mod stay;
 mod tend;
@@ -40,6 +41,7 @@ use stay::Stay;
 
 use crate::config::AgentSection;
 use crate::epoch::RunnerKey;
+use crate::host_memory::Gauge;
 use crate::registry::Registry;
 
 /// Ten ports for each session, below the range from which the kernel takes those of outgoing connections.
@@ -68,6 +70,8 @@ pub(crate) struct Sessions {
     live: Mutex<BTreeMap<String, Arc<Stay>>>,
     /// The first port of each stay that is not over.
     ports: Mutex<BTreeMap<String, u16>>,
+    /// Of each stay of an agent program that is not over, by runner.
+    ranks: Mutex<BTreeMap<String, pressure::Rank>>,
     heavy: Semaphore,
     /// Keeps the plan of a new stay out of a directory that is being removed.
     beginning: tokio::sync::RwLock<()>,
@@ -76,7 +80,12 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     /// Takes up the stays that the last agent has left.
-    pub(crate) fn start(registry: Arc<Registry>, config: AgentSection, features: Vec<String>) -> Arc<Self> {
+    pub(crate) fn start(
+        registry: Arc<Registry>,
+        config: AgentSection,
+        features: Vec<String>,
+        gauge: Gauge,
+    ) -> Arc<Self> {
         let sessions = Arc::new(Self {
             meter: Meter::new(stratavore_proxy::Dir(registry.dir().root().join(proxy::DIRECTORY))),
             registry,
@@ -87,6 +96,7 @@ impl Sessions {
             locks: Mutex::default(),
             live: Mutex::default(),
             ports: Mutex::default(),
+            ranks: Mutex::default(),
             heavy: Semaphore::new(HEAVY_MAX),
             beginning: ().into(),
             stays: TaskTracker::new(),
@@ -98,6 +108,7 @@ impl Sessions {
             }
         }
         tokio::spawn(meter::run(Arc::clone(&sessions)));
+        tokio::spawn(pressure::run(Arc::clone(&sessions), gauge));
         tokio::spawn(notes::send(Arc::clone(&sessions)));
         tokio::spawn(tend::run(Arc::clone(&sessions), features));
         sessions

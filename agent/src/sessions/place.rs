@@ -51,6 +51,13 @@ pub(super) struct Plan {
     pub(super) ended_ms: u64,
     /// The store has that end, and the last tree.
     pub(super) stored: bool,
+    #[serde(default)]
+    pub(super) priority: i32,
+    /// Of its runner's launch.
+    #[serde(default)]
+    pub(super) created_ms: i64,
+    #[serde(default)]
+    pub(super) after_lack_of_memory: bool,
 }
 
 impl Plan {
@@ -92,6 +99,9 @@ impl Plan {
             failed: None,
             ended_ms: 0,
             stored: false,
+            priority: order.priority,
+            created_ms: order.created_at_unix_ms,
+            after_lack_of_memory: order.after_lack_of_memory,
         }
     }
 

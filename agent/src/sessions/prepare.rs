@@ -18,6 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 const MOVED: &str = "Continue. The session was moved to another machine.";
 const INTERRUPTED: &str = "Continue. The session was interrupted and has been started again.";
+const LACK_OF_MEMORY: &str = " It was stopped because its machine ran short of memory.";
 
 struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
@@ -41,6 +42,9 @@ pub(super) async fn prepare(
     }
     let mut work = Preparation { sessions, place, gateway, plan, records: Vec::new() };
     let journal = work.conversation().await?;
+    if work.plan.after_lack_of_memory {
+        work.note("it was stopped because its host ran short of memory, and goes on now".into());
+    }
     let stays = Box::pin(work.tree(&journal)).await?;
     work.home().await?;
     work.first_message(&journal, stays);
@@ -247,7 +251,8 @@ impl Preparation<'_> {
             } else {
                 " Your last changes to files may be missing: check them."
             };
-            start.message = Some([if stays { INTERRUPTED } else { MOVED }, doubt].concat());
+            let why = if self.plan.after_lack_of_memory { LACK_OF_MEMORY } else { "" };
+            start.message = Some([if stays { INTERRUPTED } else { MOVED }, why, doubt].concat());
         } else if is_same_runner && start.mode == Mode::Task && before.by_itself {
             // `restart` and `--restart` of a task that is over do it again, in a new conversation.
             (start.anew, start.session) = (true, uuid::Uuid::new_v4().to_string());

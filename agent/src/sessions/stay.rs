@@ -1,5 +1,6 @@
 //! The life of a stay: three loops while the program runs (look, tell, take checkpoints), then its end.
 
+use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use tracing::warn;
 
 use super::inside::{NOT_STARTED, Voice};
 use super::journal::{Journal, SECRET_BYTES_MIN, without};
+use super::pressure::Rank;
 use super::{Error, Gateway, Place, Plan, Sessions, blocking, locked, memory, now_ms, prepare, variables};
 use crate::epoch::RunnerKey;
 use crate::ledger::unstarted;
@@ -61,6 +63,10 @@ pub(super) struct Seen {
 pub(super) async fn live(sessions: Arc<Sessions>, place: Place, plan: Plan) {
     let lock = sessions.lock_of(&place.session);
     let runner = plan.runner.clone();
+    if plan.start.kind != Kind::Command {
+        let rank = Rank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
+        locked(&sessions.ranks).insert(runner.clone(), rank);
+    }
     let _turn = loop {
         let turn = lock.lock().await;
         // An earlier stay still has to take its last lines from the transcripts.
@@ -76,6 +82,7 @@ pub(super) async fn live(sessions: Arc<Sessions>, place: Place, plan: Plan) {
         warn!(session = place.session, %error, "the session cannot be followed; this is tried again");
         tokio::time::sleep(RETRY).await;
     }
+    locked(&sessions.ranks).remove(&runner);
     locked(&sessions.ports).remove(&runner);
 }
 
@@ -174,6 +181,7 @@ impl Stay {
                 tree,
                 port: plan.port.into(),
                 closed: plan.ended_ms != 0,
+                task: plan.start.mode == Mode::Task,
                 ..Default::default()
             };
             let seen = Mutex::new(Seen { summary, ..Seen::default() });
@@ -236,8 +244,11 @@ impl Stay {
             };
             // Asked after the status: being stopped ends a turn, too.
             let undisturbed = state(&stay.sessions, &stay.plan) == Some(RunnerState::Running);
+            let client = stay.plan.runner.parse().ok().and_then(|key| stay.sessions.registry.client(&key));
             let mut seen = locked(&stay.seen);
             seen.take(journal);
+            seen.summary.attached =
+                undisturbed && client.is_some_and(|client| client.observation().viewers > 0);
             let held = stay
                 .sessions
                 .meter

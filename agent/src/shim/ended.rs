@@ -35,6 +35,11 @@ impl Ended {
         if libc::WIFSIGNALED(self.status) { Some(libc::WTERMSIG(self.status)) } else { None }
     }
 
+    /// Whether KILL ended it, or the child whose end it passes on as shells do.
+    pub fn was_killed(&self) -> bool {
+        self.signal() == Some(libc::SIGKILL) || self.code() == Some(128 + libc::SIGKILL)
+    }
+
     /// Whether a core file was written.
     pub const fn core_dumped(&self) -> bool {
         libc::WIFSIGNALED(self.status) && libc::WCOREDUMP(self.status)

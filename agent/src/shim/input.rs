@@ -121,6 +121,9 @@ impl Shim {
         if self.finished {
             return Err(("runner_ended", "the command has ended".into()));
         }
+        if self.state.is_being_parked() {
+            return Err(("input_closed", "the session is being parked".into()));
+        }
         if self.driver.is_some() && !steal {
             return Err(("driver_taken", format!("{} drives this runner", self.driver_name())));
         }

@@ -192,7 +192,8 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
     fork::set_name(identity::PROCESS_NAME);
     record_panics(dir);
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-    let oom_score_adj = lower_oom_score();
+    let inherited = lower_oom_score();
+    let oom_score_adj = order.oom_score_adj.map(|score| score.to_string().into_bytes()).or(inherited);
     let signals = fork::signal_fd()?;
     let prepared = prepare(&order, dir);
     if prepared.is_err() {

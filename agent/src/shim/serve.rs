@@ -308,7 +308,9 @@ impl Shim {
         self.finished = true;
         let outcome = Outcome {
             ended: self.command_ended,
-            oom_killed: self.fence.oom_kills() > 0,
+            oom_killed: self.fence.oom_killed(
+                self.command_ended.is_some_and(|ended| ended.was_killed()) && !self.state.was_stopped(),
+            ),
             leftovers,
             dropped_bytes: self.log.dropped(),
         };

@@ -60,6 +60,16 @@ impl State {
         self.advance(v1::RunnerState::Stopping, |observation| reason.clone_into(&mut observation.reason));
     }
 
+    /// Whether somebody has asked for the end.
+    pub const fn was_stopped(&self) -> bool {
+        self.stop_reason.is_some()
+    }
+
+    /// Whether it is being stopped to go on later, without what is typed from now on.
+    pub fn is_being_parked(&self) -> bool {
+        matches!(self.stop_reason.as_deref(), Some("parked" | "memory_pressure"))
+    }
+
     /// The command never ran.
     pub fn failed(&mut self, reason: &str, message: String, wall_ms: u64) {
         // As long as the record on disk has room for.
@@ -74,9 +84,10 @@ impl State {
         self.record.dropped_bytes = outcome.dropped_bytes;
         let code = outcome.ended.and_then(|ended| ended.code());
         let signal = outcome.ended.and_then(|ended| ended.signal());
+        let was_killed = outcome.ended.is_some_and(|ended| ended.was_killed());
         let reason = match &self.stop_reason {
             Some(reason) => reason.clone(),
-            None if outcome.oom_killed && signal.is_some() => "oom".into(),
+            None if outcome.oom_killed && (signal.is_some() || was_killed) => "oom".into(),
             None if signal.is_some() => "signaled".into(),
             None if code.is_some() => "exited".into(),
             None => "unkillable".into(),

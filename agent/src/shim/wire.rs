@@ -129,6 +129,9 @@ pub struct Order {
     pub lease: Option<Lease>,
     #[prost(bool, tag = "17")]
     pub no_stdin: bool,
+    /// Of the command; absent: what the shim has inherited.
+    #[prost(sint32, optional, tag = "18")]
+    pub oom_score_adj: Option<i32>,
 }
 
 /// How long a runner may live without contact (P5, P9, P11).
@@ -176,6 +179,9 @@ pub struct FenceOrder {
     /// File that counts OOM kills (`memory.events` or `memory.oom_control`); empty = unknown.
     #[prost(string, tag = "6")]
     pub oom_counter: String,
+    /// Without one: a file of that form which also counts the kills of others.
+    #[prost(string, tag = "7")]
+    pub shared_oom_counter: String,
 }
 
 /// One value for one control file.

@@ -29,6 +29,7 @@ mod node_kill;
 mod off_for_long;
 mod old_directory;
 mod placement;
+mod parking;
 mod planned_stop;
 mod power_cut;
 mod queue;

@@ -75,6 +75,9 @@ fn newer(present: Option<&Epoch>, shown: Option<&Epoch>) -> bool {
 fn tell(runner: &Runner) {
     let name = &runner.name;
     let text = match (runner.not_before_unix_ms, runner.reason.as_str()) {
+        _ if view::runner::is_parked(runner) => {
+            format!("{name} is {}; it goes on by itself", view::runner::reason(runner))
+        }
         (0, "") => format!("{name} is started again"),
         (0, reason) => format!("{name} is to be started again and waits: {reason}"),
         _ => format!("{name} {}; Ctrl-C leaves it to that", view::runner::next_start(runner)),

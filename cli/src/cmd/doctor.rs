@@ -187,6 +187,11 @@ fn host(host: &Host) -> Vec<Check> {
     }
     let mut checks =
         vec![Check::ok(&name, format!("ready, {} of {} slots used", host.slots_used, host.slots))];
+    if host.memory_pressure {
+        let memory = view::host::memory(host);
+        let found = format!("is short of memory ({memory} in all): it takes nothing new, and parks sessions");
+        checks.push(Check::warn(&name, found, "end something there, or launch with --memory"));
+    }
     checks.extend(lacks(host).into_iter().map(|(lack, next)| Check::warn(&name, lack, next)));
     checks
 }

@@ -39,7 +39,9 @@ pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
     // What is no host is refused at once, below.
     if !args.now && host.is_some_and(|host| host.name != session.host) {
         let between_turns = async |now: &Session| {
-            Ok(!matches!(now.state.as_str(), "starting" | "working" | "waiting" | "throttled" | "parked"))
+            let has_no_program = session::summary(now).closed;
+            Ok(has_no_program
+                || !matches!(now.state.as_str(), "starting" | "working" | "waiting" | "throttled" | "parked"))
         };
         until(app, &session, "the end of its turn (--now interrupts it)", between_turns).await?;
     }

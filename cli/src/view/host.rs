@@ -32,6 +32,9 @@ pub(crate) struct HostJson {
     draining: bool,
     /// P30: it joined in history that a recovery has lost.
     forgotten: bool,
+    /// Of the control group that its agent lives in.
+    memory_bytes: u64,
+    memory_pressure: bool,
     resources: BTreeMap<String, UseJson>,
     taints: Vec<String>,
 }
@@ -85,6 +88,8 @@ impl From<&v1::Host> for HostJson {
                 .map(|(name, it)| (name.clone(), UseJson { total: it.total, used: it.used }))
                 .collect(),
             taints: host.taints.clone(),
+            memory_bytes: host.memory_bytes,
+            memory_pressure: host.memory_pressure,
         }
     }
 }
@@ -101,7 +106,7 @@ pub(crate) fn print(output: Output, hosts: &[v1::Host], verbose: bool) -> Result
 pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
     let mut heads = vec!["HOST", "ID", "STATE", "SLOTS", "RUNNERS", "LEASE", "GATEWAY"];
     if verbose {
-        heads.extend(["AGE", "AGENT", "FEATURES"]);
+        heads.extend(["MEMORY", "AGE", "AGENT", "FEATURES"]);
     }
     let has_resources = hosts.iter().any(|host| !host.resources.is_empty());
     let has_taints = hosts.iter().any(|host| !host.taints.is_empty());
@@ -126,6 +131,7 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
             if host.gateway.is_empty() { Cell::styled(QUIET, "-") } else { host.gateway.as_str().into() },
         ];
         if verbose {
+            row.push(memory(host).into());
             row.push(time::age(host.joined_at_unix_ms).into());
             row.push(host.agent_version.as_str().into());
             row.push(host.features.join(",").into());
@@ -142,7 +148,7 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
 
 fn state_cell(host: &v1::Host) -> Cell {
     let style = match host.state() {
-        HostState::Ready if host.cordoned => CARE,
+        HostState::Ready if host.cordoned || host.memory_pressure => CARE,
         HostState::Ready => GOOD,
         HostState::Joined => CARE,
         HostState::Unreachable => BAD,
@@ -156,7 +162,16 @@ fn state_cell(host: &v1::Host) -> Cell {
     };
     // Nobody can tell how it is: it is not let in.
     let state = if host.forgotten { "forgotten" } else { state_word(host.state()) };
-    Cell::styled(style, format!("{state}{cordoned}"))
+    let pressure = if host.memory_pressure && host.state() == HostState::Ready { ",low-memory" } else { "" };
+    Cell::styled(style, format!("{state}{cordoned}{pressure}"))
+}
+
+/// How much memory a host has.
+pub(crate) fn memory(host: &v1::Host) -> String {
+    match host.memory_bytes >> 20 {
+        mib @ 0..10_240 => format!("{mib} MiB"),
+        mib => format!("{} GiB", mib >> 10),
+    }
 }
 
 /// The word for a state.
@@ -197,7 +212,8 @@ mod tests {
             concat!(
                 r#"{"id":"h123456789","name":"alpha","state":"ready","cordoned":false,"labels":{"zone":"a"},"#,
                 r#""slots":1000,"slots_used":3,"boot_id":"b","lease_ms_left":14000,"gateway":"1","runners":3,"#,
-                r#""features":["cgroup2"],"lease":"bounded","draining":false,"forgotten":false,"resources":{},"taints":[]}"#
+                r#""features":["cgroup2"],"lease":"bounded","draining":false,"forgotten":false,"#,
+                r#""memory_bytes":0,"memory_pressure":false,"resources":{},"taints":[]}"#
             )
         );
         let unknown = HostJson::from(&v1::Host::default());

@@ -170,6 +170,7 @@ fn why(runner: &v1::Runner) -> String {
             format!("{} after {} restarts", exit_text(exit), runner.restart_limit)
         }
         Some(exit) => exit_text(exit),
+        None if is_parked(runner) => reason(runner),
         None if runner.state() == RunnerState::Pending && runner.not_before_unix_ms != 0 => {
             next_start(runner)
         }
@@ -182,6 +183,16 @@ fn why(runner: &v1::Runner) -> String {
         None if again && runner.reason.is_empty() => count_text(runner),
         None => runner.reason.clone(),
     }
+}
+
+/// Whether it has given up its host, and goes on by itself.
+pub(crate) fn is_parked(runner: &v1::Runner) -> bool {
+    runner.state() == RunnerState::Pending && runner.activity == "parked"
+}
+
+/// Why it is in its state.
+pub(crate) fn reason(runner: &v1::Runner) -> String {
+    if is_parked(runner) { format!("parked: {}", runner.activity_detail) } else { runner.reason.clone() }
 }
 
 /// The reason of one whose policy has given up.

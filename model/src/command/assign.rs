@@ -7,6 +7,7 @@ use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere, misfit};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
 use crate::lease::{placed_hold, placed_policy};
+use crate::parking;
 use crate::project::ProjectRecord;
 use crate::quota::{self, Usage};
 use crate::reply::{Code, RefusedPlacement, Rejected, Reply};
@@ -112,6 +113,9 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if runner.backs_off(tx.now()).is_some() {
         return Err(RESTART_BACKOFF.into());
     }
+    if parking::waits_for_budget(state, runner) {
+        return Err("it is parked for a budget".into());
+    }
     if state.may_live_unlisted(runner) {
         return Err("hosts that may have it have not reported since the recovery".into());
     }
@@ -138,6 +142,8 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         marks: Marks {
             deadline: (runner.spec.max_runtime_ms > 0).then(|| tx.now().plus(runner.spec.max_runtime_ms)),
             share: quota::share(state, &runner.project, &runner.spec),
+            parked: None,
+            nominated: None,
             ..runner.marks
         },
         ..runner.clone()

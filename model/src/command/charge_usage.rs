@@ -4,7 +4,9 @@ use crate::command::{Body, Kill, REVISED_SINCE, Selector, Success, Verdict, Who}
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
+use crate::parking::{Parked, Reason, park};
 use crate::reply::Reply;
+use crate::runner::Want;
 use crate::spending::{Budget, UsageReport, settle};
 use crate::tx::Tx;
 
@@ -36,6 +38,13 @@ impl Body for ChargeUsage {
             {
                 tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);
                 Kill { selector: Selector::Runners(vec![id.to_string()]), force: false }.apply(tx)?;
+            } else if let Some((id, reason, request)) = effects.park.filter(|_| !report.closed)
+                && let Some(runner) = tx.state().runner(id).filter(|runner| runner.want == Want::Run).cloned()
+                // A task is over with its turn.
+                && tx.state().session(report.session).is_some_and(|session| !session.summary.task)
+            {
+                tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);
+                park(tx, runner, Parked { reason: Reason::Budget, room_for: None, request });
             }
         }
         Ok(Success::done(Reply::Done))

@@ -153,6 +153,7 @@ impl HostConnect {
             memory_bytes: self.facts.memory_bytes,
             features: self.facts.features.clone(),
             fence: self.facts.fence,
+            memory_pressure: false,
             previous_boot_id: if rebooted && !late { host.boot_id } else { host.previous_boot_id },
             boot_id: self.boot_id.clone(),
             connection: self.connection,

@@ -36,9 +36,11 @@ mod move_session;
 mod note_forgotten;
 mod note_history;
 mod note_node;
+mod note_pressure;
 mod note_programs;
 mod note_sessions;
 mod open_store;
+mod preempt;
 mod raise_incarnation;
 mod redeem_token;
 mod register_key;
@@ -307,6 +309,8 @@ commands! {
     note_sessions::NoteSessions,
     note_programs::NotePrograms,
     move_session::MoveSession,
+    preempt::Preempt,
+    note_pressure::NotePressure,
     delete_session::DeleteSession,
     drop_sessions::DropSessions,
     adopt_session::AdoptSession in Box,

@@ -7,6 +7,7 @@ use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::reply::Reply;
+use crate::session::{SessionRecord, of_runner};
 use crate::tx::Tx;
 
 /// Proposed by the node that has let it happen.
@@ -34,6 +35,10 @@ impl Body for UseTerminal {
     fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
         if let Some(runner) = tx.state().runner(self.runner).cloned() {
             tx.runner_event(EventKind::TerminalUsed, &runner, &self.how);
+            // Keeps it from being preempted before the input shows as a turn.
+            if let Some(session) = of_runner(tx.state(), &runner).filter(|_| runner.state.is_placed()) {
+                tx.put(SessionRecord { active_at: tx.now(), ..session.clone() }.into());
+            }
         }
         Ok(Success::done(Reply::Done))
     }

@@ -14,13 +14,14 @@ const RUNS: [(OnDisconnect, RestartPolicy); 4] = [
 ];
 
 /// As the documentation has it: for each cause what follows under each of [`RUNS`].
-const TABLE: [(Cause, [Follows; 4]); 6] = [
+const TABLE: [(Cause, [Follows; 4]); 7] = [
     (Cause::Success, [Stays, Stays, Stays, Policy]),
     (Cause::Failure, [Stays, Stays, Policy, Policy]),
     (Cause::Person, [Stays, Stays, Stays, Stays]),
     (Cause::NoStart, [Stays, Elsewhere, Elsewhere, Elsewhere]),
     (Cause::Machine, [Stays, Elsewhere, Elsewhere, Elsewhere]),
     (Cause::Drain, [AtOnce, AtOnce, AtOnce, AtOnce]),
+    (Cause::Memory, [Elsewhere, Elsewhere, Elsewhere, Elsewhere]),
 ];
 
 #[test]

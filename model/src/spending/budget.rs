@@ -11,7 +11,7 @@ use crate::id::{Epoch, ProjectName};
 use crate::identity::Actor;
 use crate::quota::file_scope;
 use crate::reply::{Code, Rejected};
-use crate::runner::RunnerSpec;
+use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::secret;
 use crate::state::State;
 use crate::time::Millis;
@@ -272,6 +272,18 @@ impl Meter {
         };
         self.budgets(state).into_iter().filter(|budget| self.obeys(state, budget)).map(allowance).collect()
     }
+}
+
+/// A budget that parks the runner's session, and has less left than the request costs.
+pub(crate) fn blocking_budget<'a>(
+    state: &'a State,
+    runner: &RunnerRecord,
+    request: Cost,
+) -> Option<&'a Budget> {
+    let session = runner.spec.session.as_ref().filter(|_| request != Cost::default())?;
+    let scopes = scopes(runner.project.as_str(), &runner.created_by, session.id);
+    let mut all = scopes.iter().flat_map(|scope| budgets(state, Some(scope)));
+    all.find(|budget| budget.action == Action::Park && budget.unit.of(request) > budget.unspent())
 }
 
 /// Refuses an agent whose first request would fail, or with `no_queue` wait.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
-pub(crate) use self::budget::{AMOUNT_MAX, check_launch, follow_time_zone};
+pub(crate) use self::budget::{AMOUNT_MAX, blocking_budget, check_launch, follow_time_zone};
 pub use self::budget::{
     Action, Allowance, Budget, GLOBAL, Period, Unit, Window, project_of, scopes, time_zone_of,
 };
@@ -120,6 +120,9 @@ pub struct Meter {
     pub stop: bool,
     pub closed: bool,
     pub changed_at: Millis,
+    /// The request that a budget is too far spent for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused: Option<Cost>,
 }
 
 impl Meter {

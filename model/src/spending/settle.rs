@@ -73,6 +73,8 @@ pub(crate) struct Effects {
     pub(crate) events: Vec<(String, EventKind, String)>,
     /// With the reason.
     pub(crate) stop: Option<(RunnerId, String)>,
+    /// With the reason, and what the budgets have to cover before it goes on.
+    pub(crate) park: Option<(RunnerId, String, Cost)>,
 }
 
 struct Settlement<'a> {
@@ -139,6 +141,7 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
         stop: false,
         closed: false,
         changed_at: Millis(0),
+        refused: None,
     })
 }
 
@@ -179,7 +182,13 @@ impl Settlement<'_> {
             self.effects.warn(budget, false);
             if unproxied && amount > 0 && budget.unspent() == 0 && self.meter.obeys(self.state, budget) {
                 let runner = self.meter.runner.filter(|_| self.meter.is_live(self.state));
-                self.effects.stop = runner.map(|runner| (runner, format!("{budget} is spent")));
+                let reason = format!("{budget} is spent");
+                if budget.action == Action::Stop {
+                    self.effects.stop = runner.map(|runner| (runner, reason));
+                } else {
+                    let least = Cost { tokens: 1, micro_usd: cost.micro_usd.min(1) };
+                    self.effects.park = runner.map(|runner| (runner, reason, least));
+                }
             }
         }
         let line = Charge {
@@ -242,6 +251,7 @@ impl Settlement<'_> {
                 taken = Some((false, format!("the rest of {budget} is granted to other sessions")));
             }
         }
+        self.meter.refused = spent.is_some().then_some(ask.next);
         (self.meter.stop, self.meter.refusal) = spent.or(taken).unwrap_or_default();
         covers
     }

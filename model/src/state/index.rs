@@ -31,6 +31,8 @@ pub(super) struct Index {
     pub(super) quota_use: [u128; 3],
     /// Those of the queue that are not to be placed before a time.
     pub(super) backing_off: BTreeSet<(Millis, RunnerId)>,
+    /// Those of the queue for which sessions were parked.
+    pub(super) nominated: BTreeSet<RunnerId>,
     /// Of placed runners that nobody has asked to stop.
     pub(super) deadlines: BTreeSet<(Millis, RunnerId)>,
     pub(super) ended: usize,
@@ -145,6 +147,11 @@ impl Index {
                 self.queued_slots -= slots;
             }
             self.back_off(runner, enter);
+            if runner.marks.nominated.is_some() && enter {
+                self.nominated.insert(runner.id);
+            } else {
+                self.nominated.remove(&runner.id);
+            }
         }
         if let Some(deadline) =
             runner.marks.deadline.filter(|_| runner.state.is_placed() && runner.want == Want::Run)

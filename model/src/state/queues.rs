@@ -66,6 +66,11 @@ impl State {
         lanes.flat_map(|lanes| lanes.batch_of(self, runner))
     }
 
+    /// Runners of the queue for which sessions were parked.
+    pub fn nominated(&self) -> impl Iterator<Item = &RunnerRecord> {
+        self.index.nominated.iter().filter_map(|id| self.runner(*id))
+    }
+
     /// Whose longest run time is over at `now`.
     pub fn overdue(&self, now: Millis) -> impl Iterator<Item = RunnerId> {
         self.index.deadlines.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)

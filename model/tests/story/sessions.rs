@@ -2,8 +2,8 @@
 
 use stratavore_model::command::{
     AdoptSession, CreateSchedule, DeleteSession, DropSessions, FireSchedule, JoinSession, Joiner,
-    MoveSession, NotePrograms, NoteSessions, OpenStore, RemoveProject, RemoveSchedule, RemoveUser,
-    SessionNote, SetRoles, SetSecret, StopOverdue, UpdateProject, UseTerminal,
+    MoveSession, NotePressure, NotePrograms, NoteSessions, OpenStore, Preempt, RemoveProject, RemoveSchedule,
+    RemoveUser, SessionNote, SetRoles, SetSecret, StopOverdue, UpdateProject, UseTerminal,
 };
 use stratavore_model::role::UserRole;
 use stratavore_model::session::{Point, Summary};
@@ -52,6 +52,11 @@ pub(super) fn life(lab: &mut Lab) {
     lab.user(Command::UseTerminal(UseTerminal { runner, how: "send".into() })).unwrap();
     super::spending::life(lab, host, session, epoch);
     projects(lab);
+    let waiting = lab.launch("talks", 1)[0];
+    let preempt = |victims| Command::Preempt(Preempt { runner: waiting, host, victims });
+    lab.system(preempt(vec![runner])).expect_err("it is within a turn");
+    lab.system(preempt(Vec::new())).unwrap();
+    lab.as_host(host, Command::NotePressure(NotePressure { host, memory: true })).unwrap();
     lab.user(Command::MoveSession(MoveSession { session, host: "south".into() })).unwrap();
     let id = uuid::Uuid::max();
     lab.user(Command::AdoptSession(Box::new(AdoptSession {

@@ -35,6 +35,7 @@ pub(crate) fn to_proto(
         resources: constraints::uses(&record.resources, load.resources()),
         taints: record.taints.clone(),
         draining: record.draining,
+        memory_pressure: record.memory_pressure,
         forgotten: state.is_forgotten(record),
     }
 }

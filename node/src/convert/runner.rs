@@ -19,7 +19,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
     let owned = stratavore_model::session::of_runner(state, record).filter(|_| record.is_live());
     v1::Runner {
         activity: owned.map(|session| session.shown_state(state).into()).unwrap_or_default(),
-        activity_detail: owned.map(|session| session.summary.detail.clone()).unwrap_or_default(),
+        activity_detail: owned.map(|session| session.detail(state)).unwrap_or_default(),
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),
@@ -308,6 +308,9 @@ pub(crate) fn start(
         keep: record.on_disconnect == OnDisconnect::Keep,
         hold_ms: record.hold_ms,
         kill_grace_ms,
+        priority: record.spec.priority,
+        created_at_unix_ms: id::millis(record.created_at),
+        after_lack_of_memory: stratavore_model::parking::follows_lack_of_memory(record),
     }
 }
 

@@ -23,7 +23,7 @@ macro_rules! summary {
 summary! {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, apart, closed
+    left_out, tree, port, problem, apart, closed, attached, task
 }
 
 /// A session as the API shows it; `found` if the state does not have it.
@@ -40,7 +40,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         host: host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
         created_by: record.created_by.to_string(),
         spec: Some(runner::spec_to_proto(&record.spec)),
-        summary: Some(summary_to_proto(record.summary.clone())),
+        summary: Some(summary_to_proto(Summary { detail: record.detail(state), ..record.summary.clone() })),
         created_at_unix_ms: id::millis(record.created_at),
         active_at_unix_ms: id::millis(record.active_at),
         excerpt: String::new(),

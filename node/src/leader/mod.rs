@@ -13,6 +13,7 @@ pub(crate) mod membership;
 pub(crate) mod outlook;
 pub(crate) mod placement;
 mod quotas;
+mod preemption;
 mod schedules;
 pub(crate) mod timers;
 pub(crate) mod trimming;
@@ -157,6 +158,7 @@ impl Leader {
             TaskKind::LeaderLoop,
             quotas::run(term.clone(), self.quotas.clone(), stop.clone()),
         );
+        tasks.spawn_infallible(TaskKind::LeaderLoop, preemption::run(term.clone(), stop.clone()));
         self.history.start(&self.raft, &tasks);
         let liveness = Liveness::new(term, self.renewals.clone(), self.idle_renewals_per_second);
         tasks.spawn_infallible(TaskKind::LeaderLoop, liveness.run(stop));

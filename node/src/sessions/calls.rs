@@ -4,7 +4,7 @@
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use stratavore_journal::{Remote, conversation, names};
-use stratavore_model::command::{NotePrograms, NoteSessions, SessionNote};
+use stratavore_model::command::{NotePressure, NotePrograms, NoteSessions, SessionNote};
 use stratavore_model::{Actor, Command, Epoch, HostId, State, secret};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::host_call::Call;
@@ -128,6 +128,13 @@ impl Sessions {
                     Command::NotePrograms(NotePrograms { host, features: words }),
                 )
                 .await?;
+            }
+            Some(Call::MemoryPressure(memory)) => {
+                self.raft.linearize().await?;
+                if self.raft.read(|state| state.host(host).is_some_and(|it| it.memory_pressure != memory)) {
+                    self.propose(Actor::Host(host), Command::NotePressure(NotePressure { host, memory }))
+                        .await?;
+                }
             }
             Some(Call::Held(v1::Words { words })) => {
                 answer.words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();

@@ -83,6 +83,8 @@ commands! {
     NoteSessions { host, notes }
     NotePrograms { host, features }
     MoveSession { session, host }
+    Preempt { runner, host, victims }
+    NotePressure { host, memory }
     DeleteSession { session }
     DropSessions { deleted, rested }
     AdoptSession { session }

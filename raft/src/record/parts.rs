@@ -17,6 +17,7 @@ numbered!(
     [Pending, Starting, Running, Paused, Stopping, Terminated, Failed]
 );
 numbered!(model::session::Workspace as Workspace, "workspace", [Auto, Path, Worktree, Scratch]);
+numbered!(model::parking::Reason as ParkReason, "reason of parking", [Preempted, Memory, Budget]);
 numbered!(model::Fence as Fence, "fence", [Unknown, PidNamespace, Cgroup, Weak]);
 numbered!(model::Role as TokenRole, "token role", [Node, Host, User]);
 numbered!(model::role::UserRole as UserRole, "role", [Viewer, Developer, Operator, Admin]);
@@ -54,7 +55,7 @@ message!(model::session::Point as Point { epoch, offset });
 message!(model::session::Summary as SessionSummary {
     activity, detail, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, apart, closed
+    left_out, tree, port, problem, apart, closed, attached, task
 });
 message!(model::Exit as Exit {
     code, signal, reason, core_dumped, oom_killed, user_cpu_ms, system_cpu_ms, max_rss_bytes, leftovers, detail

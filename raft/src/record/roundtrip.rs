@@ -321,6 +321,7 @@ fn host_row() -> model::HostRecord {
         strangers: 11,
         resources: [("gpu".into(), 4)].into(),
         taints: vec!["gpu".into()],
+        memory_pressure: true,
     }
 }
 

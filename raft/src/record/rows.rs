@@ -51,7 +51,7 @@ message!(model::ProjectRecord as ProjectRow {
 message!(model::HostRecord as HostRow {
     id, name, state, labels, slots, cpu_milli, memory_bytes, features, fence, boot_id, previous_boot_id, host_epoch,
     connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version, fenced, covered,
-    rebooted, lease, unlisted, draining, cloned, strangers, resources, taints
+    rebooted, lease, unlisted, draining, cloned, strangers, resources, taints, memory_pressure
 });
 message!(model::HostLease as HostLease { ttl_ms, bound, widened_ms });
 message!(model::Reboot as Reboot { old, at });
@@ -65,6 +65,7 @@ message!(model::RunnerRecord as RunnerRow {
 message!(model::Retry as Retry {
     attempts, not_before: not_before_ms, placed_at: placed_at_ms, last, setbacks
 });
+message!(model::parking::Parked as Parked { reason, room_for, request });
 message!(model::EarlierBoot as EarlierBoot { host_epoch, widened_ms });
 message!(model::LastStart as LastStart { epoch, host, exit });
 
@@ -102,7 +103,7 @@ impl Field for model::Marks {
     type Pb = Option<pb::Marks>;
 
     fn put(&self) -> Self::Pb {
-        let Self { moves, killed_in, boot, deadline, overdue, share } = self;
+        let Self { moves, killed_in, boot, deadline, overdue, share, parked, nominated } = self;
         (!self.is_empty()).then(|| pb::Marks {
             moves: *moves,
             killed_in: *killed_in,
@@ -111,6 +112,8 @@ impl Field for model::Marks {
             overdue: *overdue,
             share_cpu_milli: share.cpu_milli,
             share_memory_bytes: share.memory_bytes,
+            parked: parked.put(),
+            nominated: nominated.put(),
         })
     }
 
@@ -122,7 +125,7 @@ impl Field for model::Marks {
             deadline_ms,
             overdue,
             share_cpu_milli,
-            share_memory_bytes,
+            share_memory_bytes, parked, nominated,
         }) = field
         else {
             return Ok(Self::default());
@@ -134,6 +137,8 @@ impl Field for model::Marks {
             deadline: deadline_ms.map(model::Millis),
             overdue,
             share: model::quota::Share { cpu_milli: share_cpu_milli, memory_bytes: share_memory_bytes },
+            parked: Field::take(parked, "parked")?,
+            nominated: Field::take(nominated, "nominated")?,
         })
     }
 }

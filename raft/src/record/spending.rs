@@ -47,6 +47,7 @@ message!(spending::Budget as BudgetRow {
 message!(spending::Charge as ChargeRow { day, project, person, host, item, usage });
 message!(spending::Limit as LimitRow { account, model, until: until_ms, windows, seen_at: seen_at_ms });
 message!(spending::Meter as MeterRow {
-    session, epoch, host, runner, project, person, account, readings, grants, revision, refusal, stop, closed, changed_at: changed_at_ms
+    session, epoch, host, runner, project, person, account, readings, grants, revision, refusal, stop, closed, changed_at: changed_at_ms,
+    refused
 });
 message!(spending::Prices as PricesRow { text });

@@ -45,6 +45,8 @@ pub struct Fence {
     /// v1 directories of this runner, to be removed at the end.
     joined: Vec<String>,
     oom_counter: String,
+    /// What that counted at the start, if it counts the kills of others too.
+    shared_oom_kills: Option<u64>,
 }
 
 impl Fence {
@@ -62,15 +64,18 @@ impl Fence {
         for limit in &order.limits {
             std::fs::write(&limit.path, &limit.value).map_err(|error| named(&limit.path, error))?;
         }
-        Ok(Self { leaf, joined: order.join.clone(), oom_counter: order.oom_counter.clone() })
+        let is_shared = order.oom_counter.is_empty();
+        let oom_counter = if is_shared { &order.shared_oom_counter } else { &order.oom_counter }.clone();
+        let shared_oom_kills = is_shared.then(|| oom_kills(&oom_counter));
+        Ok(Self { leaf, joined: order.join.clone(), oom_counter, shared_oom_kills })
     }
 
-    /// How often the kernel killed a process of this runner for its memory.
+    /// Whether the kernel has killed a process of this runner for want of memory. A shared count says so only of a command that
+    /// `was_killed`.
     #[must_use]
-    pub fn oom_kills(&self) -> u64 {
-        let Ok(text) = std::fs::read_to_string(&self.oom_counter) else { return 0 };
-        let count = |line: &str| line.strip_prefix("oom_kill ").and_then(|value| value.trim().parse().ok());
-        text.lines().find_map(count).unwrap_or(0)
+    pub fn oom_killed(&self, was_killed: bool) -> bool {
+        (was_killed || self.shared_oom_kills.is_none())
+            && oom_kills(&self.oom_counter) > self.shared_oom_kills.unwrap_or(0)
     }
 
     /// Removes what was made; the tree must be gone.
@@ -83,4 +88,9 @@ impl Fence {
             drop(std::fs::remove_dir(dir));
         }
     }
+}
+
+fn oom_kills(counter: &str) -> u64 {
+    let text = std::fs::read_to_string(counter).unwrap_or_default();
+    text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok()).unwrap_or(0)
 }

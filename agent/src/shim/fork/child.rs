@@ -47,7 +47,7 @@ pub(crate) struct Child<'a> {
     pub(crate) cgroup: Option<BorrowedFd<'a>>,
     /// `cgroup.procs` files of v1 controllers to enter.
     pub(crate) join: Vec<BorrowedFd<'a>>,
-    /// Value of `oom_score_adj` to go back to, when the shim has lowered its own.
+    /// The command's `oom_score_adj`; none keeps the shim's.
     pub(crate) oom_score_adj: Option<Vec<u8>>,
     /// `uid_map` and `gid_map` lines of a user namespace.
     pub(crate) maps: (Vec<u8>, Vec<u8>),

@@ -142,11 +142,15 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn
     farm.secret("ANTHROPIC_BASE_URL", &farm.stub.url());
     set_budget(&farm, 10, "--scope session:web-1");
     farm.cli(&["resume", &name, "--host", "host-1", "-m", "run: true ;; say: whole"]).ok();
-    farm.await_session(&name, "stopped", |it| it["closed"] == true && it["last_sentence"] == "whole");
+    farm.await_session(&name, "parked", |it| it["state"] == "parked" && it["last_sentence"] == "whole");
     let bill = farm.exact_bill("host");
     assert_eq!(
         (bill.len(), sum(&bill, "estimated_tokens"), events(&farm, "budget.enforced")),
         (2, farm.served(), 1)
     );
     assert!(farm.stub.requests().iter().all(|request| request.headers["x-api-key"] == KEY));
+    assert!(run(&farm, "explain web-1").ok().stdout.contains("parked: budget"));
+    run(&farm, "budget remove --scope session:web-1").ok();
+    farm.await_session(&name, "back", |it| it["state"] == "idle");
+    assert_eq!(farm.turn(&name, "say: again")["last_sentence"], "again");
 }

@@ -57,7 +57,7 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("id", runner.id.as_str().into()),
         ("project", runner.project.as_str().into()),
         ("state", Cell::styled(style::of_state(state), format!("{}{beneath}", state_word(state)))),
-        ("reason", runner.reason.as_str().into()),
+        ("reason", super::reason(runner).into()),
         ("exit", runner.exit.as_ref().map(exit_detail).unwrap_or_default().into()),
         ("leftovers", exit.leftovers.join(", ").into()),
         ("usage", usage_text(&exit).into()),

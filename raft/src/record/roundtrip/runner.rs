@@ -59,6 +59,12 @@ pub(super) fn full_row() -> model::RunnerRecord {
             deadline: Some(Millis(21)),
             overdue: true,
             share: model::quota::Share { cpu_milli: 22, memory_bytes: 23 },
+            parked: Some(model::parking::Parked {
+                reason: model::parking::Reason::Budget,
+                room_for: Some(runner()),
+                request: model::spending::Cost { tokens: 22, micro_usd: 23 },
+            }),
+            nominated: Some(host()),
         },
     }
 }

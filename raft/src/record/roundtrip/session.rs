@@ -1,8 +1,8 @@
 //! Sessions and secrets.
 
 use model::command::{
-    AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePrograms, NoteSessions,
-    OpenStore, SessionNote, SetSecret,
+    AdoptSession, DeleteSession, DropSessions, JoinSession, MoveSession, NotePressure, NotePrograms,
+    NoteSessions, OpenStore, Preempt, SessionNote, SetSecret,
 };
 use model::session::{Joint, Origin, Point, Summary, Workspace};
 use model::{Actor, Command, Millis, Row, SecretBytes, SecretRecord, SessionRecord, SessionSpec};
@@ -68,6 +68,8 @@ fn every_command_about_sessions_comes_back() {
         Command::NoteSessions(NoteSessions { host: host(), notes }),
         Command::NotePrograms(NotePrograms { host: host(), features: vec!["f".into()] }),
         Command::MoveSession(MoveSession { session: ID, host: "h".into() }),
+        Command::Preempt(Preempt { runner: runner(), host: host(), victims: vec![runner()] }),
+        Command::NotePressure(NotePressure { host: host(), memory: true }),
         Command::DeleteSession(DeleteSession { session: ID }),
         Command::DropSessions(DropSessions { deleted: vec![ID], rested: vec![Uuid::max()] }),
         Command::AdoptSession(Box::new(AdoptSession { session: row() })),

@@ -50,6 +50,7 @@ pub(super) fn rows() -> [Row; 5] {
         stop: true,
         closed: false,
         changed_at: Millis(5),
+        refused: Some(Cost { tokens: 6, micro_usd: 7 }),
     };
     let charge =
         Charge { day: 1, project: "p".into(), item: reading().item, usage: USAGE, ..Charge::default() };

@@ -1,0 +1,34 @@
+//! Sessions give up their hosts and go on by themselves: for a higher priority, for a budget, for memory.
+
+mod memory;
+mod preemption;
+
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::sessions::SessionFarm;
+
+/// With project `web`.
+fn farm(plan: Plan, hosts: usize) -> SessionFarm {
+    let farm = SessionFarm::start(plan, hosts);
+    farm.repository();
+    farm.project("web");
+    farm
+}
+
+/// Waits until it has given up its host; why.
+#[track_caller]
+fn await_parked(farm: &SessionFarm, name: &str) -> String {
+    let runner = text(&farm.session(name), "runner");
+    let is_pending = || farm.runner(&runner)["state"] == "pending";
+    text(&farm.await_session(name, "parked", |it| it["state"] == "parked" && is_pending()), "detail")
+}
+
+fn reasons(farm: &SessionFarm, kind: &str) -> Vec<String> {
+    farm.events().iter().filter(|event| event["type"] == kind).map(|event| text(event, "reason")).collect()
+}
+
+#[track_caller]
+fn shows(farm: &SessionFarm, command: &[&str], words: &[&str]) {
+    let ran = farm.cli(command);
+    assert!(words.iter().all(|word| ran.stdout.contains(word)), "not all of {words:?}: {ran}");
+    eprintln!("{ran}");
+}

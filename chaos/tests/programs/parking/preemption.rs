@@ -1,0 +1,77 @@
+//! Room for who waits, with the real Claude Code.
+
+use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::sessions::{CLAUDE, PATIENCE, SessionFarm};
+
+use super::{await_parked, farm, reasons, shows};
+
+fn await_explanation(farm: &SessionFarm, runner: &str, words: &str) {
+    eventually(words, PATIENCE, || {
+        let ran = farm.cli(&["explain", runner]);
+        if ran.stdout.contains(words) { Ok(()) } else { Err(ran) }
+    });
+}
+
+#[test]
+fn a_higher_priority_parks_a_session_after_its_turn_and_never_one_that_somebody_is_attached_to() {
+    let farm = farm(Plan::default().slots(3), 1);
+    let plain = farm.running("web", &["--priority=-9", "--name=plain"], &["sleep", "1000"]);
+    let [busy, attached] = ["busy", "attached"].map(|name| farm.chat(&["--name", name]));
+    let terminal = farm.terminal(&["attach", &attached], 24, 100);
+    terminal.type_bytes(b"say: I am here\r");
+    farm.await_turn(&attached, 1);
+    farm.say(&busy, "run: until [ -e ~/go ]; do sleep 0.1; done; echo once >>file ;; say: finished");
+    farm.request_with("echo once");
+
+    let equal = text(&farm.launch("web", &["--name=equal"], &["sleep", "1000"]), "id");
+    let urgent = text(&farm.launch("web", &["--priority=5", "--name=urgent"], &["sleep", "1000"]), "id");
+    await_explanation(&farm, "urgent", "busy on host-0 is to be parked for it between turns");
+    farm.put("go", "");
+    farm.await_runner(&urgent, "running");
+    assert_eq!(await_parked(&farm, &busy), "preempted for urgent");
+    assert_eq!(farm.await_turn(&busy, 1)["last_sentence"], "finished");
+    for command in [&["runners"][..], &["sessions"], &["describe", &busy], &["explain", &busy]] {
+        shows(&farm, command, &["parked", "preempted for urgent"]);
+    }
+    let refused = farm.cli(&["send", &busy, "hello"]);
+    assert!(refused.code != Some(0) && refused.stderr.contains("preempted"), "{refused}");
+
+    assert_eq!(farm.runner(&equal)["state"], "pending");
+    farm.cli(&["kill", "equal", "urgent"]).ok();
+    farm.await_session(&busy, "back", |it| it["state"] == "idle");
+    assert_eq!(farm.turn(&busy, "say: again")["turns"], 2);
+    assert!(farm.request_with("say: again").contains("finished"));
+    assert_eq!(farm.beside(&busy, "cat file"), "once\n");
+    assert_eq!(reasons(&farm, "runner.parked"), ["preempted for urgent"]);
+    assert_eq!(farm.runner(&plain)["restarts"], 0);
+}
+
+#[test]
+fn a_task_that_waits_for_its_budget_makes_room_for_anybody_and_finishes_its_turn_when_that_is_raised() {
+    let farm = farm(Plan::default().slots(1), 1);
+    let budget = |amount| farm.cli(&["budget", "set", "--scope=project:web", "monthly", amount]).ok();
+    budget("100");
+    let command = [&CLAUDE[..], &["-p", "say: finished"]].concat();
+    let task = farm.running("web", &["--from", ".", "--priority=9", "--name=task"], &command);
+    farm.await_session("task", "parked", |it| it["state"] == "parked");
+    assert_eq!(farm.runner(&task)["state"], "running", "nobody needs its room");
+
+    farm.project("other");
+    let low = farm.running("other", &["--priority=-9"], &["sleep", "1000"]);
+    assert!(await_parked(&farm, "task").contains("budget of 100 tokens (project:web)"));
+    assert_eq!(farm.runner(&task)["reason"], "budget");
+    farm.cli(&["kill", &low]).ok();
+    farm.await_runner(&low, "terminated");
+    // It would be ahead of this one.
+    let behind = farm.launch("other", &["--priority=-9"], &["true"]);
+    farm.await_runner(&text(&behind, "id"), "terminated");
+    shows(&farm, &["explain", "task"], &["parked: budget", "budget set"]);
+    assert_eq!((farm.runner(&task)["restarts"].as_u64(), farm.stub.requests().len()), (Some(1), 0));
+
+    budget("10M");
+    assert!(farm.request_with("Continue.").contains("say: finished"));
+    farm.await_session("task", "done", |it| it["state"] == "resting");
+    assert_eq!(farm.runner(&task)["exit"]["code"], 0);
+    farm.exact_bill("project");
+}

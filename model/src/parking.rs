@@ -1,0 +1,165 @@
+//! Parking: a session gives up its host, and its runner is pending until the reason is gone. The program is stopped as for a
+//! move, so its host stores conversation and tree, and a turn that was cut short continues at the next start.
+
+use serde::Serialize;
+
+use crate::event::EventKind;
+use crate::id::RunnerId;
+use crate::lifecycle::{After, End, ask_to_stop};
+use crate::runner::{Marks, RunnerRecord, RunnerState, Want};
+use crate::session::of_runner;
+use crate::spending::{Cost, blocking_budget, meter};
+use crate::state::State;
+use crate::time::Millis;
+use crate::tx::Tx;
+
+/// Reason of an end that the cluster asked for to park a session.
+pub(crate) const PARKED: &str = "parked";
+/// Reason of an end that a host chose because it ran short of memory.
+pub(crate) const MEMORY_PRESSURE: &str = "memory_pressure";
+/// Reason of an end by the kernel's OOM killer.
+const OOM: &str = "oom";
+/// A session that the kernel kills more often in a row needs more than it can get.
+const OOM_KILLS_MAX: usize = 3;
+
+/// After a turn, or after input: what was typed is seen as a turn by then.
+pub const QUIET_MS: u64 = 3000;
+/// A session that has come back from being parked keeps its host so long, so that people get to use it.
+pub const PROTECTED_MS: u64 = 5 * 60_000;
+
+/// Why a session is parked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub enum Reason {
+    Preempted,
+    Memory,
+    Budget,
+}
+
+impl Reason {
+    /// As it stands in the `reason` of a runner.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Preempted => "preempted",
+            Self::Memory => "memory",
+            Self::Budget => "budget",
+        }
+    }
+}
+
+/// On a runner from the order to stop until its next placement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Parked {
+    pub reason: Reason,
+    /// Who needed its room.
+    pub room_for: Option<RunnerId>,
+    /// What its budgets have to cover before it is placed again.
+    pub request: Cost,
+}
+
+/// Whether a placed runner may be parked to make room.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Victim {
+    /// For anybody, at once: this request of it waits for a budget.
+    Blocked(Cost),
+    /// For a higher priority.
+    Idle,
+    /// For a higher priority, when its turn has ended.
+    Busy,
+}
+
+impl Victim {
+    /// None for what is never preempted: a plain command, a task, which ends with its turn anyway, and what somebody is
+    /// attached to.
+    #[must_use]
+    pub fn of(state: &State, runner: &RunnerRecord, now: Millis) -> Option<Self> {
+        let runs = runner.state == RunnerState::Running && runner.want == Want::Run;
+        let session = of_runner(state, runner).filter(|session| runs && !session.summary.attached)?;
+        let activity = session.shown_state(state);
+        let refused = meter(state, session.id, runner.epoch?).and_then(|meter| meter.refused);
+        let is_blocked = |request: &Cost| blocking_budget(state, runner, *request).is_some();
+        if let Some(request) = refused.filter(|_| activity == "parked").filter(is_blocked) {
+            return Some(Self::Blocked(request));
+        }
+        let is_protected = runner.retry.as_ref().is_some_and(|retry| {
+            retry.last.as_ref().is_some_and(|last| last.exit.reason == PARKED)
+                && now.since(retry.placed_at) < PROTECTED_MS
+        });
+        // Without a stored end it could go on at no other host.
+        if session.summary.task || is_protected || !session.summary.problem.is_empty() {
+            return None;
+        }
+        match activity {
+            "idle" | "failed" if now.since(session.active_at) >= QUIET_MS => Some(Self::Idle),
+            "running" | "lost" => None,
+            _ => Some(Self::Busy),
+        }
+    }
+
+    /// Whether `runner` gives way to that priority, now or after its turn.
+    #[must_use]
+    pub fn yields_to(self, runner: &RunnerRecord, priority: i32) -> bool {
+        matches!(self, Self::Blocked(_)) || runner.spec.priority < priority
+    }
+}
+
+/// Whether it was parked for a budget that has no room yet.
+#[must_use]
+pub fn waits_for_budget(state: &State, runner: &RunnerRecord) -> bool {
+    runner.marks.parked.is_some_and(|parked| blocking_budget(state, runner, parked.request).is_some())
+}
+
+/// Why a runner is parked, or is being parked, for people. It begins with the word of its [`Reason`].
+#[must_use]
+pub fn why(state: &State, runner: &RunnerRecord) -> Option<String> {
+    let parked = runner.marks.parked.filter(|_| runner.is_live())?;
+    Some(match parked.reason {
+        Reason::Preempted => match parked.room_for.and_then(|id| state.runner(id)) {
+            Some(other) => format!("preempted for {}", other.name),
+            None => "preempted".into(),
+        },
+        Reason::Memory => {
+            let host = runner.earlier.last().and_then(|start| state.host(start.host));
+            format!("memory ran short on {}", host.map_or("its host", |host| host.name.as_str()))
+        }
+        Reason::Budget => match blocking_budget(state, runner, parked.request) {
+            Some(budget) => format!("budget: {budget} does not cover the next request"),
+            None => "budget: it has room again, and waits for a host".into(),
+        },
+    })
+}
+
+/// Whether the start before this one was ended for want of memory.
+#[must_use]
+pub fn follows_lack_of_memory(runner: &RunnerRecord) -> bool {
+    runner.earlier.last().is_some_and(|start| [MEMORY_PRESSURE, OOM].contains(&start.exit.reason.as_str()))
+}
+
+/// Asks the host of a running session to stop it.
+pub(crate) fn park(tx: &mut Tx<'_>, runner: RunnerRecord, parked: Parked) {
+    let marks = Marks { parked: Some(parked), ..runner.marks };
+    ask_to_stop(tx, RunnerRecord { marks, ..runner }, false, After::Move);
+}
+
+/// Whether this end parks the runner for memory. A plain command has nothing to go on from.
+pub(crate) fn is_for_memory(runner: &RunnerRecord, end: &End) -> bool {
+    let oom_kills = runner.earlier.iter().rev().take_while(|start| start.exit.reason == OOM).count();
+    runner.spec.session.as_ref().is_some_and(|session| session.agent != "command")
+        && (end.reason == MEMORY_PRESSURE || (end.reason == OOM && oom_kills < OOM_KILLS_MAX))
+}
+
+/// The mark of a runner that goes on after this end.
+pub(crate) fn mark_after(runner: &RunnerRecord, end: &End) -> Option<Parked> {
+    let memory = Parked { reason: Reason::Memory, room_for: None, request: Cost::default() };
+    runner.marks.parked.or_else(|| is_for_memory(runner, end).then_some(memory))
+}
+
+/// The events of a runner that has just become pending, if it is parked.
+pub(crate) fn announce(tx: &mut Tx<'_>, runner: &RunnerRecord) {
+    let Some(why) = why(tx.state(), runner) else { return };
+    tx.runner_event(EventKind::RunnerParked, runner, &why);
+    let session = of_runner(tx.state(), runner).filter(|session| session.summary.activity != "parked");
+    if let Some(session) = session.cloned() {
+        tx.session_event(EventKind::SessionParked, &session);
+    }
+}

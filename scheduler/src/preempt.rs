@@ -1,0 +1,327 @@
+//! Preemption: a runner that fits nowhere gets room by parking sessions. Which ones may be parked is the model's
+//! ([`Victim`]); this chooses among them.
+//!
+//! The victims of one runner are parked together, when all of them are between turns, and their host is nominated for it. From
+//! then on its room there is taken, or the first victim to leave would get its own place back.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use stratavore_model::command::{PLACEMENTS_MAX, Preempt};
+use stratavore_model::parking::{self, Victim};
+use stratavore_model::{
+    HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
+    misfit,
+};
+
+use crate::plan::plan;
+use crate::queue::Queue;
+use crate::view::View;
+
+/// Of the queue, in its order.
+const LOOKED_AT: usize = 1000;
+/// Of one host, when one victim is sought that does instead of several.
+const SINGLES_TRIED: usize = 32;
+
+/// Who has to leave a host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Victims<'a> {
+    pub host: &'a HostRecord,
+    pub runners: Vec<&'a RunnerRecord>,
+    /// All of them can be parked now; else one is within a turn.
+    pub ready: bool,
+}
+
+impl Victims<'_> {
+    /// `web-1, web-2 on host-0`.
+    #[must_use]
+    pub fn words(&self) -> String {
+        let names: Vec<_> = self.runners.iter().map(|runner| runner.name.as_str()).collect();
+        format!("{} on {}", names.join(", "), self.host.name)
+    }
+}
+
+/// What the leader shall propose.
+#[must_use]
+pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
+    if view.state.queue().len() == 0 || view.history_is_full {
+        return Vec::new();
+    }
+    let candidates = candidates(view.state, now);
+    let ready = candidates.values().flatten().filter(|(_, victim)| *victim != Victim::Busy);
+    let Some(lowest) = ready.map(|it| if is_blocked(it) { i32::MIN } else { it.0.spec.priority }).min()
+    else {
+        return Vec::new();
+    };
+    let mut queue = Queue::of(view.state, now);
+    let queue = std::iter::from_fn(|| queue.next().inspect(|next| queue.done(next, false)));
+    let waiting = queue.take(LOOKED_AT).map(|next| next.runner);
+    let waiting: Vec<_> =
+        waiting.filter(|runner| runner.spec.priority > lowest && may_preempt(view, runner, now)).collect();
+    if waiting.is_empty() {
+        return Vec::new();
+    }
+    let (plan, mut rooms) = (plan(view, now), rooms(view, candidates));
+    // Room that is free goes first.
+    if plan.more {
+        return Vec::new();
+    }
+    let mut placed = BTreeSet::new();
+    for (runner, host) in plan.assign {
+        if let Some((room, runner)) = rooms.get_mut(&host).zip(view.state.runner(runner)) {
+            room.give(runner);
+            placed.insert(runner.id);
+        }
+    }
+    for (runner, host) in plan.kept {
+        rooms.entry(host).and_modify(|room| room.kept_for.push(runner));
+    }
+    let (mut found, mut hopeless) = (Vec::new(), None::<&RunnerRecord>);
+    for runner in waiting.into_iter().filter(|runner| !placed.contains(&runner.id)) {
+        let need = Need::of(runner);
+        if hopeless.is_some_and(|other| other.spec == runner.spec && other.pinned == runner.pinned) {
+            continue;
+        }
+        let is_open = |room: &Room<'_>| room.kept_for.iter().all(|other| *other == runner.id);
+        if let Some(room) = rooms.values_mut().find(|room| is_open(room) && room.will_fit(&need)) {
+            room.give(runner);
+            continue;
+        }
+        let best = best(rooms.values().filter(|room| is_open(room)), &need, runner.spec.priority, true);
+        let Some((room, best)) = best.and_then(|best| Some((rooms.get_mut(&best.host.id)?, best))) else {
+            hopeless = Some(runner);
+            continue;
+        };
+        let victims: Vec<_> = best.runners.iter().map(|victim| victim.id).collect();
+        room.candidates.retain(|(other, _)| !victims.contains(&other.id));
+        room.give(runner);
+        found.push(Preempt { runner: runner.id, host: best.host.id, victims });
+    }
+    found
+}
+
+/// Who would be parked for a runner of this need and priority. None if that would not help, or if it fits without, now or
+/// when those have left that are being stopped.
+#[must_use]
+pub fn victims_for<'a>(view: &View<'a>, need: &Need<'_>, priority: i32, now: Millis) -> Option<Victims<'a>> {
+    let candidates = Some(candidates(view.state, now)).filter(|all| !all.is_empty())?;
+    let rooms = rooms(view, candidates);
+    if rooms.values().any(|room| room.will_fit(need)) {
+        return None;
+    }
+    best(rooms.values(), need, priority, true).or_else(|| best(rooms.values(), need, priority, false))
+}
+
+/// A batch would need victims on several hosts at one moment.
+fn may_preempt(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> bool {
+    runner.admitted && runner.batch().is_none() && view.may_start(runner, now)
+}
+
+type Candidate<'a> = (&'a RunnerRecord, Victim);
+
+/// Of each host, the first to go first: who waits for a budget, then the lowest priority, then the youngest.
+fn candidates(state: &State, now: Millis) -> BTreeMap<HostId, Vec<Candidate<'_>>> {
+    let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for runner in state.sessions().filter_map(|session| session.owner(state)) {
+        if let Some((host, victim)) = runner.host.zip(Victim::of(state, runner, now)) {
+            all.entry(host).or_default().push((runner, victim));
+        }
+    }
+    for candidates in all.values_mut() {
+        candidates.sort_by_key(|it| (!is_blocked(it), it.0.spec.priority, Reverse(age(it.0))));
+    }
+    all
+}
+
+const fn is_blocked((_, victim): &Candidate<'_>) -> bool {
+    matches!(victim, Victim::Blocked(_))
+}
+
+/// The younger is the greater.
+const fn age(runner: &RunnerRecord) -> (Millis, u32) {
+    (runner.created_at, runner.ordinal)
+}
+
+fn is_leaving(runner: &RunnerRecord) -> bool {
+    runner.shown_state() == ShownState::Stopping
+}
+
+fn with<'a>(load: &HostLoad, runners: impl IntoIterator<Item = &'a RunnerRecord>) -> HostLoad {
+    runners.into_iter().fold(HostLoad::clone(load), |load, runner| load.with(&Need::of(runner)))
+}
+
+/// A host as it will be when those have left that are being stopped.
+struct Room<'a> {
+    host: &'a HostRecord,
+    /// Of those that stay whatever happens.
+    fixed: HostLoad,
+    candidates: Vec<Candidate<'a>>,
+    /// Large runners that have waited long: nobody else may use what has become free for them.
+    kept_for: Vec<RunnerId>,
+}
+
+fn rooms<'a>(
+    view: &View<'a>,
+    mut candidates: BTreeMap<HostId, Vec<Candidate<'a>>>,
+) -> BTreeMap<HostId, Room<'a>> {
+    let mut rooms = BTreeMap::new();
+    for host in view.state.placeable().map(|(host, _)| host) {
+        let candidates = candidates.remove(&host.id).unwrap_or_default();
+        let ids: BTreeSet<_> = candidates.iter().map(|(runner, _)| runner.id).collect();
+        let stays = view.state.runners_on(host.id).filter(|it| !is_leaving(it) && !ids.contains(&it.id));
+        let fixed = with(&HostLoad::default(), stays.chain(view.nominees.on(view.state, host.id)));
+        rooms.insert(host.id, Room { host, fixed, candidates, kept_for: Vec::new() });
+    }
+    rooms
+}
+
+/// The fewest victims that lose work, then the lowest priority, the fewest in all, the youngest.
+fn best<'r, 'a: 'r>(
+    rooms: impl Iterator<Item = &'r Room<'a>>,
+    need: &Need<'_>,
+    priority: i32,
+    ready: bool,
+) -> Option<Victims<'a>> {
+    let choices = rooms.filter_map(|room| Some((room.host, room.victims(need, priority, ready)?)));
+    let (host, victims) = choices.min_by_key(|(_, victims)| {
+        let working = victims.iter().filter(|it| !is_blocked(it)).map(|(runner, _)| runner.spec.priority);
+        let oldest = victims.iter().map(|(runner, _)| age(runner)).min();
+        (working.clone().count(), working.max(), victims.len(), Reverse(oldest))
+    })?;
+    Some(Victims { host, runners: victims.into_iter().map(|(runner, _)| runner).collect(), ready })
+}
+
+impl<'a> Room<'a> {
+    fn give(&mut self, runner: &RunnerRecord) {
+        self.fixed = with(&self.fixed, [runner]);
+    }
+
+    fn will_fit(&self, need: &Need<'_>) -> bool {
+        misfit(self.host, &with(&self.fixed, self.candidates.iter().map(|it| it.0)), need).is_none()
+    }
+
+    fn victims(&self, need: &Need<'_>, priority: i32, ready: bool) -> Option<Vec<Candidate<'a>>> {
+        let yields = |(runner, victim): &Candidate<'_>| {
+            victim.yields_to(runner, priority) && !(ready && *victim == Victim::Busy)
+        };
+        let victims = self.needed_of(need, yields).filter(|victims| !victims.is_empty())?;
+        if victims.iter().filter(|it| !is_blocked(it)).count() <= 1 {
+            return Some(victims);
+        }
+        let mut singles =
+            self.candidates.iter().filter(|it| yields(it) && !is_blocked(it)).take(SINGLES_TRIED);
+        let single = singles.find_map(|one| self.needed_of(need, |it| is_blocked(it) || it.0.id == one.0.id));
+        Some(single.unwrap_or(victims))
+    }
+
+    /// Takes all away that `may_go`, and gives back each that leaves room enough, the last to go first.
+    fn needed_of(
+        &self,
+        need: &Need<'_>,
+        may_go: impl Fn(&Candidate<'a>) -> bool,
+    ) -> Option<Vec<Candidate<'a>>> {
+        let mut load = with(&self.fixed, self.candidates.iter().filter(|it| !may_go(it)).map(|it| it.0));
+        if misfit(self.host, &load, need).is_some() {
+            return None;
+        }
+        let mut victims = Vec::new();
+        for candidate in self.candidates.iter().rev().filter(|it| may_go(it)) {
+            let spared = with(&load, [candidate.0]);
+            if misfit(self.host, &spared, need).is_none() {
+                load = spared;
+            } else {
+                victims.push(*candidate);
+            }
+        }
+        Some(victims)
+    }
+}
+
+/// Waiting runners whose nomination holds: they fit their host once those have left it that are being stopped.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Nominees(BTreeMap<HostId, Vec<RunnerId>>);
+
+impl Nominees {
+    pub(crate) fn of(state: &State) -> Self {
+        let mut nominated: Vec<_> = state.nominated().collect();
+        nominated
+            .retain(|runner| !parking::waits_for_budget(state, runner) && !state.may_live_unlisted(runner));
+        nominated.sort_by_key(|runner| (Reverse(runner.spec.priority), runner.queued));
+        let mut nominees = Self::default();
+        for runner in nominated {
+            let Some(host) = runner.marks.nominated.and_then(|id| state.host(id)) else { continue };
+            let stays = state.runners_on(host.id).filter(|other| !is_leaving(other));
+            let load = with(&HostLoad::default(), stays.chain(nominees.on(state, host.id)));
+            if misfit(host, &load, &Need::of(runner)).is_none() {
+                nominees.0.entry(host.id).or_default().push(runner.id);
+            }
+        }
+        nominees
+    }
+
+    pub(crate) fn has(&self, runner: &RunnerRecord) -> bool {
+        runner.marks.nominated.and_then(|host| self.0.get(&host)).is_some_and(|all| all.contains(&runner.id))
+    }
+
+    /// What others find on a host.
+    pub(crate) fn load(&self, state: &State, host: HostId) -> HostLoad {
+        self.on(state, host).fold(state.host_load(host), |load, runner| load.with(&Need::of(runner)))
+    }
+
+    /// Those whose room has become free.
+    pub(crate) fn placements(&self, state: &State) -> Vec<(RunnerId, HostId)> {
+        let mut placements = Vec::new();
+        for host in self.0.keys().filter_map(|id| state.host(*id)) {
+            let mut load = state.host_load(host.id);
+            for runner in self.on(state, host.id) {
+                if misfit(host, &load, &Need::of(runner)).is_none() {
+                    placements.push((runner.id, host.id));
+                }
+                load = with(&load, [runner]);
+            }
+        }
+        placements.truncate(PLACEMENTS_MAX);
+        placements
+    }
+
+    fn on<'a>(&self, state: &'a State, host: HostId) -> impl Iterator<Item = &'a RunnerRecord> {
+        self.0.get(&host).into_iter().flatten().filter_map(|id| state.runner(*id))
+    }
+}
+
+/// The summary of an explanation, with who is parked for whom.
+pub(crate) fn explained(view: &View<'_>, runner: &RunnerRecord, summary: String, now: Millis) -> String {
+    let (state, why) = (view.state, parking::why(view.state, runner));
+    if runner.state != RunnerState::Pending {
+        return why.map_or_else(|| summary.clone(), |why| format!("{summary}, to be parked: {why}"));
+    }
+    let nominated = runner.marks.nominated.filter(|_| view.nominees.has(runner));
+    let rest = if parking::waits_for_budget(state, runner) {
+        "it goes on when that is raised, reset or renewed (`stratavore budget set`)".into()
+    } else if let Some(until) = runner.backs_off(now).filter(|_| why.is_some()) {
+        format!("it goes on in {} s, on a host that has memory", until.since(now).div_ceil(1000))
+    } else if let Some(host) = nominated.and_then(|id| state.host(id)) {
+        let is_for_it = |it: &&RunnerRecord| it.marks.parked.and_then(|it| it.room_for) == Some(runner.id);
+        let victims =
+            Victims { host, runners: state.runners_on(host.id).filter(is_for_it).collect(), ready: true };
+        match victims.runners.len() {
+            0 => format!("preempting: room was made for it on {}", host.name),
+            _ => format!("preempting: {} being parked for it", is_or_are(&victims)),
+        }
+    } else {
+        let victims = may_preempt(view, runner, now)
+            .then(|| victims_for(view, &Need::of(runner), runner.spec.priority, now));
+        match victims.flatten() {
+            Some(victims) if victims.ready => {
+                format!("{summary}; {} to be parked for it", is_or_are(&victims))
+            }
+            Some(victims) => format!("{summary}; {} to be parked for it between turns", is_or_are(&victims)),
+            None => summary,
+        }
+    };
+    why.map_or_else(|| rest.clone(), |why| format!("parked: {why}; {rest}"))
+}
+
+fn is_or_are(victims: &Victims<'_>) -> String {
+    format!("{} {}", victims.words(), if victims.runners.len() == 1 { "is" } else { "are" })
+}

@@ -1,0 +1,247 @@
+//! Who is parked for whom, and what becomes of the room.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[path = "../../model/tests/lab/mod.rs"]
+mod lab;
+
+use lab::Lab;
+use stratavore_model::command::{
+    Assign, ChargeUsage, JoinSession, NotePressure, NotePrograms, NoteSessions, Placement, SessionNote,
+    SetBudget, UseTerminal,
+};
+use stratavore_model::parking::{PROTECTED_MS, QUIET_MS};
+use stratavore_model::session::{self, Summary};
+use stratavore_model::spending::{Ask, Cost, GLOBAL, Period, Unit, UsageReport, Window};
+use stratavore_model::{Command, Exit, HostId, RunnerId, RunnerRecord, RunnerState, SessionSpec};
+use stratavore_scheduler::preempt::preemptions;
+use stratavore_scheduler::{View, explain, plan};
+
+const NEEDS: &str = "program:claude";
+const NOBODY: [RunnerId; 0] = [];
+
+/// One host.
+struct Farm {
+    lab: Lab,
+    host: HostId,
+}
+
+impl Farm {
+    fn new(slots: u32) -> Self {
+        let mut lab = Lab::new();
+        lab.create_project("web", 100).unwrap();
+        let host = lab.host("a", slots);
+        lab.as_host(host, Command::NotePrograms(NotePrograms { host, features: vec![NEEDS.into()] }))
+            .unwrap();
+        Self { lab, host }
+    }
+
+    fn runner(&self, id: RunnerId) -> RunnerRecord {
+        self.lab.state.runner(id).unwrap().clone()
+    }
+
+    fn launch(&mut self, priority: i32, slots: u32, is_session: bool) -> RunnerId {
+        self.lab.pass(1);
+        let mut launch = self.lab.launch_command("web", 1);
+        let session = is_session.then(|| Box::new(SessionSpec { needs: NEEDS.into(), ..Default::default() }));
+        (launch.spec.priority, launch.spec.slots, launch.spec.session) = (priority, slots, session);
+        let id = launch.ids[0];
+        self.lab.user(Command::Launch(launch)).unwrap();
+        id
+    }
+
+    fn idle(&mut self, priority: i32, slots: u32) -> RunnerId {
+        let id = self.launch(priority, slots, true);
+        assert_eq!(self.place(), [id]);
+        id
+    }
+
+    /// Who is placed; sessions are idle then.
+    fn place(&mut self) -> Vec<RunnerId> {
+        let assign = plan(&View::of(&self.lab.state), self.lab.now).assign;
+        let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
+        self.lab.system(Command::Assign(Assign { placements })).unwrap();
+        for (id, host) in assign.iter().copied() {
+            let epoch = self.runner(id).epoch.unwrap();
+            self.lab.report(host, vec![self.lab.observed(id, epoch, 1, RunnerState::Running)]).unwrap();
+            if let Some(spec) = &self.runner(id).spec.session {
+                self.lab
+                    .as_node(Command::JoinSession(JoinSession { session: spec.id, epoch, after: None }))
+                    .unwrap();
+                self.note(id, |summary| summary.activity = "idle".into());
+            }
+        }
+        assign.into_iter().map(|(runner, _)| runner).collect()
+    }
+
+    fn note(&mut self, id: RunnerId, change: impl FnOnce(&mut Summary)) {
+        let (runner, host) = (self.runner(id), self.host);
+        let session = session::of_runner(&self.lab.state, &runner).unwrap();
+        let mut summary = Summary { tree: "/srv".into(), ..session.summary.clone() };
+        change(&mut summary);
+        let notes = vec![SessionNote { session: session.id, epoch: runner.epoch.unwrap(), summary }];
+        self.lab.as_host(host, Command::NoteSessions(NoteSessions { host, notes })).unwrap();
+    }
+
+    /// Who is parked now.
+    fn preempt_now(&mut self) -> Vec<RunnerId> {
+        let mut victims = Vec::new();
+        for preempt in preemptions(&View::of(&self.lab.state), self.lab.now) {
+            victims.extend(&preempt.victims);
+            self.lab.system(Command::Preempt(preempt)).unwrap();
+        }
+        victims
+    }
+
+    fn preempt(&mut self) -> Vec<RunnerId> {
+        self.lab.pass(QUIET_MS);
+        self.preempt_now()
+    }
+
+    fn end(&mut self, id: RunnerId, reason: &str) {
+        let mut ended = self.lab.observed(id, self.runner(id).epoch.unwrap(), 2, RunnerState::Terminated);
+        ended.exit = Some(Exit { reason: reason.into(), ..Exit::default() });
+        self.lab.report(self.host, vec![ended]).unwrap();
+    }
+
+    fn budget(&mut self, amount: u64) {
+        let since = self.lab.state.now();
+        let (scope, time_zone, window) =
+            (GLOBAL.into(), "UTC".into(), Window { since, until: since.plus(3_600_000) });
+        let set = SetBudget {
+            scope,
+            period: Period::Hourly,
+            unit: Unit::Tokens,
+            amount,
+            action: None,
+            time_zone,
+            window,
+        };
+        self.lab.user(Command::SetBudget(set)).unwrap();
+    }
+
+    fn why(&self, id: RunnerId) -> String {
+        explain(&View::of(&self.lab.state), id, self.lab.now).unwrap().summary
+    }
+}
+
+#[test]
+fn the_youngest_of_the_lowest_priority_goes_and_no_more_while_it_is_on_its_way() {
+    let mut farm = Farm::new(4);
+    let [old, young, higher, _equal] = [-2, -2, -1, 0].map(|priority| farm.idle(priority, 1));
+    for expected in [&[young][..], &[old], &[higher], &[]] {
+        farm.launch(0, 1, false);
+        assert_eq!(farm.preempt(), expected);
+        assert_eq!(farm.preempt(), NOBODY);
+    }
+}
+
+#[test]
+fn one_large_victim_is_better_than_two_small_ones() {
+    let mut farm = Farm::new(4);
+    let [large, ..] = [2, 1, 1].map(|slots| farm.idle(0, slots));
+    farm.launch(1, 2, false);
+    assert_eq!(farm.preempt(), [large]);
+}
+
+#[test]
+fn commands_tasks_turns_and_what_somebody_uses_are_left_alone() {
+    let mut farm = Farm::new(4);
+    farm.launch(-9, 1, false);
+    farm.place();
+    let [task, attached, working] = [(); 3].map(|()| farm.idle(-9, 1));
+    farm.note(task, |summary| summary.task = true);
+    farm.note(attached, |summary| summary.attached = true);
+    farm.note(working, |summary| summary.activity = "working".into());
+    let urgent = farm.launch(9, 1, false);
+    assert_eq!(farm.preempt(), NOBODY);
+    assert!(
+        farm.why(urgent).ends_with("web-4 on a is to be parked for it between turns"),
+        "{}",
+        farm.why(urgent)
+    );
+
+    farm.note(working, |summary| summary.activity = "idle".into());
+    farm.lab.pass(QUIET_MS);
+    let planned = preemptions(&View::of(&farm.lab.state), farm.lab.now).swap_remove(0);
+    farm.lab.user(Command::UseTerminal(UseTerminal { runner: working, how: "send".into() })).unwrap();
+    farm.lab.system(Command::Preempt(planned)).expect_err("somebody has typed since");
+    assert_eq!(farm.preempt(), [working]);
+}
+
+#[test]
+fn the_room_goes_to_whom_it_was_made_for_and_who_comes_back_stays_for_a_while() {
+    let mut farm = Farm::new(2);
+    let [one, other] = [(); 2].map(|()| farm.idle(0, 1));
+    let urgent = farm.launch(5, 2, false);
+    assert_eq!(farm.preempt(), [one, other]);
+    assert_eq!(farm.why(urgent), "preempting: web-1, web-2 on a are being parked for it");
+    assert!(farm.why(one).ends_with("to be parked: preempted for web-3"));
+    farm.end(one, "parked");
+    assert_eq!((farm.place(), farm.preempt()), (vec![], vec![]), "half of the room is free, and kept");
+    farm.end(other, "parked");
+    assert_eq!(farm.place(), [urgent]);
+    farm.end(urgent, "exited");
+    assert_eq!(farm.place(), [one, other]);
+
+    farm.launch(5, 1, false);
+    assert_eq!(farm.preempt(), NOBODY);
+    farm.lab.pass(PROTECTED_MS);
+    assert_eq!(farm.preempt(), [other]);
+    farm.lab.kill(&[other], false).unwrap();
+    farm.end(other, "parked");
+    assert!(!farm.runner(other).is_live(), "a person's wish counts");
+}
+
+#[test]
+fn who_waits_for_a_budget_goes_first_and_at_once_and_is_not_placed_before_it_has_room() {
+    let mut farm = Farm::new(2);
+    let (blocked, _idle) = (farm.idle(9, 1), farm.idle(-9, 1));
+    farm.lab.pass(QUIET_MS);
+    farm.budget(99);
+    let (runner, host) = (farm.runner(blocked), farm.host);
+    let (project, account, totals, limits) = Default::default();
+    let ask = Some(Ask { next: Cost { tokens: 100, micro_usd: 0 }, ..Ask::default() });
+    let (session, epoch) = (runner.spec.session.as_ref().unwrap().id, runner.epoch.unwrap());
+    let report = UsageReport {
+        session,
+        epoch,
+        project,
+        account,
+        totals,
+        unproxied: false,
+        ask,
+        limits,
+        closed: false,
+    };
+    farm.lab.as_host(host, Command::ChargeUsage(ChargeUsage { host, reports: vec![report] })).unwrap();
+    farm.note(blocked, |summary| summary.activity = "parked".into());
+    let waiting = farm.launch(0, 1, false);
+    assert_eq!(farm.preempt_now(), [blocked]);
+    farm.end(blocked, "parked");
+    assert_eq!((farm.place(), farm.preempt()), (vec![waiting], vec![]));
+    farm.end(waiting, "exited");
+    assert_eq!(farm.place(), NOBODY);
+    assert!(farm.lab.assign(blocked, host).unwrap_err().contains("budget"));
+    farm.budget(100);
+    assert_eq!(farm.place(), [blocked]);
+}
+
+#[test]
+fn a_session_ended_for_memory_waits_for_the_pressure_to_end_and_gives_up_after_four_kills() {
+    let mut farm = Farm::new(1);
+    let (id, host) = (farm.idle(0, 1), farm.host);
+    farm.end(id, "memory_pressure");
+    assert_eq!(farm.why(id), "parked: memory ran short on a; it goes on in 8 s, on a host that has memory");
+    farm.lab.pass(8000);
+    for (memory, placed) in [(true, &[][..]), (false, &[id])] {
+        farm.lab.as_host(host, Command::NotePressure(NotePressure { host, memory })).unwrap();
+        assert_eq!(farm.place(), placed);
+    }
+    let goes_on = [(); 4].map(|()| {
+        farm.end(id, "oom");
+        farm.lab.pass(300_000);
+        farm.place() == [id]
+    });
+    assert_eq!(goes_on, [true, true, true, false]);
+}
