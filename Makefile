@@ -123,7 +123,7 @@ fuzz: cargo ## give every reader of foreign bytes what nobody would write; make 
 	@cargo build --release -p stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" fuzz $(TARGET) --seconds $(SECONDS)
 
-install: ## install what build made under PREFIX, as root with systemd units
+install: ## install what build made under PREFIX, as root with systemd units; ISOLATION=user keeps colleagues apart
 	@deploy/install.sh install "$(PREFIX)" $(PROGRAMS)
 
 uninstall: ## remove what install put there

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # install.sh install|uninstall PREFIX PROGRAM...  -- programs into PREFIX/bin; as root also the systemd units.
+# ISOLATION=user makes those give each person an account, ISOLATION=process undoes that.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 verb=$1 prefix=$2
@@ -14,8 +15,20 @@ has_systemd() { [ "$(id -u)" -eq 0 ] && [ -d "$units" ]; }
 # Only where systemd runs: in a container the files alone are enough.
 reload() { if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi; }
 
+isolate() {
+  for kind in service socket; do
+    local file=$units/stratavore-.$kind.d/isolation.conf
+    if [ "$1" = user ]; then install -D -m 0644 "deploy/isolation/$kind.conf" "$file"; else rm -f "$file"; fi
+  done
+}
+
 case "$verb" in
   install)
+    case "${ISOLATION:-}" in
+      "" | process) ;;
+      user) has_systemd || { say "error: ISOLATION=user takes root and systemd"; say "next: see docs/isolation.md"; exit 2; } ;;
+      *) say "error: ISOLATION is user or process, not $ISOLATION"; exit 2 ;;
+    esac
     for program in "$@"; do
       [ -x "target/release/$program" ] || { say "error: $program is not built"; say "next: make build"; exit 2; }
     done
@@ -26,6 +39,7 @@ case "$verb" in
       for unit in deploy/systemd/*.service deploy/systemd/*.socket; do
         sed "s|/usr/local/bin/|$prefix/bin/|g" "$unit" >"$units/$(basename "$unit")"
       done
+      if [ -n "${ISOLATION:-}" ]; then isolate "$ISOLATION"; fi
       install -D -m 0644 deploy/systemd/stratavore-agent.sysusers.conf "$users/stratavore-agent.conf"
       if command -v systemd-sysusers >/dev/null; then systemd-sysusers "$users/stratavore-agent.conf" >&2; fi
       if [ "$(cat /proc/sys/net/core/rmem_max 2>/dev/null || echo 0)" -lt 8388608 ]; then
@@ -40,6 +54,7 @@ case "$verb" in
     if has_systemd; then
       for unit in deploy/systemd/*.service deploy/systemd/*.socket; do rm -f "$units/$(basename "$unit")"; done
       rm -f "$users/stratavore-agent.conf" "$buffers"
+      isolate process
       reload
     fi
     say "removed: $* from $prefix/bin; data directories and the user stratavore-agent are left alone" ;;

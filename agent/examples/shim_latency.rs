@@ -54,6 +54,7 @@ async fn start(launcher: &Launcher, root: &Path, number: usize, argv: &[&str]) -
         kill_grace: Duration::from_secs(3),
         fence: FencePreference::Auto,
         lease: Default::default(),
+        uid: None,
     };
     Ok(launcher.start(&dir, spec).await?)
 }

@@ -4,6 +4,7 @@
 //! Three parts: [`shim`] keeps one runner and outlives everything else; [`runner`] starts, adopts and talks to shims;
 //! [`supervisor`] decides, without any I/O. The rest is a thin shell around the last two.
 
+mod account;
 mod adopt;
 mod args;
 mod clock;

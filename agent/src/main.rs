@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use stratavore_agent::sessions::{inside, proxy};
+use stratavore_agent::sessions::{inside, proxy, worker};
 
 fn main() -> ExitCode {
     // Before anything else: a shim has no runtime, no log, no argument parser, and one thread.
@@ -19,8 +19,11 @@ fn main() -> ExitCode {
     if command == proxy::ARGUMENT {
         return proxy::main();
     }
-    if command == inside::EXEC {
-        return inside::exec();
+    if command == inside::EXEC || command == inside::EXEC_ISOLATED {
+        return inside::exec(command == inside::EXEC_ISOLATED);
+    }
+    if command == worker::ARGUMENT {
+        return worker::main();
     }
     stratavore_agent::main()
 }

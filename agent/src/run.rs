@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::account::Accounts;
 use crate::adopt::adopt_all;
 use crate::config::AgentConfig;
 use crate::control::Control;
@@ -134,6 +135,7 @@ async fn supervise(
     let unusable = |error: std::io::Error| {
         Failure::of(Code::Generic, &error, format!("check {} and the disk it is on", dir.root().display()))
     };
+    let accounts = Accounts::new(&config.agent, membership, dir.root())?;
     let ledger = Ledger::open(dir.clone()).map_err(unusable)?;
     let mut launcher = launcher(membership, sockets);
     if let Some(socket) = &config.agent.runners_socket {
@@ -146,7 +148,7 @@ async fn supervise(
     let facts = host::facts(
         membership.slots,
         gauge.total(),
-        [runners.features(), features.clone()].concat(),
+        [runners.features(), accounts.features(), features.clone()].concat(),
         runners.fence(),
     );
     let registry = Arc::new(Registry::new(dir.clone()));
@@ -163,7 +165,7 @@ async fn supervise(
     };
     Ok(shell::Parts {
         open: adopted.open,
-        sessions: Sessions::start(Arc::clone(&registry), config.agent.clone(), features, gauge),
+        sessions: Sessions::start(Arc::clone(&registry), config.agent.clone(), accounts, features, gauge),
         core: Core::new(identity, adopted.inventory),
         ledger,
         launcher,

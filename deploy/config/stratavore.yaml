@@ -103,6 +103,10 @@ agent:
   model_proxy: on           # off: runners have the API keys themselves, and usage is estimated
   programs: claude, codex, opencode   # asked for their --version, for `launch --require program:NAME>=VERSION`
   memory_reserve_percent: 10  # with less available nothing is placed here, with half of it sessions are parked
+  isolation: process        # user: every runner gets its person's account, asked for or not; the agent must be root
+  accounts_dir: /var/lib/stratavore-accounts
+  uid_min: 2100000000       # user and group ids of those accounts
+  uid_max: 2100999999
 
 # Both.
 log:

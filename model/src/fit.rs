@@ -22,6 +22,7 @@ pub struct Need<'a> {
     pub pinned: Option<HostId>,
     /// What a session needs of the host's features.
     pub feature: Option<&'a String>,
+    pub isolation: crate::Isolation,
 }
 
 impl<'a> Need<'a> {
@@ -42,6 +43,7 @@ impl<'a> Need<'a> {
             labels: &spec.labels,
             pinned,
             feature: spec.session.as_ref().map(|session| &session.needs),
+            isolation: spec.isolation,
         }
     }
 
@@ -66,6 +68,7 @@ pub enum Misfit {
     /// A requirement that is not about a group.
     Condition,
     Program,
+    Isolation,
     Slots,
     Cpu,
     Memory,
@@ -79,7 +82,7 @@ pub enum Misfit {
 
 impl Misfit {
     /// Every predicate.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Removed,
         Self::NotReady,
         Self::Cordoned,
@@ -88,6 +91,7 @@ impl Misfit {
         Self::Tainted,
         Self::Condition,
         Self::Program,
+        Self::Isolation,
         Self::Slots,
         Self::Cpu,
         Self::Memory,
@@ -107,6 +111,7 @@ impl Misfit {
             Self::OtherHost => "other_host",
             Self::Labels => "labels",
             Self::Program => "program_missing",
+            Self::Isolation => "isolation",
             Self::Slots => "slots",
             Self::Cpu => "cpu",
             Self::Memory => "memory",
@@ -148,6 +153,7 @@ impl Misfit {
             Self::OtherHost => need.pinned.is_some_and(|pinned| pinned != host.id),
             Self::Labels => need.labels.iter().any(|(key, value)| host.labels.get(key) != Some(value)),
             Self::Program => need.feature.is_some_and(|feature| !host.features.contains(feature)),
+            Self::Isolation => !need.isolation.is_offered_by(host),
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),
             Self::Cpu => need.cpu_milli > 0 && need.cpu_milli > host.cpu_milli.saturating_sub(load.cpu_milli),
             Self::Memory => {

@@ -30,6 +30,7 @@ pub mod host;
 mod id;
 pub mod identity;
 pub mod invariant;
+pub mod isolation;
 mod lease;
 mod lifecycle;
 pub mod limits;
@@ -73,6 +74,7 @@ pub use id::{
     ProjectName, RunnerId, RunnerName, TokenId, UserName,
 };
 pub use identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
+pub use isolation::Isolation;
 pub use lease::waited_enough;
 pub use limits::*;
 pub use load::HostLoad;

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::id::ProjectName;
+use crate::isolation::Isolation;
 use crate::time::Millis;
 
 /// Live runners of a project unless its creator says otherwise.
@@ -47,4 +48,7 @@ pub struct ProjectRecord {
     /// As it was at the last launch in its directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
+    /// The least that its launches get.
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub isolation: Isolation,
 }

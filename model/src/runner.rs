@@ -10,6 +10,7 @@ use crate::host::{Fence, Labels};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::parking::Parked;
+use crate::isolation::Isolation;
 use crate::restart::{LastStart, Retry};
 use crate::session::SessionSpec;
 use crate::time::Millis;
@@ -240,6 +241,8 @@ pub struct RunnerSpec {
     pub token_limit: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
+    #[serde(skip_serializing_if = "crate::canonical::is_zero")]
+    pub isolation: Isolation,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.

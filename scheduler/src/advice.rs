@@ -47,6 +47,7 @@ fn steps(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>) ->
                 None => "update its stratavore-agent".into(),
             }
         }
+        Misfit::Isolation => "let its agent run as root, so that it can give each person an account".into(),
         Misfit::Slots => {
             let [all, used, needed] = [host.slots, load.slots, need.slots].map(u64::from);
             room("slots", "--slots ", [all, used, needed], |slots| slots.to_string())

@@ -233,6 +233,7 @@ fn five_projects_share_three_unequal_hosts_by_their_weights() {
             agent: String::new(),
             weight: Some(weight),
             time_zone: None,
+            isolation: None,
         };
         farm.lab.user(Command::UpdateProject(update)).unwrap();
         // Each has more than it will get; some have larger runners than others.

@@ -35,6 +35,13 @@ pub struct AgentSection {
     pub programs: String,
     /// With less of its memory available the host takes nothing new, with half of it sessions are parked; 0 = never.
     pub memory_reserve_percent: u32,
+    /// The least that runners of this host get.
+    pub isolation: Isolation,
+    /// Homes and sessions of people's accounts. Every user must be able to reach it.
+    pub accounts_dir: PathBuf,
+    /// The user and group ids of those accounts, which nothing else may use.
+    pub uid_min: u32,
+    pub uid_max: u32,
 }
 
 impl Default for AgentSection {
@@ -49,8 +56,21 @@ impl Default for AgentSection {
             model_proxy: ModelProxy::On,
             programs: "claude, codex, opencode".into(),
             memory_reserve_percent: 10,
+            isolation: Isolation::Process,
+            accounts_dir: "/var/lib/stratavore-accounts".into(),
+            // Above what sssd and systemd hand out, and below what old programs take for negative.
+            uid_min: 2_100_000_000,
+            uid_max: 2_100_999_999,
         }
     }
+}
+
+/// As which user runners run: the agent's, or an account for each person.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Isolation {
+    Process,
+    User,
 }
 
 /// Without the proxy runners have the API keys themselves, and their usage is estimated.

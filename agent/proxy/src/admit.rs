@@ -72,10 +72,10 @@ impl Runner {
 }
 
 impl Ticket {
-    /// `not_before`: a wait that this process knows of. Blocks.
+    /// `not_before`: a wait that this process knows of. Blocks. The caller syncs the entry.
     pub(crate) fn admit(&self, not_before: u64) -> io::Result<Verdict> {
         let Runner { path, dir, books, .. } = &*self.runner;
-        let (mut books, lock) = (locked(books), files::lock(path)?);
+        let (mut books, _lock) = (locked(books), files::lock(path)?);
         let (terms, limits): (Terms, Limits) =
             (files::read(&path.join(TERMS))?, files::read(&path.join(LIMITS))?);
         let waits = limits.all.iter().chain(&terms.given.waits);
@@ -109,8 +109,6 @@ impl Ticket {
         };
         let entry = Entry { position: ledger.append(&slot)?, slot, price, counter: None };
         self.hide();
-        drop((lock, books));
-        entry.position.sync()?;
         Ok(Verdict::Go(Box::new(entry)))
     }
 

@@ -21,7 +21,8 @@ pub(crate) const WAITING_RENEW_MS: u64 = 3000;
 pub struct Dir(pub PathBuf);
 
 impl Dir {
-    pub(crate) fn of(&self, runner: &str) -> PathBuf {
+    /// The directory of one route.
+    pub fn of(&self, runner: &str) -> PathBuf {
         self.0.join("routes").join(runner)
     }
 
@@ -115,6 +116,16 @@ pub(crate) fn lock(route: &Path) -> io::Result<File> {
     let file = File::open(route.join(ROUTE))?;
     file.lock()?;
     Ok(file)
+}
+
+/// For the agent, which must not wait for a proxy that is frozen. None while that has it.
+pub(crate) fn try_lock(route: &Path) -> io::Result<Option<File>> {
+    let file = File::open(route.join(ROUTE))?;
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(fs::TryLockError::WouldBlock) => Ok(None),
+        Err(fs::TryLockError::Error(error)) => Err(error),
+    }
 }
 
 /// A missing file is an empty one. So is a damaged one: only a power cut does that, and no runner survives it.

@@ -31,7 +31,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use files::{Dir, Waiting};
 pub use report::{Reporter, estimate};
-pub use route::{Provider, Route, Variables, choose_accounts};
+pub use route::{Provider, Route, Variables, choose_accounts, is_login, set_aside};
 
 /// S8: whether the runner of this name has ended, or has reached its deadline.
 pub type IsOver = fn(&Dir, &str) -> bool;

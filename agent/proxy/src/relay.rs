@@ -2,21 +2,23 @@
 //! dropped, wherever it stands.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{self, BoxFuture};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use http::header::{CONTENT_TYPE, UPGRADE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Body, Frame, Incoming};
 use serde_json::json;
 use stratavore_proto::v1::{RateLimit, UsageItem};
-use tokio::task::spawn_blocking;
+use tokio::sync::oneshot;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::admit::{Entry, Ticket, Verdict};
@@ -26,6 +28,8 @@ use crate::{Provider, boot_ms, limits, random, unix_ms, upstream};
 
 /// Twice what providers take.
 const BODY_BYTES_MAX: usize = 64 << 20;
+/// Of what a request announces, before it has come.
+const RESERVED_BYTES_MAX: u64 = 4 << 20;
 /// Programs give up a stream that is silent for minutes.
 const PING: Duration = Duration::from_secs(10);
 const LOOK_MIN: Duration = Duration::from_millis(20);
@@ -82,7 +86,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Ans
     if head.headers.contains_key(UPGRADE) {
         return refusal(StatusCode::UPGRADE_REQUIRED, "the model proxy speaks plain HTTP only");
     }
-    let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await.map(|body| body.to_bytes()) else {
+    let Some(body) = whole(body).await else {
         return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is incomplete, or has more than 64 MiB");
     };
     // No one status makes all programs give up at once.
@@ -114,7 +118,9 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Ans
         ..UsageItem::default()
     };
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let url = format!("{}/{path}{query}", endpoint.url.trim_end_matches('/'));
+    // Some clients take the version for a part of the URL that they are given.
+    let version = if !endpoint.given && path == "messages" { "v1/" } else { "" };
+    let url = format!("{}/{version}{path}{query}", endpoint.url.trim_end_matches('/'));
     let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let number = random().map_or_else(|_| boot_ms(), u64::from_le_bytes);
     let ticket = Arc::new(Ticket {
@@ -124,7 +130,8 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Ans
         estimate: usage::estimate(&body),
         output_max: question.output_max(),
     });
-    let (is_metered, is_held) = (head.method == Method::POST && METERED.contains(&last), Arc::default());
+    let is_metered =
+        head.method == Method::POST && METERED.contains(&last) && ticket.runner.route.is_metered();
     let exchange = Exchange {
         proxy,
         ticket,
@@ -135,7 +142,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Ans
         body,
         has_key,
         is_metered,
-        is_held,
+        is_held: Arc::default(),
     };
     let is_held = Arc::clone(&exchange.is_held);
     let mut answer = exchange.run().map(move |answer| answer.unwrap_or_else(failed)).boxed();
@@ -150,27 +157,88 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Ans
     }
 }
 
+/// Into one buffer, so that the connection needs no more than its own.
+async fn whole(mut body: Incoming) -> Option<Bytes> {
+    let mut all = Vec::with_capacity(body.size_hint().lower().min(RESERVED_BYTES_MAX) as usize);
+    while let Some(frame) = body.frame().await {
+        all.extend_from_slice(&frame.ok()?.into_data().unwrap_or_default());
+        if all.len() > BODY_BYTES_MAX {
+            return None;
+        }
+    }
+    Some(all.into())
+}
+
+/// A body whose last byte waits for `release`, and never comes if that is dropped.
+fn held_back(mut body: Bytes, release: oneshot::Receiver<()>) -> reqwest::Body {
+    let last = body.split_off(body.len().saturating_sub(1));
+    let last = release.map(move |released| released.map(|()| Frame::data(last)));
+    reqwest::Body::wrap(StreamBody::new(stream::iter([Ok(Frame::data(body))]).chain(last.into_stream())))
+}
+
+/// A request's entry, and the sync of it that has begun.
+type Admitted = (Box<Entry>, JoinHandle<io::Result<()>>);
+
 impl Exchange {
+    fn request(&self) -> reqwest::RequestBuilder {
+        self.client.request(self.method.clone(), &self.url).headers(self.headers.clone())
+    }
+
+    /// S9: no provider acts on a request that lacks a byte. So all the rest, and the connection, need not wait for the disk.
+    /// None if another request was told to wait meanwhile.
+    async fn send(
+        &self,
+        (mut entry, synced): Admitted,
+    ) -> Result<Option<(reqwest::Response, Box<Entry>)>, Failure> {
+        let (release, released) = oneshot::channel();
+        let request = self.request().header(CONTENT_LENGTH, self.body.len());
+        let mut sending =
+            pin!(future::maybe_done(request.body(held_back(self.body.clone(), released)).send()));
+        let meanwhile = async {
+            // Without a body the head is the whole request.
+            if !self.body.is_empty() {
+                sending.as_mut().await;
+            }
+            future::pending().await
+        };
+        let synced = tokio::select! {
+            synced = synced => synced,
+            never = meanwhile => never,
+        };
+        synced.map_err(io::Error::other)??;
+        if self.proxy.gate(&self.ticket.item).until() > boot_ms() {
+            return Ok(None);
+        }
+        self.check_fence()?;
+        entry.counter = Some(Counter::new(self.ticket.estimate, false));
+        release.send(()).ok();
+        sending.as_mut().await;
+        let response = sending.take_output().transpose().inspect_err(|error| {
+            if error.is_connect() || error.is_builder() {
+                entry.counter = None;
+            }
+        })?;
+        Ok(response.map(|response| (response, entry)))
+    }
+
     async fn run(self) -> Result<Answer, Failure> {
         let mut not_before = 0;
         loop {
-            let mut entry = if self.is_metered { Some(self.admitted(not_before).await?) } else { None };
+            let admitted = if self.is_metered { Some(self.admitted(not_before).await?) } else { None };
             self.check_fence()?;
             self.is_held.store(false, Ordering::Relaxed);
-            let mut count = |is_stream: Option<bool>| {
-                if let Some(entry) = &mut entry {
-                    entry.counter = is_stream.map(|is_stream| Counter::new(self.ticket.estimate, is_stream));
-                }
+            let (response, mut entry) = match admitted {
+                None => (self.request().body(self.body.clone()).send().await?, None),
+                Some(admitted) => match self.send(admitted).await? {
+                    Some((response, entry)) => (response, Some(entry)),
+                    None => continue,
+                },
             };
-            count(Some(false));
-            let request = self.client.request(self.method.clone(), &self.url).headers(self.headers.clone());
-            let response = request.body(self.body.clone()).send().await.inspect_err(|error| {
-                if error.is_connect() || error.is_builder() {
-                    count(None);
-                }
-            })?;
             let (status, is_page) = (response.status(), has_type(response.headers(), "text/html"));
-            count((status.is_success() && !is_page).then(|| has_type(response.headers(), EVENTS)));
+            if let Some(entry) = &mut entry {
+                let counter = || Counter::new(self.ticket.estimate, has_type(response.headers(), EVENTS));
+                entry.counter = (status.is_success() && !is_page).then(counter);
+            }
             if let Some(until) = self.is_metered.then(|| self.note_limits(&response)).flatten() {
                 not_before = until;
             } else if self.is_metered && (status.is_redirection() || (status.is_success() && is_page)) {
@@ -198,19 +266,26 @@ impl Exchange {
         }
     }
 
-    async fn admitted(&self, not_before: u64) -> Result<Box<Entry>, Failure> {
+    async fn admitted(&self, not_before: u64) -> Result<Admitted, Failure> {
         let (gate, began) = (self.proxy.gate(&self.ticket.item), Instant::now());
         loop {
             let (ticket, until) = (Arc::clone(&self.ticket), gate.until().max(not_before));
-            let until =
-                match spawn_blocking(move || ticket.admit(until)).await.map_err(io::Error::other)?? {
-                    // Another request was told to wait while this one was written down.
-                    Verdict::Go(_) if gate.until() > boot_ms() => gate.until(),
-                    Verdict::Go(entry) => return Ok(entry),
-                    Verdict::Refused(why) => return Err(Failure::Final(why)),
-                    Verdict::Throttled(until) => until,
-                    Verdict::Parked => 0,
-                };
+            let (tell, verdict) = oneshot::channel();
+            let synced = spawn_blocking(move || {
+                let verdict = ticket.admit(until);
+                let position =
+                    if let Ok(Verdict::Go(entry)) = &verdict { Some(entry.position.clone()) } else { None };
+                drop(tell.send(verdict));
+                position.map_or(Ok(()), |position| position.sync())
+            });
+            let until = match verdict.await.map_err(io::Error::other)?? {
+                // Another request was told to wait while this one was written down.
+                Verdict::Go(_) if gate.until() > boot_ms() => gate.until(),
+                Verdict::Go(entry) => return Ok((entry, synced)),
+                Verdict::Refused(why) => return Err(Failure::Final(why)),
+                Verdict::Throttled(until) => until,
+                Verdict::Parked => 0,
+            };
             self.is_held.store(true, Ordering::Relaxed);
             self.check_fence()?;
             let left = Duration::from_millis(until.saturating_sub(boot_ms()));
@@ -299,4 +374,21 @@ fn typed(status: StatusCode, kind: &'static str, body: BoxStream<'static, io::Re
 
 fn has_type(headers: &HeaderMap, kind: &str) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(kind.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn s9_a_request_is_whole_only_once_its_entry_is_synced() {
+        for is_synced in [true, false] {
+            let (release, released) = oneshot::channel();
+            let mut body = held_back("{}".into(), released);
+            assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "{");
+            assert!(body.frame().now_or_never().is_none());
+            is_synced.then(move || release.send(()));
+            assert_eq!(body.collect().await.ok().map(|rest| rest.to_bytes()), is_synced.then(|| "}".into()));
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use stratavore_proto::v1::{Cost, GrantAsk, RateLimit, SpendingTerms, Usage, UsageItem, UsageReport};
 
-use crate::files::{self, LIMITS, Limits, TERMS, Terms};
+use crate::files::{self, LIMITS, Limits, TERMS, Terms, Waiting};
 use crate::ledger::{Ledger, Slot, Tally};
 use crate::usage::{Tokens, price_of};
 use crate::{Dir, Route, boot_ms, unix_ms};
@@ -38,7 +38,8 @@ struct Sent {
 impl Reporter {
     pub fn new(dir: &Dir, runner: &str) -> Option<Self> {
         let (tally, told_limits, sent) = Default::default();
-        Some(Self { path: dir.of(runner), route: dir.route(runner)?, tally, told_limits, sent })
+        let route = dir.route(runner).filter(Route::is_metered)?;
+        Some(Self { path: dir.of(runner), route, tally, told_limits, sent })
     }
 
     /// Whether a request has begun to wait since the last report.
@@ -46,23 +47,34 @@ impl Reporter {
         files::waiting(&self.path).is_some_and(|waiting| waiting.ticket != self.sent.ticket)
     }
 
-    /// Grants that it returns are unusable from here on.
+    /// Whether the grants should go back, for new ones or for good.
+    fn would_return(&self, terms: &Terms, waiting: &Waiting, now: u64) -> bool {
+        let is_recalled = || terms.given.allowances.iter().any(|allowance| allowance.recalled);
+        match waiting.need {
+            Some(need) => !terms.covers(self.tally.taken(), need, now),
+            None => (self.tally.running().is_none() && is_recalled()) || !terms.given.refusal.is_empty(),
+        }
+    }
+
+    /// Grants that it returns are unusable from here on. Never waits for the proxy: while that admits a request, they stay.
     pub fn report(&mut self, has_ended: bool) -> io::Result<UsageReport> {
-        let _lock = files::lock(&self.path)?;
         self.tally.refresh(&self.path, true)?;
         let (terms, now): (Terms, _) = (files::read(&self.path.join(TERMS))?, boot_ms());
-        let (waiting, running) = (files::waiting(&self.path).unwrap_or_default(), self.tally.running());
-        let is_recalled =
-            running.is_none() && terms.given.allowances.iter().any(|allowance| allowance.recalled);
-        let asks = terms.returned
-            || match waiting.need {
-                Some(need) => !terms.covers(self.tally.taken(), need, now),
-                None => is_recalled || !terms.given.refusal.is_empty(),
-            };
-        let ask = asks.then_some(GrantAsk { revision: terms.given.revision, running, next: waiting.need });
-        if asks && !terms.returned {
-            files::write(&self.path.join(TERMS), &Terms { returned: true, ..terms })?;
+        let (waiting, revision) = (files::waiting(&self.path).unwrap_or_default(), terms.given.revision);
+        let (mut asks, mut ticket) = (terms.returned, waiting.ticket);
+        if !asks && self.would_return(&terms, &waiting, now) {
+            if let Some(lock) = files::try_lock(&self.path)? {
+                files::write(&self.path.join(TERMS), &Terms { returned: true, ..terms })?;
+                drop(lock);
+                // With what was admitted just before.
+                self.tally.refresh(&self.path, true)?;
+                asks = true;
+            } else {
+                ticket = self.sent.ticket;
+            }
         }
+        let running = self.tally.running();
+        let ask = asks.then_some(GrantAsk { revision, running, next: waiting.need });
         let limits: Limits = files::read(&self.path.join(LIMITS))?;
         // Older ones may be from another boot.
         let is_news = |limit: &&RateLimit| {
@@ -79,13 +91,7 @@ impl Reporter {
             limits: limits.all.iter().filter(is_news).map(|limit| from_now(limit.clone(), now)).collect(),
             closed: has_ended && running.is_none(),
         };
-        self.sent = Sent {
-            at_ms: now,
-            spent: self.tally.spent(),
-            ticket: waiting.ticket,
-            limits,
-            closed: report.closed,
-        };
+        self.sent = Sent { at_ms: now, spent: self.tally.spent(), ticket, limits, closed: report.closed };
         Ok(report)
     }
 
@@ -132,7 +138,7 @@ fn from_now(mut limit: RateLimit, now: u64) -> RateLimit {
 /// Charges what a session's transcripts have gained, unless its requests go through the proxy. The first call for a runner
 /// says what they had before it.
 pub fn estimate(dir: &Dir, runner: &str, model: &str, transcripts: Usage) -> io::Result<()> {
-    let Some(route) = dir.route(runner) else { return Ok(()) };
+    let Some(route) = dir.route(runner).filter(Route::is_metered) else { return Ok(()) };
     let (path, mut tally) = (dir.of(runner), Tally::default());
     let baseline = path.join("baseline");
     if !baseline.try_exists()? {

@@ -55,6 +55,49 @@ impl Provider {
     fn keys(self) -> impl Iterator<Item = &'static str> {
         self.logins.iter().copied().filter(|name| *name != SUBSCRIPTION)
     }
+
+    /// Whether a variable is one of its logins, or a member of such a pool.
+    fn has_login(self, name: &str) -> bool {
+        self.logins.contains(&name.split("__").next().unwrap_or(name))
+    }
+
+    /// The variable with the URL that the proxy's has replaced; empty if none was given.
+    fn replaced(self) -> String {
+        format!("STRATAVORE_REPLACED_{}", self.endpoint)
+    }
+
+    /// Whether the environment had named a URL before it was pointed at the proxy; none if it was not.
+    pub fn had_url(self, env: &Variables) -> Option<bool> {
+        env.get(&self.replaced()).map(|url| !url.is_empty())
+    }
+
+    /// Undoes [`Route::apply`] for a program whose own settings lead past the proxy. Its keys do not come back: those
+    /// settings may be the repository's, and could send them anywhere.
+    pub fn bypass(self, env: &mut Variables) {
+        let url = env.remove(&self.replaced()).filter(|url| !url.is_empty());
+        env.retain(|name, value| {
+            name != self.endpoint
+                && self.keys().all(|key| key != name)
+                && !PATIENCE.contains(&(name.as_str(), value.as_str()))
+        });
+        env.extend(url.map(|url| (self.endpoint.into(), url)));
+    }
+}
+
+/// Whether the proxy has to look at an environment with this variable.
+pub fn is_login(name: &str) -> bool {
+    Provider::ALL.iter().any(|provider| provider.has_login(name))
+}
+
+/// For a program that keeps the logins which a person has typed: takes them out, with all other keys of their providers.
+pub fn set_aside(env: &mut Variables, mut typed: Variables) -> Variables {
+    typed.retain(|name, _| is_login(name));
+    for provider in Provider::ALL {
+        if typed.keys().any(|name| provider.has_login(name)) {
+            env.retain(|name, _| !provider.has_login(name) || name == SUBSCRIPTION);
+        }
+    }
+    typed
 }
 
 fn value<'a>(env: &'a Variables, name: &str) -> Option<&'a str> {
@@ -83,7 +126,7 @@ pub fn choose_accounts(env: &mut Variables, session: &str) -> Variables {
     chosen
 }
 
-/// One epoch of an agent session. Without endpoints its usage is estimated.
+/// One epoch of a runner, or one `exec`. Without endpoints its usage is estimated, without a session it is not counted.
 #[derive(Clone, PartialEq, Message)]
 pub struct Route {
     #[prost(string, tag = "1")]
@@ -114,7 +157,7 @@ pub(crate) struct Endpoint {
     pub(crate) account: String,
     /// The runner's environment has named the URL.
     #[prost(bool, tag = "3")]
-    given: bool,
+    pub(crate) given: bool,
     /// Key, URL and network are the host's.
     #[prost(bool, tag = "4")]
     of_host: bool,
@@ -133,6 +176,9 @@ pub(crate) struct Network {
     pub(crate) ca_file: String,
     #[prost(bool, tag = "4")]
     pub(crate) tls: bool,
+    /// In place of `ca_file`, where the proxy has more rights than the runner.
+    #[prost(bytes = "vec", tag = "5")]
+    pub(crate) ca_bundle: Vec<u8>,
 }
 
 impl Network {
@@ -148,6 +194,7 @@ impl Network {
             no_proxy: first(&["NO_PROXY"]),
             ca_file: first(&["NODE_EXTRA_CA_CERTS", "SSL_CERT_FILE"]),
             tls,
+            ca_bundle: Vec::new(),
         }
     }
 }
@@ -166,9 +213,15 @@ impl Route {
         })
     }
 
-    /// Finds accounts and endpoints for a program that speaks to `own`. `members` are from [`choose_accounts`]; without
-    /// `of_host`, the host's own keys, there is no proxy.
-    pub fn plan(&mut self, own: Provider, env: &Variables, members: &Variables, of_host: Option<&Variables>) {
+    /// Finds accounts and endpoints for a program that is known to speak to `own`. `members` are from
+    /// [`choose_accounts`]; without `of_host`, the host's own keys, there is no proxy.
+    pub fn plan(
+        &mut self,
+        own: Option<Provider>,
+        env: &Variables,
+        members: &Variables,
+        of_host: Option<&Variables>,
+    ) {
         for provider in Provider::ALL {
             let given = value(env, provider.endpoint).is_some();
             // Nobody gets the host's key sent to an address of their choice.
@@ -190,12 +243,16 @@ impl Route {
                     )
                 },
             );
-            if provider == own {
+            if own == Some(provider) {
                 (self.account, self.subscription) =
                     (account.clone(), login.is_some_and(|(name, _)| name == SUBSCRIPTION));
             }
             // Codex speaks to another server when it has a subscription, Claude Code does not.
-            if of_host.is_some() && (login.is_some() || (provider == own && own == Provider::ANTHROPIC)) {
+            let is_wanted = match login {
+                Some((name, _)) => name != SUBSCRIPTION || own.is_some(),
+                None => own == Some(provider) && provider == Provider::ANTHROPIC,
+            };
+            if of_host.is_some() && is_wanted {
                 let endpoint = Endpoint {
                     url: url.into(),
                     account,
@@ -212,6 +269,19 @@ impl Route {
         !self.endpoints.is_empty()
     }
 
+    pub fn is_metered(&self) -> bool {
+        !self.session.is_empty()
+    }
+
+    /// Replaces the names of the runner's files of certificates by what `read` finds in them.
+    pub fn read_certificates(&mut self, read: impl Fn(&str) -> Vec<u8>) {
+        for Endpoint { network, of_host, .. } in self.endpoints.values_mut() {
+            if !*of_host && !network.ca_file.is_empty() {
+                network.ca_bundle = read(&std::mem::take(&mut network.ca_file));
+            }
+        }
+    }
+
     /// Takes the keys out of a runner's environment, and points it at the proxy.
     pub fn apply(&self, runner: &str, port: u16, env: &mut Variables, of_host: &Variables) -> io::Result<()> {
         for provider in Provider::ALL {
@@ -222,6 +292,10 @@ impl Route {
                 }
             }
             env.insert(
+                provider.replaced(),
+                if endpoint.given { endpoint.url.clone() } else { String::new() },
+            );
+            env.insert(
                 provider.endpoint.into(),
                 format!("http://127.0.0.1:{port}/r/{runner}_{}/{}", self.secret, provider.name),
             );
@@ -231,31 +305,10 @@ impl Route {
             let list = format!("127.0.0.1,{no_proxy}").trim_end_matches(',').to_owned();
             env.extend(["NO_PROXY", "no_proxy"].map(|name| (name.into(), list.clone())));
         }
-        for (name, value) in PATIENCE {
+        for (name, value) in PATIENCE.into_iter().filter(|_| self.is_metered()) {
             env.entry(name.into()).or_insert_with(|| value.into());
         }
         Ok(())
-    }
-
-    /// Whether the runner's environment has named the URL; none if the provider is not proxied.
-    pub fn has_given_url(&self, provider: Provider) -> Option<bool> {
-        self.endpoints.get(provider.name).map(|endpoint| endpoint.given)
-    }
-
-    /// Undoes [`Self::apply`] for a program whose own settings lead past the proxy. It gets no key of the host.
-    pub fn undo(&self, provider: Provider, env: &mut Variables) {
-        let Some(endpoint) = self.endpoints.get(provider.name) else { return };
-        for name in provider.keys() {
-            let key = env
-                .remove(name)
-                .filter(|_| !endpoint.of_host)
-                .and_then(|sealed| self.open(endpoint, &sealed));
-            env.extend(key.map(|key| (name.into(), key)));
-        }
-        env.retain(|name, value| {
-            name != provider.endpoint && !PATIENCE.contains(&(name.as_str(), value.as_str()))
-        });
-        env.extend(endpoint.given.then(|| (provider.endpoint.into(), endpoint.url.clone())));
     }
 
     fn cipher(&self) -> Option<LessSafeKey> {
@@ -325,13 +378,13 @@ mod tests {
         ] {
             let (mut route, mut env) =
                 (Route::new("s", Epoch::default(), "p", "h").unwrap(), variables(&[given]));
-            route.plan(own, &env, &Variables::new(), Some(&of_host));
+            route.plan(Some(own), &env, &Variables::new(), Some(&of_host));
             route.apply("r", 1, &mut env, &of_host).unwrap();
             let open = |endpoint| route.open(endpoint, env.get("ANTHROPIC_API_KEY")?);
             let other = Endpoint::default();
             assert_eq!((open(&route.endpoints[own.name]).as_deref(), open(&other)), (wanted, None));
-            route.undo(own, &mut env);
-            assert_eq!(env, variables(&[given]));
+            own.bypass(&mut env);
+            assert_eq!(env, variables(Some(given).filter(|_| wanted != Some("own")).as_slice()));
         }
     }
 }

@@ -57,7 +57,7 @@ impl Host {
             (variables(&[("ANTHROPIC_BASE_URL", &url), ("ANTHROPIC_API_KEY", "made-up")]), Variables::new());
         env.extend(more(provider.local_addr().unwrap()));
         let mut route = Route::new("s", Default::default(), "p", "h").unwrap();
-        route.plan(Provider::ANTHROPIC, &env, &none, Some(&none));
+        route.plan(Some(Provider::ANTHROPIC), &env, &none, Some(&none));
         route.apply("one", listener.local_addr().unwrap().port(), &mut env, &none).unwrap();
         ["one", "other"].iter().for_each(|name| dir.save(name, &route).unwrap());
         runtime.spawn(serve::serve(
@@ -231,6 +231,16 @@ fn s10_a_request_needs_a_grant_that_covers_it_has_not_ended_and_was_not_returned
         host.answer(STREAM, END);
         assert!(until(&second, END).ends_with(END), "once the first answer is known to be short");
     }
+}
+
+#[test]
+fn a_frozen_proxy_holds_up_no_report_and_keeps_the_grants_that_it_may_be_using() {
+    let mut host = Host::new();
+    host.grant(9999, u64::MAX, true);
+    let frozen = files::lock(&host.dir.of("one")).unwrap();
+    assert_eq!(host.reporter.report(false).unwrap().ask, None);
+    drop(frozen);
+    assert!(host.reporter.report(false).unwrap().ask.is_some());
 }
 
 #[test]

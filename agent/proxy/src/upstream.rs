@@ -38,8 +38,8 @@ pub(crate) fn client(network: &Network) -> reqwest::Result<Client> {
     }
     // The programs, too, go on without a file that is not there.
     let file = Some(std::path::Path::new(&network.ca_file)).filter(|path| path.is_file());
-    let extra =
-        Certificate::from_pem_bundle(&file.and_then(|path| std::fs::read(path).ok()).unwrap_or_default())?;
+    let bundle = file.and_then(|path| std::fs::read(path).ok());
+    let extra = Certificate::from_pem_bundle(bundle.as_ref().unwrap_or(&network.ca_bundle))?;
     if network.tls { builder.tls_certs_merge(extra) } else { builder.tls_certs_only(extra) }.build()
 }
 

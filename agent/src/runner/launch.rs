@@ -41,6 +41,8 @@ pub struct StartSpec {
     pub fence: FencePreference,
     /// P10: armed before the command is forked.
     pub lease: Lease,
+    /// Of the account that it runs under; none = the agent's user.
+    pub uid: Option<u32>,
 }
 
 /// Why nothing runs now.
@@ -210,6 +212,7 @@ impl Launcher {
             log_segments: shared.log_limits.1,
             lease: Some(spec.lease),
             oom_score_adj: Some(crate::host_memory::score_of(&spec.start)),
+            uid: spec.uid,
         })
     }
 

@@ -1,27 +1,53 @@
 //! Checkpoints of a stay. S6: first the packs, then the record that names them, then the row.
 
-use std::path::{Path, PathBuf};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
 use std::sync::Arc;
 
-use stratavore_checkpoint::{Checkpoint, Take, Vault};
+use stratavore_checkpoint::{Checkpoint, Pack, Vault};
 use stratavore_journal::conversation::{self, is_of_turn};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{Mark, Point, Record, Why, names, remote};
 use stratavore_proto::v1::LendStream;
 use stratavore_proto::v1::store_request::Verb;
 
-use super::{Error, Gateway, Place, Plan, Sessions, Stay, blocking, journal, locked, now_ms, place};
+use super::owner::{Access, Subject};
+use super::{Error, Gateway, Owner, Place, Plan, Sessions, Stay, blocking, journal, locked, now_ms, place};
 
-/// What a checkpoint is taken of.
-#[derive(Default)]
-struct Subject {
-    vault: PathBuf,
-    tree: PathBuf,
-    agent_dir: Option<PathBuf>,
-    agent_files: Vec<PathBuf>,
-    base: Option<Checkpoint>,
-    last: Option<Checkpoint>,
-    secrets: Vec<String>,
+/// Packs go to the store from the agent's own vault, and come into it. That of an account is another one. All of it blocks.
+impl Place {
+    fn transit(&self) -> Result<Vault, Error> {
+        Ok(Vault::open(&self.under(None).vault())?)
+    }
+
+    /// Moves new packs out of the account's vault.
+    fn export(&self, packs: &[Pack]) -> Result<Vault, Error> {
+        let transit = self.transit()?;
+        if self.owner.account().is_some() {
+            let copied = packs.iter().try_for_each(|pack| {
+                let from =
+                    self.owner.open(&self.owner.pack_path(self.vault(), pack.clone())?, Access::Read)?;
+                io::copy(&mut from.take(pack.bytes), &mut File::create(transit.pack_path(pack))?).map(drop)
+            });
+            self.owner.remove_packs(self.vault(), packs.to_vec())?;
+            copied.inspect_err(|_| {
+                packs.iter().for_each(|pack| drop(fs::remove_file(transit.pack_path(pack))))
+            })?;
+        }
+        Ok(transit)
+    }
+
+    /// Moves fetched packs into the account's vault.
+    fn import(&self, transit: &Vault, packs: &[Pack]) -> Result<(), Error> {
+        for pack in packs.iter().filter(|_| self.owner.account().is_some()) {
+            let mut to =
+                self.owner.open(&self.owner.pack_path(self.vault(), pack.clone())?, Access::Replace)?;
+            io::copy(&mut File::open(transit.pack_path(pack))?, &mut to)?;
+            fs::remove_file(transit.pack_path(pack))?;
+        }
+        Ok(())
+    }
 }
 
 impl Sessions {
@@ -40,7 +66,7 @@ impl Sessions {
     async fn store(
         &self,
         gateway: &Gateway,
-        trees: Trees<'_>,
+        (place, trees): (&Place, Trees<'_>),
         subject: Subject,
     ) -> Result<Option<Checkpoint>, Error> {
         self.check_tree(&subject.tree)?;
@@ -50,17 +76,11 @@ impl Sessions {
             None => (Some(project.lock().await), trees.histories(gateway).await?),
             Some(_) => (None, Vec::new()),
         };
-        let voice = Arc::clone(&gateway.voice);
+        let (place, voice) = (place.clone(), gateway.voice.for_job());
         let (vault, taken) = self
             .heavy(move || {
-                let Subject { vault, tree, agent_dir, agent_files, base, last, secrets } = &subject;
-                let (agent_dir, base, last) = (agent_dir.as_deref(), base.as_ref(), last.as_ref());
-                let vault = Vault::open(vault)?;
-                let taken = vault.take(
-                    &Take { tree, agent_dir, agent_files, base, last, histories: &histories, secrets },
-                    &|step| voice.step(step),
-                )?;
-                Ok((vault, taken))
+                let taken = place.owner.take(subject, histories, voice)?;
+                Ok((place.export(taken.as_ref().map_or(&[], |taken| &taken.new_packs))?, taken))
             })
             .await?;
         let Some(mut taken) = taken else { return Ok(None) };
@@ -91,13 +111,19 @@ impl Sessions {
     /// Stores a directory of this host for a session on another one; the checkpoint as JSON.
     pub(crate) async fn lend(&self, wish: LendStream) -> Result<Vec<u8>, Error> {
         let gateway = self.gateway(&wish.session, names::number(wish.epoch.unwrap_or_default()));
-        let (vault, lock) = (self.registry.dir().sessions().join("lent"), self.lock_of("lent"));
+        let (owner, lock) =
+            (Owner::of(self.account(&wish.person, wish.isolated).await?.as_ref()), self.lock_of("lent"));
+        let place =
+            Place { session: "lent".into(), root: self.registry.dir().sessions().join("lent"), owner };
         self.check_tree(wish.directory.as_ref())?;
         let _turn = lock.lock().await;
-        let subject = Subject { vault: vault.clone(), tree: wish.directory.into(), ..Subject::default() };
-        let stored =
-            self.store(&gateway, Trees { scope: &wish.session, project: &wish.project }, subject).await;
-        blocking(move || Ok(place::remove(&vault)?)).await?;
+        let subject = Subject { vault: place.vault(), tree: wish.directory.into(), ..Subject::default() };
+        let trees = Trees { scope: &wish.session, project: &wish.project };
+        let stored = self.store(&gateway, (&place, trees), subject).await;
+        blocking(move || {
+            place.owner.remove(place.work()).and(place::remove(&place.root).map_err(Error::from))
+        })
+        .await?;
         Ok(serde_json::to_vec(&stored?)?)
     }
 
@@ -107,19 +133,16 @@ impl Sessions {
         gateway: &Gateway,
         (place, plan): (&Place, &Plan),
         checkpoint: Checkpoint,
-        work: impl FnOnce(&Vault, &Checkpoint) -> Result<(), Error> + Send + 'static,
+        work: impl FnOnce(Checkpoint) -> Result<(), Error> + Send + 'static,
     ) -> Result<(), Error> {
-        let dir = place.vault();
-        let (vault, packs, checkpoint) = blocking(move || {
-            let vault = Vault::open(&dir)?;
-            let packs = vault.missing(&checkpoint);
-            Ok((vault, packs, checkpoint))
-        })
-        .await?;
-        Trees { scope: &place.session, project: &plan.project }.fetch(gateway, &vault, &packs).await?;
+        let (own, wanted) = (place.clone(), checkpoint.clone());
+        let (transit, packs) =
+            blocking(move || Ok((own.transit()?, own.owner.missing(own.vault(), wanted)?))).await?;
+        Trees { scope: &place.session, project: &plan.project }.fetch(gateway, &transit, &packs).await?;
+        let place = place.clone();
         self.heavy(move || {
-            let done = work(&vault, &checkpoint);
-            packs.iter().for_each(|pack| drop(std::fs::remove_file(vault.pack_path(pack))));
+            let done = place.import(&transit, &packs).and_then(|()| work(checkpoint));
+            place.owner.remove_packs(place.vault(), packs).ok();
             done
         })
         .await
@@ -141,7 +164,7 @@ impl Stay {
     pub(crate) async fn store_now(self: &Arc<Self>) -> Result<(), Error> {
         let before = locked(&self.seen).length;
         if self.plan.ended_ms == 0 {
-            self.journal(|stay, journal| journal.follow(&stay.place.agent(), &stay.secrets)).await?;
+            self.journal(|stay, journal| journal.follow(&stay.place, &stay.secrets)).await?;
         }
         self.checkpoint(Why::Asked).await?;
         if locked(&self.seen).length != before {
@@ -154,18 +177,17 @@ impl Stay {
         let (turn, base, last) = self
             .journal(|_, journal| Ok((journal.turns, journal.base.clone(), journal.last.clone())))
             .await?;
-        let (at_ms, dir) = (now_ms(), self.place.agent());
+        let at_ms = now_ms();
         let [kept, newest] = [&base, &last].map(|mark| mark.as_ref().map(|mark| mark.checkpoint.clone()));
         let subject = Subject {
             vault: self.place.vault(),
             tree: self.tree().into(),
-            agent_files: self.plan.start.kind.agent_files(&dir),
-            agent_dir: Some(dir),
+            agent: Some((self.plan.start.kind, self.place.agent())),
             base: kept.clone(),
             last: newest.clone(),
             secrets: self.secrets.clone(),
         };
-        let taken = self.sessions.store(&self.gateway, self.trees(), subject).await?;
+        let taken = self.sessions.store(&self.gateway, (&self.place, self.trees()), subject).await?;
         let is_marked = |mark: &Mark| {
             why == Why::Work || (mark.why != Why::Work && mark.turn == turn && why != Why::BeforeRewind)
         };
@@ -201,8 +223,8 @@ impl Stay {
                 .ok();
             }
         }
-        let dir = self.place.vault();
-        self.sessions.heavy(move || Ok(Vault::open(&dir)?.prune(&keep.each_ref())?)).await.ok();
+        let place = self.place.clone();
+        self.sessions.heavy(move || place.owner.prune(place.vault(), keep)).await.ok();
     }
 
     /// S6: gives the store what it has lost of the conversation and of the last tree.
@@ -274,7 +296,8 @@ impl Stay {
             wanted.await?.ok_or_else(|| Error::Failed(format!("there is no checkpoint of turn {turn}")))?;
         let (present, tree) = (Box::pin(self.take(Why::BeforeRewind)).await?, self.tree().to_owned());
         locked(&self.seen).summary.apart = true;
-        let rewind = move |vault: &Vault, to: &Checkpoint| Ok(vault.rewind(to, &present, &tree)?);
+        let place = self.place.clone();
+        let rewind = move |to| place.owner.rewind(place.vault(), to, present, tree);
         self.sessions
             .with_fetched(&self.gateway, (&self.place, &self.plan), wanted.checkpoint, rewind)
             .await?;

@@ -38,6 +38,12 @@ pub(crate) enum Error {
     Json(#[from] serde_json::Error),
 }
 
+impl From<Error> for std::io::Error {
+    fn from(error: Error) -> Self {
+        if let Error::Files(error) = error { error } else { Self::other(error.to_string()) }
+    }
+}
+
 /// Calls in the name of one stay.
 #[derive(Debug, Clone)]
 pub(super) struct Gateway {

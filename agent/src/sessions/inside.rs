@@ -9,6 +9,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::Step;
 use stratavore_journal::progress::{Meter, Unit};
 
@@ -19,6 +20,7 @@ use crate::host_memory::{COMMAND_SCORE, set_score};
 /// First arguments of `stratavore-agent`.
 pub const SESSION: &str = "session";
 pub const EXEC: &str = "session-exec";
+pub const EXEC_ISOLATED: &str = "session-exec-isolated";
 /// The binary that is running, even when an upgrade has replaced the file.
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 const LOOK: Duration = Duration::from_millis(25);
@@ -28,7 +30,7 @@ const NOT_FOUND: u8 = 127;
 
 /// The command of a stay's runner.
 pub(super) fn command(place: &Place, epoch: u64) -> Vec<String> {
-    vec![OWN_PROGRAM.into(), SESSION.into(), place.plan(epoch).to_string_lossy().into()]
+    vec![OWN_PROGRAM.into(), SESSION.into(), place.published(epoch).to_string_lossy().into()]
 }
 
 /// Waits for the stay's files, and becomes its program.
@@ -49,8 +51,8 @@ pub fn session() -> ExitCode {
 fn routed(plan: Plan, path: &Path) -> Result<Plan, String> {
     let Some(env) = super::proxy::bypass(&plan) else { return Ok(plan) };
     tell(
-        "stratavore: the program's settings name their own endpoint or network, so it has its key itself and its usage is \
-         estimated; set those variables with `stratavore secrets set` instead\n",
+        "stratavore: the program's settings name their own endpoint or network, so it gets no API key and its usage is \
+         estimated; for a key, set those variables with `stratavore secrets set`, too\n",
     );
     Err(Command::new(OWN_PROGRAM)
         .arg(SESSION)
@@ -98,7 +100,10 @@ fn run(Plan { mut start, setup, .. }: Plan) -> Result<ExitCode, String> {
 
 /// Becomes the command in its arguments, in a process session of its own, with stdin as its terminal if that is one.
 #[must_use]
-pub fn exec() -> ExitCode {
+pub fn exec(is_isolated: bool) -> ExitCode {
+    if is_isolated {
+        crate::account::keep_files_private();
+    }
     // It has inherited the agent's protection.
     set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     rustix::process::setsid().ok();
@@ -119,16 +124,22 @@ fn tell(text: &str) {
 }
 
 /// The agent's way to the terminal of a runner that waits for its files. The default one is mute.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Voice {
     file: Option<PathBuf>,
     /// With the last reason of a wait.
+    #[serde(skip)]
     meter: Mutex<(Meter, String)>,
 }
 
 impl Voice {
     pub(super) fn of(place: &Place, epoch: u64) -> Self {
-        Self { file: Some(place.plan(epoch).with_extension("said")), meter: Mutex::default() }
+        Self { file: Some(place.published(epoch).with_extension("said")), meter: Mutex::default() }
+    }
+
+    /// For one job, which may run in another process.
+    pub(super) fn for_job(&self) -> Self {
+        Self { file: self.file.clone(), meter: Mutex::default() }
     }
 
     pub(super) fn say(&self, text: &str) {

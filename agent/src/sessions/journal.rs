@@ -3,15 +3,16 @@
 //! Bytes are synced here before the store sees them, so what is sent again after any crash is the same.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use stratavore_adapter::{Kind, Reader};
 use stratavore_journal::{Mark, Point, Record, Totals, Why};
 
 use super::now_ms;
+use super::owner::Access;
 use super::place::{Place, Plan, below};
 
 /// Of transcripts, between two syncs.
@@ -154,15 +155,16 @@ impl Journal {
         }
     }
 
-    /// Takes the whole lines that the program has written in `dir` since the last time.
-    pub(super) fn follow(&mut self, dir: &Path, secrets: &[String]) -> io::Result<()> {
+    /// Takes the whole lines that the program has written since the last time.
+    pub(super) fn follow(&mut self, place: &Place, secrets: &[String]) -> io::Result<()> {
         self.sync()?;
-        for name in self.kind.transcripts(dir) {
-            let (path, mut end) = (dir.join(&name), self.offsets.get(&name).copied().unwrap_or(0));
-            if !fs::metadata(&path).is_ok_and(|meta| meta.is_file() && meta.len() > end) {
+        for (name, length) in place.owner.transcripts(self.kind, place.agent())? {
+            let mut end = self.offsets.get(&name).copied().unwrap_or(0);
+            if length <= end {
                 continue;
             }
-            let (mut file, mut line) = (BufReader::new(File::open(path)?), Vec::new());
+            let file = place.owner.open(&place.agent().join(&name), Access::Read)?;
+            let (mut file, mut line) = (BufReader::new(file), Vec::new());
             file.seek(SeekFrom::Start(end))?;
             while file.read_until(b'\n', &mut line)? > 0
                 && let Some(whole) = line.strip_suffix(b"\n")
@@ -224,16 +226,14 @@ pub(super) fn read(
 /// Writes the transcripts as the conversation has them (S2). What lay there may be late or torn; it is in an earlier journal.
 pub(super) fn lay_out(place: &Place, plan: &Plan) -> io::Result<()> {
     let dir = place.agent();
-    fs::create_dir_all(&dir)?;
-    plan.start.kind.transcripts(&dir).iter().try_for_each(|name| fs::remove_file(dir.join(name)))?;
+    place.owner.clear_conversation(plan.start.kind, dir.clone())?;
     let mut open: Option<(String, File)> = None;
     for part in &plan.parts {
         read(place, *part, |record| {
             let Record::Line { file, text, .. } = record else { return Ok(()) };
             let Some(path) = below(&dir, &file) else { return Ok(()) };
             if open.as_ref().is_none_or(|(name, _)| *name != file) {
-                path.parent().map_or(Ok(()), fs::create_dir_all)?;
-                open = Some((file, OpenOptions::new().create(true).append(true).open(path)?));
+                open = Some((file, place.owner.open(&path, Access::Append)?));
             }
             open.as_mut().map_or(Ok(()), |(_, file)| file.write_all((text + "\n").as_bytes()))
         })?;

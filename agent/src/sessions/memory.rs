@@ -3,13 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::io::Write;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::MEMORY;
 use stratavore_journal::{names, remote};
 
 use super::journal::without;
+use super::owner::Access;
 use super::{Error, Gateway, Place, Plan, blocking, place};
 
 /// Larger files are no notes.
@@ -19,7 +21,7 @@ type Files = BTreeMap<String, String>;
 
 /// What a session has changed. `order` is one more than that of all that it had seen.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Change {
+pub(super) struct Change {
     order: u64,
     before: Files,
     after: Files,
@@ -27,7 +29,7 @@ struct Change {
 
 /// What the session's folder holds as far as the store knows.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Known {
+pub(super) struct Known {
     order: u64,
     files: Files,
 }
@@ -57,36 +59,39 @@ fn merge(present: &str, old: &str, new: &str) -> String {
 }
 
 fn paths(place: &Place) -> (PathBuf, PathBuf) {
-    (place.agent().join(MEMORY), place.root.join("memory.json"))
+    (place.agent().join(MEMORY), place.work().join("memory.json"))
 }
 
 /// Replaces the session's folder by the memory as the store has it, and what this host has not stored yet.
 pub(super) async fn install(gateway: &Gateway, place: &Place, plan: &Plan) -> Result<(), Error> {
     let objects =
         remote::get_all(gateway, &names::shared(&plan.project, &names::memory(&plan.person))).await?;
-    let (dir, record) = paths(place);
+    let ((dir, record), owner) = (paths(place), place.owner.clone());
     blocking(move || {
-        let mut changes: Vec<Change> =
-            objects.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect();
-        changes.sort_by_key(|change| change.order);
-        let mut known = Known::default();
-        changes.into_iter().for_each(|change| known.apply(change));
-        let (stored, (unstored, present)) = (serde_json::to_vec(&known)?, changed(&dir, &record, &[]));
-        known.apply(unstored);
-        present
-            .files
-            .keys()
-            .filter(|name| !known.files.contains_key(*name))
-            .try_for_each(|name| fs::remove_file(dir.join(name)))?;
-        for (path, text) in
-            known.files.iter().filter_map(|(name, text)| Some((place::below(&dir, name)?, text)))
-        {
-            path.parent().map_or(Ok(()), fs::create_dir_all)?;
-            fs::write(path, text)?;
-        }
-        Ok(fs::write(record, stored)?)
+        let changes = objects.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect();
+        owner.install_memory(changes, dir, record)
     })
     .await
+}
+
+pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> Result<(), Error> {
+    changes.sort_by_key(|change| change.order);
+    let mut known = Known::default();
+    changes.into_iter().for_each(|change| known.apply(change));
+    let stored = serde_json::to_vec(&known)?;
+    let (unstored, present) = changed_memory(dir.clone(), record.clone(), Vec::new())?;
+    known.apply(unstored);
+    present
+        .files
+        .keys()
+        .filter(|name| !known.files.contains_key(*name))
+        .try_for_each(|name| fs::remove_file(dir.join(name)))?;
+    for (path, text) in known.files.iter().filter_map(|(name, text)| Some((place::below(&dir, name)?, text)))
+    {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::write(path, text)?;
+    }
+    Ok(fs::write(record, stored)?)
 }
 
 /// Stores what has changed in the session's folder.
@@ -96,30 +101,35 @@ pub(super) async fn publish(
     plan: &Plan,
     secrets: &[String],
 ) -> Result<(), Error> {
-    let ((dir, record), secrets) = (paths(place), secrets.to_vec());
-    let (change, known) = blocking(move || Ok(changed(&dir, &record, &secrets))).await?;
+    let ((dir, record), secrets, owner) = (paths(place), secrets.to_vec(), place.owner.clone());
+    let (change, known) = blocking(move || owner.changed_memory(dir, record, secrets)).await?;
     if change.before.is_empty() && change.after.is_empty() {
         return Ok(());
     }
     let content = serde_json::to_vec(&change)?;
     let name = names::by_content(&names::memory(&plan.person), &content);
     remote::put(gateway, &names::shared(&plan.project, &name), &content).await?;
-    Ok(tokio::fs::write(paths(place).1, serde_json::to_vec(&known)?).await?)
+    let (record, owner) = (paths(place).1, place.owner.clone());
+    blocking(move || Ok(owner.open(&record, Access::Replace)?.write_all(&serde_json::to_vec(&known)?)?)).await
 }
 
 /// The change since the record was written, and the record after it.
-fn changed(dir: &Path, record: &Path, secrets: &[String]) -> (Change, Known) {
+pub(super) fn changed_memory(
+    dir: PathBuf,
+    record: PathBuf,
+    secrets: Vec<String>,
+) -> Result<(Change, Known), Error> {
     let known: Known =
         fs::read(record).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-    let (mut files, mut open) = (Files::new(), vec![dir.to_owned()]);
+    let (mut files, mut open) = (Files::new(), vec![dir.clone()]);
     while let Some(folder) = open.pop() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let (path, Ok(meta)) = (entry.path(), entry.metadata()) else { continue };
             if meta.is_dir() {
                 open.push(path);
             } else if meta.is_file() && meta.len() <= FILE_BYTES_MAX {
-                let name = path.strip_prefix(dir).ok().and_then(Path::to_str).map(str::to_owned);
-                files.extend(name.zip(fs::read_to_string(&path).ok().map(|text| without(secrets, text))));
+                let name = path.strip_prefix(&dir).ok().and_then(|name| name.to_str()).map(str::to_owned);
+                files.extend(name.zip(fs::read_to_string(&path).ok().map(|text| without(&secrets, text))));
             }
         }
     }
@@ -127,10 +137,8 @@ fn changed(dir: &Path, record: &Path, secrets: &[String]) -> (Change, Known) {
         of.clone().into_iter().filter(|(name, text)| other.get(name) != Some(text)).collect()
     };
     let order = known.order.saturating_add(1);
-    (
-        Change { order, before: only(&known.files, &files), after: only(&files, &known.files) },
-        Known { order, files },
-    )
+    let change = Change { order, before: only(&known.files, &files), after: only(&files, &known.files) };
+    Ok((change, Known { order, files }))
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ impl Meter {
 
     /// Returns when the cluster has what the runner has spent so far, and the proxy has its terms.
     pub(super) async fn flush(&self, runner: &str) {
-        if self.dir.route(runner).is_some() {
+        if self.dir.route(runner).is_some_and(|route| route.is_metered()) {
             let (done, flushed) = oneshot::channel();
             locked(&self.flushes).push(done);
             self.wake.notify_one();
@@ -121,11 +121,11 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
     }
 }
 
-/// Whether there is any runner to report of.
+/// Whether there is any route to look after.
 async fn round(sessions: &Arc<Sessions>) -> Result<bool, Error> {
     let own = Arc::clone(sessions);
-    let batches = blocking(move || Ok(batches(&own))).await?;
-    let (gateway, any) = (sessions.gateway("", 0), !batches.is_empty());
+    let (batches, unmetered) = blocking(move || Ok((batches(&own), proxy::sweep(&own.meter.dir)))).await?;
+    let (gateway, any) = (sessions.gateway("", 0), unmetered || !batches.is_empty());
     for (runners, reports) in batches {
         let answer = timeout(CALL, gateway.once(Call::Usage(reports))).await;
         let (answer, own) =

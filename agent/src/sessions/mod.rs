@@ -5,12 +5,14 @@
 //! so it is fenced, can be stopped, and shows its progress like any other command.
 
 mod checkpoints;
+mod exec;
 mod gateway;
 pub mod inside;
 mod journal;
 mod memory;
 mod meter;
 mod notes;
+mod owner;
 mod place;
 mod prepare;
 mod programs;
@@ -18,6 +20,7 @@ mod pressure;
 pub mod proxy;
 mod stay;
 mod tend;
+pub mod worker;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
@@ -31,14 +34,17 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
+pub(crate) use exec::Exec;
 pub(crate) use gateway::Error;
 use gateway::Gateway;
 use meter::Meter;
 use notes::Notes;
+use owner::Owner;
 use place::{Place, Plan};
 pub(crate) use programs::features;
 use stay::Stay;
 
+use crate::account::{Account, Accounts};
 use crate::config::AgentSection;
 use crate::epoch::RunnerKey;
 use crate::host_memory::Gauge;
@@ -59,6 +65,7 @@ const VISIT_LOOK: Duration = Duration::from_millis(50);
 pub(crate) struct Sessions {
     pub(crate) registry: Arc<Registry>,
     config: AgentSection,
+    accounts: Accounts,
     link: watch::Sender<Option<quinn::Connection>>,
     /// The cluster wants few messages of this host.
     idle: AtomicBool,
@@ -83,6 +90,7 @@ impl Sessions {
     pub(crate) fn start(
         registry: Arc<Registry>,
         config: AgentSection,
+        accounts: Accounts,
         features: Vec<String>,
         gauge: Gauge,
     ) -> Arc<Self> {
@@ -90,6 +98,7 @@ impl Sessions {
             meter: Meter::new(stratavore_proxy::Dir(registry.dir().root().join(proxy::DIRECTORY))),
             registry,
             config,
+            accounts,
             link: watch::Sender::new(None),
             idle: AtomicBool::new(false),
             notes: Notes::default(),
@@ -123,30 +132,55 @@ impl Sessions {
         self.idle.store(idle, Ordering::Relaxed);
     }
 
-    /// Begins the stay of a runner that owns a session, and changes its order so that it waits for that. May be repeated.
+    /// None for what runs as the agent's user.
+    async fn account(&self, person: &str, asked: bool) -> Result<Option<Account>, Error> {
+        if !self.accounts.isolates(asked) {
+            return Ok(None);
+        }
+        let (accounts, person) = (self.accounts.clone(), person.to_owned());
+        let failed =
+            |error| Error::Failed(format!("its person cannot have an account on this host: {error}"));
+        blocking(move || accounts.of(&person).map(Some).map_err(failed)).await
+    }
+
+    /// Readies any runner's order: its account, whose uid it gives, its keys, and its session. May be repeated.
     pub(crate) async fn begin(
         self: &Arc<Self>,
         key: &RunnerKey,
         start: &mut v1::RunnerStart,
+    ) -> Result<Option<u32>, Error> {
+        let account = self.account(&start.person, start.isolated).await?;
+        match start.session.clone() {
+            Some(spec) => self.begin_stay(key, start, &spec, account.as_ref()).await?,
+            None => drop(self.point_at_proxy(key, start, account.as_ref()).await?),
+        }
+        let Some(account) = account else { return Ok(None) };
+        start.env.splice(0..0, account.variables());
+        if start.workdir.is_empty() {
+            start.workdir = account.home().to_string_lossy().into();
+        }
+        Ok(Some(account.uid))
+    }
+
+    /// Begins the stay of a runner that owns a session, and changes its order so that it waits for that.
+    async fn begin_stay(
+        self: &Arc<Self>,
+        key: &RunnerKey,
+        start: &mut v1::RunnerStart,
+        spec: &v1::SessionSpec,
+        account: Option<&Account>,
     ) -> Result<(), Error> {
-        let Some(spec) = &start.session else { return Ok(()) };
-        let place = Place::of(self.registry.dir(), &spec.id)?;
+        let place = Place::of(self.registry.dir(), &spec.id)?.under(account);
         let epoch = names::number(key.epoch().into());
         let (port, is_new) = self.port(key, &spec.id)?;
-        let (mut plan, mut env, own) =
-            (Plan::new(key, epoch, start, spec, port), start.env.clone(), Arc::clone(self));
+        let mut plan = Plan { account: account.cloned(), ..Plan::new(key, epoch, start, spec, port) };
         let give_up = |_: &Error| {
             if is_new {
                 locked(&self.ports).remove(&key.to_string());
             }
         };
-        if plan.start.kind != stratavore_adapter::Kind::Command {
-            (env, plan) = blocking(move || Ok((proxy::environment(&own, &mut plan, env)?, plan)))
-                .await
-                .inspect_err(give_up)?;
-            start.env = env;
-            self.meter.wake.notify_one();
-        }
+        let logins = self.point_at_proxy(key, start, account).await.inspect_err(give_up)?;
+        plan.start.secrets.extend(logins);
         if is_new {
             let _no_removal = self.beginning.read().await;
             place.save(&plan).await.inspect_err(give_up)?;

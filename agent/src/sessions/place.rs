@@ -5,8 +5,13 @@
 //!             tree/              its work tree, if its own   stays/EPOCH.said     lines for the runner's terminal
 //!             vault/             the objects of checkpoints  stays/EPOCH.journal  also those of earlier hosts
 //! ```
+//!
+//! An isolated runner cannot enter the data directory. The left column then lies with its person's account, and only the
+//! [`Owner`] touches it; `.said` and a copy of the plan lie where that account can read them.
 
 use std::fs;
+use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -14,15 +19,18 @@ use stratavore_adapter::{Kind, Mode, Start};
 use stratavore_journal::Point;
 use stratavore_proto::v1;
 
-use super::{Error, blocking};
+use super::{Error, Owner, blocking};
+use crate::account::{self, Account};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 
-/// Paths only.
+/// Paths, and whose they are.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
     pub(super) session: String,
     pub(super) root: PathBuf,
+    /// The agent, until [`Place::under`] says otherwise.
+    pub(super) owner: Owner,
 }
 
 /// One stay. No secret is in it.
@@ -40,6 +48,9 @@ pub(super) struct Plan {
     /// Complete when it is `ready`.
     pub(super) start: Start,
     pub(super) person: String,
+    /// That its runner runs under. Each stay of a session may have another.
+    #[serde(default)]
+    pub(super) account: Option<Account>,
     /// The journals before its own (S2).
     pub(super) parts: Vec<Point>,
     /// Runs in a tree that was just made.
@@ -93,6 +104,7 @@ impl Plan {
             port,
             start,
             person: String::new(),
+            account: None,
             parts: Vec::new(),
             setup: None,
             ready: false,
@@ -114,7 +126,52 @@ impl Place {
     pub(super) fn of(dir: &DataDir, session: &str) -> Result<Self, Error> {
         let id: uuid::Uuid =
             session.parse().map_err(|_| Error::Failed(format!("{session:?} is no session id")))?;
-        Ok(Self { session: id.to_string(), root: dir.sessions().join(id.to_string()) })
+        Ok(Self {
+            session: id.to_string(),
+            root: dir.sessions().join(id.to_string()),
+            owner: Owner::default(),
+        })
+    }
+
+    /// As a stay under this account has it.
+    pub(super) fn under(&self, account: Option<&Account>) -> Self {
+        if self.owner.account() == account {
+            self.clone()
+        } else {
+            Self { owner: Owner::of(account), ..self.clone() }
+        }
+    }
+
+    /// Holds what a runner can change.
+    pub(super) fn work(&self) -> PathBuf {
+        self.owner.account().map_or_else(|| self.root.clone(), |account| account.session(&self.session))
+    }
+
+    /// The plan where its runner reads it.
+    pub(super) fn published(&self, epoch: u64) -> PathBuf {
+        match self.owner.account() {
+            Some(account) => account.stays(&self.session).join(format!("{epoch}.json")),
+            None => self.plan(epoch),
+        }
+    }
+
+    /// Those that its stays have run under.
+    fn accounts(&self) -> Vec<Account> {
+        let mut accounts: Vec<_> = self.plans().into_iter().filter_map(|plan| plan.account).collect();
+        accounts.dedup();
+        accounts
+    }
+
+    /// Removes the files that its stays have with accounts. Blocks.
+    pub(super) fn remove_from_accounts(&self) -> Result<(), Error> {
+        self.accounts()
+            .iter()
+            .try_for_each(|account| Owner::of(Some(account)).remove(account.session(&self.session)))
+    }
+
+    /// Removes the copies of its plans.
+    pub(super) fn unpublish(&self) -> std::io::Result<()> {
+        self.accounts().iter().try_for_each(|account| remove(&account.stays(&self.session)))
     }
 
     pub(super) fn all(dir: &DataDir) -> Vec<Self> {
@@ -123,15 +180,15 @@ impl Place {
     }
 
     pub(super) fn agent(&self) -> PathBuf {
-        self.root.join("agent")
+        self.work().join("agent")
     }
 
     pub(super) fn tree(&self) -> PathBuf {
-        self.root.join("tree")
+        self.work().join("tree")
     }
 
     pub(super) fn vault(&self) -> PathBuf {
-        self.root.join("vault")
+        self.work().join("vault")
     }
 
     pub(super) fn plan(&self, epoch: u64) -> PathBuf {
@@ -144,7 +201,7 @@ impl Place {
 
     /// Whether a tree was made for the session, and is no person's directory.
     pub(super) fn owns(&self, tree: &Path) -> bool {
-        tree.starts_with(&self.root)
+        tree.starts_with(self.work())
     }
 
     /// The oldest first.
@@ -156,7 +213,7 @@ impl Place {
             .filter_map(|path| read(&path))
             .collect();
         // The data directory may have been moved since.
-        for Plan { start, .. } in &mut plans {
+        for Plan { start, .. } in plans.iter_mut().filter(|plan: &&mut Plan| plan.account.is_none()) {
             if let Some(name) = start.tree.file_name().filter(|_| {
                 start.tree.with_file_name("").ends_with(Path::new("sessions").join(&self.session))
             }) {
@@ -169,8 +226,30 @@ impl Place {
 
     pub(super) async fn save(&self, plan: &Plan) -> Result<(), Error> {
         let (path, content) = (self.plan(plan.epoch), serde_json::to_vec(plan)?);
-        blocking(move || Ok(stratavore_settings::write::replace_private(&path, &content)?)).await
+        let copy = plan
+            .account
+            .as_ref()
+            .map(|account| (self.under(Some(account)).published(plan.epoch), account.uid));
+        blocking(move || {
+            stratavore_settings::write::replace_private(&path, &content)?;
+            Ok(copy.map_or(Ok(()), |(path, uid)| publish(&path, &content, uid))?)
+        })
+        .await
     }
+}
+
+/// The files are the account's, since its worker tells of its progress, too. It cannot put a link in their place.
+fn publish(path: &Path, plan: &[u8], uid: u32) -> std::io::Result<()> {
+    account::make(&path.with_file_name(""), (0, uid), 0o750)?;
+    let open = |path: &Path| {
+        let file = fs::File::options().create(true).append(true).mode(0o600).open(path)?;
+        fchown(&file, Some(uid), Some(uid)).map(|()| file)
+    };
+    open(&path.with_extension("said"))?;
+    let new = path.with_extension("new");
+    fs::remove_file(&new).ok();
+    open(&new)?.write_all(plan)?;
+    fs::rename(new, path)
 }
 
 pub(super) fn read(path: &Path) -> Option<Plan> {

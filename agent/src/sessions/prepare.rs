@@ -4,14 +4,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stratavore_adapter::{Home, Kind, Mode};
-use stratavore_checkpoint::{Checkpoint, Settings, Vault};
+use stratavore_adapter::{Kind, Mode};
+use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::{Mark, Point, Record, Why, names, remote};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{OpenStay, Workspace};
 
 use super::journal::{self, Journal};
-use super::{Error, Gateway, Place, Plan, Sessions, Stay, blocking, memory, now_ms, place};
+use super::owner::Target;
+use super::{Error, Gateway, Place, Plan, Sessions, Stay, blocking, memory, now_ms};
 
 /// How long the last host, while it answers, is given to store the end of its stay.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -103,7 +104,6 @@ impl Preparation<'_> {
         self.sessions
             .heavy(move || {
                 journal::lay_out(&place, &plan)?;
-                stratavore_adapter::forget_state(&place.agent());
                 Ok(Journal::open(&place, &plan)?)
             })
             .await
@@ -112,21 +112,24 @@ impl Preparation<'_> {
     /// Finds or makes the work tree; whether it is the one that the last stay has left.
     async fn tree(&mut self, journal: &Journal) -> Result<bool, Error> {
         let workspace = Workspace::try_from(self.plan.workspace).unwrap_or_default();
-        let in_place = matches!(workspace, Workspace::Unspecified | Workspace::Path);
+        // Colleagues who are kept apart share a directory only when they ask for that.
+        let in_place = workspace == Workspace::Path
+            || (workspace == Workspace::Unspecified && self.plan.account.is_none());
         let worked = journal.before.as_ref().map(|before| before.epoch);
         let left = self.place.plans().into_iter().find(|plan| Some(plan.epoch) == worked && plan.has_tree());
+        let left = left.filter(|left| left.account == self.plan.account);
         if let Some(left) = left.filter(|left| in_place || self.place.owns(&left.start.tree)) {
             self.plan.start.tree = left.start.tree;
             return Ok(true);
         }
         Box::pin(self.make_room()).await?;
-        let (source, own) = (self.plan.workdir.clone(), self.place.tree());
+        let (source, own, owner) = (self.plan.workdir.clone(), self.place.tree(), self.place.owner.clone());
         let branch = format!("stratavore/{}", self.plan.start.name);
         self.plan.start.tree.clone_from(&own);
         self.say_what_is_missing(journal);
         match journal.last.clone() {
             Some(mark) => self.restore(mark.checkpoint, worked.is_none().then_some(branch)).await?,
-            None if workspace == Workspace::Scratch => tokio::fs::create_dir(&own).await?,
+            None if workspace == Workspace::Scratch => blocking(move || owner.create_dir(own)).await?,
             None if !source.is_dir() => {
                 self.gateway.voice.say(&format!("this host has no {}: fetching it", source.display()));
                 let checkpoint: Checkpoint =
@@ -144,12 +147,18 @@ impl Preparation<'_> {
                 return Ok(false);
             }
             None => {
-                self.sessions
-                    .heavy(move || Ok(stratavore_checkpoint::worktree(&source, &own, &branch)?))
-                    .await?
+                let made = self.sessions.heavy(move || owner.worktree(source, own, branch)).await;
+                made.map_err(|error| match &self.plan.account {
+                    Some(account) => Error::Failed(format!(
+                        "{error}; next: let uid {} read the project's directory, or launch with --from",
+                        account.uid
+                    )),
+                    None => error,
+                })?;
             }
         }
-        match Settings::read(&self.plan.start.tree) {
+        let (tree, owner) = (self.plan.start.tree.clone(), self.place.owner.clone());
+        match blocking(move || owner.settings(tree)).await {
             Ok(settings) => self.plan.setup = settings.setup,
             Err(error) => self.note(error.to_string()),
         }
@@ -168,34 +177,25 @@ impl Preparation<'_> {
             let stored = self.sessions.last_stored(self.place, last.clone()).await;
             if !stored.is_ok_and(|checkpoint| checkpoint.left_out.is_empty()) {
                 aside = own.with_extension(last.epoch.to_string());
-                tokio::fs::rename(&own, &aside).await?;
+                let (owner, from, to) = (self.place.owner.clone(), own.clone(), aside.clone());
+                blocking(move || owner.rename(from, to)).await?;
             }
         }
         for mut plan in users {
             plan.start.tree.clone_from(&aside);
             self.place.save(&plan).await?;
         }
-        // With what an agent that was killed in a restore has left.
-        let entries = self.place.root.read_dir()?.flatten();
-        let torn: Vec<_> = entries
-            .filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"))
-            .map(|entry| entry.path())
-            .collect();
-        self.sessions
-            .heavy(move || Ok(torn.iter().chain([&own]).try_for_each(|dir| place::remove(dir))?))
-            .await
+        let owner = self.place.owner.clone();
+        self.sessions.heavy(move || owner.remove_tree(own)).await
     }
 
     async fn restore(&mut self, checkpoint: Checkpoint, branch: Option<String>) -> Result<(), Error> {
         if !checkpoint.left_out.is_empty() {
             self.note(format!("not brought along: {}", checkpoint.left_out.join(", ")));
         }
-        let (place, voice) = (self.place.clone(), Arc::clone(&self.gateway.voice));
-        let restore = move |vault: &Vault, checkpoint: &Checkpoint| {
-            vault.restore(checkpoint, &place.tree(), &|step| voice.step(step))?;
-            vault.restore_agent_files(checkpoint, &place.agent())?;
-            Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::branch(&place.tree(), &branch))?)
-        };
+        let (place, voice) = (self.place.clone(), self.gateway.voice.for_job());
+        let target = Target { vault: place.vault(), tree: place.tree(), agent: place.agent(), branch };
+        let restore = move |checkpoint| place.owner.restore(target, checkpoint, voice);
         self.sessions.with_fetched(self.gateway, (self.place, &self.plan), checkpoint, restore).await
     }
 
@@ -221,11 +221,8 @@ impl Preparation<'_> {
             let content = remote::get_all(self.gateway, &names::shared(&self.plan.project, &self.plan.home))
                 .await?
                 .pop();
-            let dir = self.place.agent();
-            let installed = blocking(move || {
-                Ok(Home::from_bytes(&content.unwrap_or_default()).and_then(|home| home.install(&dir)))
-            });
-            if let Err(error) = installed.await? {
+            let (dir, owner) = (self.place.agent(), self.place.owner.clone());
+            if let Err(error) = blocking(move || owner.install_home(content.unwrap_or_default(), dir)).await {
                 self.note(format!("it goes on without your own settings: {error}"));
             }
         }

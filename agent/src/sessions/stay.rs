@@ -16,7 +16,7 @@ use tracing::warn;
 use super::inside::{NOT_STARTED, Voice};
 use super::journal::{Journal, SECRET_BYTES_MIN, without};
 use super::pressure::Rank;
-use super::{Error, Gateway, Place, Plan, Sessions, blocking, locked, memory, now_ms, prepare, variables};
+use super::{Error, Gateway, Place, Plan, Sessions, blocking, locked, memory, now_ms, prepare};
 use crate::epoch::RunnerKey;
 use crate::ledger::unstarted;
 use crate::shim::exit;
@@ -87,6 +87,7 @@ pub(super) async fn live(sessions: Arc<Sessions>, place: Place, plan: Plan) {
 }
 
 async fn attend(sessions: &Arc<Sessions>, place: &Place, mut plan: Plan) -> Result<(), Error> {
+    let place = &place.under(plan.account.as_ref());
     if !plan.ready && plan.failed.is_none() {
         let mut gateway = sessions.gateway(&place.session, plan.epoch);
         gateway.voice = Arc::new(Voice::of(place, plan.epoch));
@@ -173,7 +174,7 @@ impl Stay {
     ) -> Result<Arc<Self>, Error> {
         let mut secrets = gateway.ask(Call::Secrets(true)).await?.words;
         secrets.retain(|secret| secret.len() >= SECRET_BYTES_MIN);
-        let (sessions, place) = (Arc::clone(sessions), place.clone());
+        let (sessions, place) = (Arc::clone(sessions), place.under(plan.account.as_ref()));
         let stay = blocking(move || {
             let journal = Journal::open(&place, &plan)?;
             let tree = plan.start.tree.to_string_lossy().into();
@@ -205,12 +206,8 @@ impl Stay {
         Ok(stay)
     }
 
-    pub(crate) fn tree(&self) -> &Path {
+    pub(super) fn tree(&self) -> &Path {
         &self.plan.start.tree
-    }
-
-    pub(crate) fn variables(&self) -> [v1::EnvVar; 2] {
-        variables(&self.place.session, self.plan.port)
     }
 
     /// Works on the journal, and notes what it says afterwards.
@@ -231,9 +228,8 @@ impl Stay {
 
     async fn look(self: &Arc<Self>) -> Result<(), Error> {
         self.journal(|stay, journal| {
-            let (kind, dir) = (stay.plan.start.kind, stay.place.agent());
-            let status = kind.status(&dir);
-            let followed = journal.follow(&dir, &stay.secrets);
+            let status = stay.place.owner.status(stay.plan.start.kind, stay.place.agent())?;
+            let followed = journal.follow(&stay.place, &stay.secrets);
             let (word, detail, until_ms) = match journal.reader.activity(&status) {
                 Activity::Unknown => ("", String::new(), 0),
                 Activity::Working => ("working", String::new(), 0),

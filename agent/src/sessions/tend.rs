@@ -75,6 +75,8 @@ impl Sessions {
             for key in place.plans().iter().filter_map(|plan| plan.runner.parse().ok()) {
                 place::remove(&crate::shim::log::dir(&data.runner(&key)))?;
             }
+            place.remove_from_accounts()?;
+            place.unpublish()?;
             Ok(place::remove(&place.root)?)
         })
         .await
@@ -177,7 +179,7 @@ impl Sessions {
         }
         let last_users = last_users(&plans);
         for plan in plans {
-            if last_users.contains(&plan.epoch) && place.owns(&plan.start.tree) {
+            if last_users.contains(&plan.epoch) && place.under(plan.account.as_ref()).owns(&plan.start.tree) {
                 let checkpoint = self.last_stored(place, plan).await?;
                 if checkpoint.unsaved > 0 {
                     return Err(Error::Failed(format!(
@@ -187,6 +189,8 @@ impl Sessions {
                 }
             }
         }
+        let own = place.clone();
+        self.heavy(move || own.remove_from_accounts()).await?;
         let doomed = self.registry.dir().sessions().join("removed");
         let remove = |dir: std::path::PathBuf| self.heavy(move || Ok(place::remove(&dir)?));
         remove(doomed.clone()).await?;
@@ -195,6 +199,7 @@ impl Sessions {
             if place.plans().iter().any(|plan| plan.ended_ms == 0) {
                 return Ok(());
             }
+            place.unpublish()?;
             tokio::fs::rename(&place.root, &doomed).await?;
         }
         info!(session = place.session, "a resting session is stored, and its files here make room");

@@ -84,9 +84,12 @@ pub(super) async fn start(
     mut start: v1::RunnerStart,
     deadline: Deadline,
 ) {
-    if let Err(error) = Box::pin(context.sessions.begin(&key, &mut start)).await {
-        return context.tell(&key, RunnerEvent::StartDeferred { cause: error.to_string() }).await;
-    }
+    let uid = match Box::pin(context.sessions.begin(&key, &mut start)).await {
+        Ok(uid) => uid,
+        Err(error) => {
+            return context.tell(&key, RunnerEvent::StartDeferred { cause: error.to_string() }).await;
+        }
+    };
     let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: start.keep, hold_ms: start.hold_ms };
     let kill_grace = match start.kill_grace_ms {
         0 => KILL_GRACE,
@@ -99,6 +102,7 @@ pub(super) async fn start(
         kill_grace,
         fence: FencePreference::Auto,
         lease,
+        uid,
     };
     let dir = context.registry.dir().runner(&key);
     let before = Instant::now();

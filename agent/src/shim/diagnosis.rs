@@ -35,6 +35,16 @@ fn path(order: &Order) -> &str {
 /// Reason and detail for an `exec` that failed.
 pub(super) fn program(order: &Order, error: &io::Error) -> (&'static str, String) {
     let (name, workdir) = (name(order), Path::new(&order.workdir));
+    // The shim must not look at files in the name of an account that may not.
+    if order.uid.is_some() {
+        let reason = if error.kind() == ErrorKind::NotFound { "program_missing" } else { "start_failed" };
+        return (
+            reason,
+            format!(
+                "{name}: {error}; with --isolation user it must be installed where every user can run it"
+            ),
+        );
+    }
     let Some(found) = candidates(order).into_iter().find(|path| workdir.join(path).exists()) else {
         return match error.kind() {
             _ if name.contains(' ') => {
@@ -71,9 +81,13 @@ fn interpreter(file: &Path) -> Option<String> {
 /// Reason and detail for a directory that cannot be entered.
 pub(super) fn workdir(order: &Order, error: &io::Error) -> (&'static str, String) {
     let is_missing = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
+    let hint = match order.uid.filter(|_| !is_missing) {
+        Some(uid) => format!("; open it to the person's account (uid {uid}), or launch with --from"),
+        None => String::new(),
+    };
     (
         if is_missing { "workdir_missing" } else { "start_failed" },
-        format!("cannot enter {}: {error}", order.workdir),
+        format!("cannot enter {}: {error}{hint}", order.workdir),
     )
 }
 

@@ -10,6 +10,7 @@ pub(super) enum Step {
     Terminal,
     Workdir,
     Program,
+    Account,
 }
 
 impl Step {
@@ -27,6 +28,7 @@ impl Step {
             Self::Terminal => 2,
             Self::Workdir => 3,
             Self::Program => 4,
+            Self::Account => 5,
         }
     }
 
@@ -35,6 +37,7 @@ impl Step {
             1 => Self::Namespace,
             3 => Self::Workdir,
             4 => Self::Program,
+            5 => Self::Account,
             _ => Self::Terminal,
         }
     }
@@ -53,7 +56,7 @@ mod tests {
 
     #[test]
     fn reports_come_back() {
-        for step in [Step::Namespace, Step::Terminal, Step::Workdir, Step::Program] {
+        for step in [Step::Namespace, Step::Terminal, Step::Workdir, Step::Program, Step::Account] {
             assert_eq!(read(&step.report(13)), Some((step, 13)));
         }
         assert_eq!(read(b""), None, "a successful exec says nothing");

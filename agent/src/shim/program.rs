@@ -118,6 +118,7 @@ impl Program {
             join: joins.iter().map(AsFd::as_fd).collect(),
             oom_score_adj: oom_score_adj.clone(),
             maps: maps(),
+            uid: order.uid,
         };
         let (waited, kind) = spawn(child, kind).map_err(|error| StartFailure {
             namespace: namespaces != Namespaces::Shared,
@@ -391,6 +392,9 @@ fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), StartF
     Err(match step {
         Step::Workdir => diagnosed(diagnosis::workdir(order, &error)),
         Step::Program => diagnosed(diagnosis::program(order, &error)),
+        Step::Account => {
+            StartFailure::new("start_failed", format!("cannot change to its person's account: {error}"))
+        }
         Step::Terminal => StartFailure::new("start_failed", format!("terminal: {error}")),
         Step::Namespace => StartFailure {
             namespace: true,

@@ -132,6 +132,9 @@ pub struct Order {
     /// Of the command; absent: what the shim has inherited.
     #[prost(sint32, optional, tag = "18")]
     pub oom_score_adj: Option<i32>,
+    /// User and group of the command; absent: the shim's own.
+    #[prost(uint32, optional, tag = "18")]
+    pub uid: Option<u32>,
 }
 
 /// How long a runner may live without contact (P5, P9, P11).

@@ -1,7 +1,7 @@
 //! A person beside the agent: a command in the session's tree, a connection to one of its ports, a checkpoint, a rewind.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{StreamFailure, Writer};
-use crate::runner::base_environment;
-use crate::sessions::{self, Sessions, inside};
+use crate::account;
+use crate::sessions::{self, Exec, Sessions};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 /// After a command's end: what it has left in the background may hold its output open.
@@ -54,12 +54,12 @@ pub(super) async fn lend(wish: v1::LendStream, writer: &mut Writer, sessions: &S
 }
 
 pub(super) async fn serve(
-    tunnel: v1::TunnelStream,
+    mut tunnel: v1::TunnelStream,
     writer: &mut Writer,
     reader: FrameReader<RecvStream>,
     sessions: &Arc<Sessions>,
 ) -> Served {
-    let open = tunnel.open.unwrap_or_default();
+    let open = tunnel.open.take().unwrap_or_default();
     writer.write(reply(Message::Ready(v1::AttachReady::default()))).await?;
     let (stay, resting) = sessions.visit(&open.session_id).await?;
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
@@ -73,11 +73,8 @@ pub(super) async fn serve(
         }
         Some(Purpose::Exec(exec)) => {
             drop(resting);
-            let env = base_environment().into_iter().chain(stay.variables()).chain(tunnel.env);
-            let mut command = Command::new(inside::OWN_PROGRAM);
-            command.arg(inside::EXEC).args(exec.command).current_dir(stay.tree());
-            command.env_clear().envs(env.map(|var| (var.name, var.value)));
-            exit = run(command, exec.size, writer, reader).await?;
+            let Exec { command, uid, route: _route } = stay.exec(exec.command, tunnel).await?;
+            exit = run((command, uid), exec.size, writer, reader).await?;
         }
         None => {
             return Err(StreamFailure::refused("session", "this agent does not know that kind of tunnel"));
@@ -114,7 +111,11 @@ struct Ends {
     terminal: Option<OwnedFd>,
 }
 
-fn spawn(mut command: Command, size: Option<v1::WindowSize>) -> io::Result<(Child, Ends)> {
+fn spawn(
+    (mut command, uid): (Command, Option<u32>),
+    size: Option<v1::WindowSize>,
+) -> io::Result<(Child, Ends)> {
+    let hand_over = |ends: &[BorrowedFd<'_>]| uid.map_or(Ok(()), |uid| account::hand_over(ends, uid));
     let ends = if let Some(size) = size {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let master = rustix::pty::openpt(flags)?;
@@ -122,6 +123,7 @@ fn spawn(mut command: Command, size: Option<v1::WindowSize>) -> io::Result<(Chil
         rustix::pty::unlockpt(&master)?;
         let slave = rustix::pty::ioctl_tiocgptpeer(&master, flags)?;
         resize(&master, size);
+        hand_over(&[slave.as_fd()])?;
         rustix::io::ioctl_fionbio(&master, true)?;
         command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
         let input = pipe::Sender::from_owned_fd_unchecked(master.try_clone()?)?;
@@ -130,6 +132,7 @@ fn spawn(mut command: Command, size: Option<v1::WindowSize>) -> io::Result<(Chil
     } else {
         let ((input, stdin), (stdout, output), (stderr, errors)) =
             (pipe::pipe()?, pipe::pipe()?, pipe::pipe()?);
+        hand_over(&[stdin.as_fd(), stdout.as_fd(), stderr.as_fd()])?;
         command
             .stdin(Stdio::from(stdin.into_blocking_fd()?))
             .stdout(stdout.into_blocking_fd()?)
@@ -140,7 +143,7 @@ fn spawn(mut command: Command, size: Option<v1::WindowSize>) -> io::Result<(Chil
 }
 
 async fn run(
-    command: Command,
+    command: (Command, Option<u32>),
     size: Option<v1::WindowSize>,
     writer: &mut Writer,
     reader: FrameReader<RecvStream>,

@@ -79,6 +79,7 @@ impl Place {
             kill_grace: self.kill_grace,
             fence: self.fence,
             lease: self.lease,
+            uid: None,
         }
     }
 

@@ -1,7 +1,10 @@
 //! What the model proxy adds to a request, to a chunk and to a host's memory. One thread plays program and provider.
 
+use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::Instant;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -66,6 +69,18 @@ fn chunks(streams: &[[TcpStream; 2]]) -> f64 {
     samples.p50()
 }
 
+/// What the disk alone takes for the sync that precedes each request.
+fn sync(path: &Path) -> f64 {
+    let (file, mut samples) = (File::create(path).expect("make a file"), Samples::default());
+    file.write_all_at(&[0; 32_768], 0).and_then(|()| file.sync_all()).expect("lay it out");
+    for slot in 0..u64::from(STREAMS) {
+        let began = Instant::now();
+        file.write_all_at(&[1; 512], slot % 64 * 512).and_then(|()| file.sync_data()).expect("write a slot");
+        samples.push(began.elapsed());
+    }
+    samples.p50()
+}
+
 /// Through the proxy, less the same without it.
 #[must_use]
 pub fn overhead() -> Vec<Figure> {
@@ -86,6 +101,12 @@ pub fn overhead() -> Vec<Figure> {
     let rate = f64::from(STREAMS * CHUNKS) / (cpu_time(proxy) - before).as_secs_f64();
     vec![
         Figure::new("proxy_first_byte_added_p50", first - first_direct, "ms", "< 0.5 ms"),
+        Figure::new(
+            "proxy_disk_sync_p50",
+            sync(&farm.path("sync")),
+            "ms",
+            "the least that the disk adds to it",
+        ),
         Figure::new("proxy_chunk_added_p50", chunk - chunk_direct, "ms", "< 0.1 ms"),
         Figure::new("proxy_chunks_per_core", rate, "1/s", "enough for 1,000 streams"),
         Figure::new("proxy_memory_idle", idle / 1024.0, "MiB", "< 20 MiB"),

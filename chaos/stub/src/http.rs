@@ -26,7 +26,8 @@ pub(crate) fn read(stream: &TcpStream) -> io::Result<Request> {
         }
         line(&mut input)?;
     } else if let Some(length) = headers.get("content-length") {
-        input.take(length.parse().map_err(io::Error::other)?).read_to_end(&mut body)?;
+        body.resize(length.parse().map_err(io::Error::other)?, 0);
+        input.read_exact(&mut body)?;
     }
     let body = String::from_utf8_lossy(&body).into_owned();
     Ok(Request { at: SystemTime::now(), path, headers, body, input_tokens: 0, output_tokens: 0 })

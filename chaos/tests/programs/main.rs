@@ -19,6 +19,7 @@ mod first_week;
 mod harness;
 mod history;
 mod idle_hosts;
+mod isolation;
 mod join_login;
 mod kill_tree;
 mod late_address;

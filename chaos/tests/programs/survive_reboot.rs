@@ -296,6 +296,30 @@ fn an_agent_starts_again_beside_live_runners_and_a_reboot_loses_nothing() {
 }
 
 #[test]
+fn with_the_shipped_drop_ins_every_runner_has_its_persons_account() {
+    let Some(mut machine) = Machine::new() else { return };
+    for (kind, text) in [
+        ("service", include_str!("../../../deploy/isolation/service.conf")),
+        ("socket", include_str!("../../../deploy/isolation/socket.conf")),
+    ] {
+        fs::create_dir(machine.path(&format!("units/stratavore-.{kind}.d"))).expect("a directory");
+        machine.unit(&format!("stratavore-.{kind}.d/isolation.conf"), text);
+    }
+    machine.boot();
+    machine.found_cluster("127.0.0.1");
+    machine.cli("launch demo --name first --workspace scratch -- sleep 100000").expect("a launch");
+    let first = machine.runner("first", "it runs", running);
+    assert_eq!(first["isolation"], "user");
+    assert_eq!(machine.ok(&format!("stat -c %U /proc/{}", first["pid"])), "sv-admin");
+    machine.ok("systemctl restart stratavore-agent");
+    let inside = "exec first -- sh -c 'id -un; touch mine; ls /var/lib/stratavore-agent /run/stratavore-agent/ 2>&1 | grep -c denied'";
+    assert_eq!(eventually("an exec", SOON, || machine.cli(inside)), "sv-admin\n2");
+    machine.power_off();
+    machine.boot();
+    machine.runner("first", "its end is told", |runner| runner["reason"] == "host_shutdown");
+}
+
+#[test]
 fn a_node_whose_address_comes_late_serves_when_it_is_there() {
     let Some(mut machine) = Machine::new() else { return };
     let address_comes = format!("ip address add {LATE_ADDRESS}/24 dev lo");

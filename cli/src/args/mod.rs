@@ -1,6 +1,7 @@
 //! Arguments that several commands share. The grammar of each command is in its file in `cmd`.
 
 mod globals;
+pub(crate) mod isolation;
 mod local;
 mod state;
 pub(crate) mod value;

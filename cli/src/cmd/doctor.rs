@@ -153,6 +153,7 @@ async fn cluster(app: &App) -> Vec<Check> {
         checks.push(Check::warn("hosts", "none has joined", "stratavore token create --role host"));
     }
     checks.extend(status.hosts.iter().flat_map(host));
+    checks.extend(isolation(&status.hosts));
     checks
 }
 
@@ -185,8 +186,10 @@ fn host(host: &Host) -> Vec<Check> {
             return vec![Check::fail(name, word, "start its agent: stratavore-agent run --data-dir DIR")];
         }
     }
-    let mut checks =
-        vec![Check::ok(&name, format!("ready, {} of {} slots used", host.slots_used, host.slots))];
+    let mut checks = vec![Check::ok(
+        &name,
+        format!("ready, {} of {} slots used; isolation: {}", host.slots_used, host.slots, offers(host)),
+    )];
     if host.memory_pressure {
         let memory = view::host::memory(host);
         let found = format!("is short of memory ({memory} in all): it takes nothing new, and parks sessions");
@@ -194,6 +197,34 @@ fn host(host: &Host) -> Vec<Check> {
     }
     checks.extend(lacks(host).into_iter().map(|(lack, next)| Check::warn(&name, lack, next)));
     checks
+}
+
+const ONLY_USER: &str = "user, for every runner";
+const ONLY_PROCESS: &str = "process only";
+
+fn offers(host: &Host) -> &'static str {
+    let has = |feature: &str| host.features.iter().any(|f| f == feature);
+    match (has("isolation:user"), has("isolation:always")) {
+        (false, _) => ONLY_PROCESS,
+        (true, false) => "user, or process as root",
+        (true, true) => ONLY_USER,
+    }
+}
+
+/// What the default leaves open, unless no host has it.
+fn isolation(hosts: &[Host]) -> Option<Check> {
+    let offered: Vec<_> = hosts.iter().filter(|host| host.state() == HostState::Ready).map(offers).collect();
+    let next = if offered.contains(&ONLY_PROCESS) {
+        "to keep colleagues apart, install hosts by `make install ISOLATION=user`"
+    } else {
+        "to keep colleagues apart, set agent.isolation to user on the hosts"
+    };
+    let open = "with --isolation process a runner is its agent's user: it can read the files and variables of all runners of its \
+                host, and the keys of the host and of the model proxy";
+    offered
+        .iter()
+        .any(|offer| *offer != ONLY_USER)
+        .then(|| Check { next: Some(next.into()), ..Check::ok("isolation", open) })
 }
 
 /// Features an agent reports, what their absence means, and how to get them.

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::{OK, attach, constraints, dry_run, explain, launch_file, new, outfit, schedules, tuning};
 use crate::app::App;
+use crate::args::isolation::{self, Isolation};
 use crate::args::{Output, value};
 use crate::client;
 use crate::complete;
@@ -82,6 +83,9 @@ pub(crate) struct LaunchArgs {
     pub(crate) memory: Option<u64>,
     #[command(flatten)]
     pub(crate) constraints: constraints::ConstraintArgs,
+    /// `user`: under an account of your own on the host, apart from colleagues. By default what the project requires.
+    #[arg(long, value_enum, ignore_case = true)]
+    pub(crate) isolation: Option<Isolation>,
     /// Pipes instead of a terminal; stdout and stderr stay apart.
     #[arg(long)]
     pub(crate) no_tty: bool,
@@ -238,7 +242,19 @@ pub(crate) async fn send(
     let call = async |channel, request_id| {
         client::runners(channel).launch_runners(LaunchRunnersRequest { request_id, ..request.clone() }).await
     };
-    Box::pin(app.client()?.mutate(doing, id, call)).await.inspect(|answer| tuning::tell(&answer.notes))
+    let answer = Box::pin(app.client()?.mutate(doing, id, call)).await?;
+    tuning::tell(&answer.notes);
+    let is_isolated =
+        |spec: &Option<RunnerSpec>| spec.as_ref().is_some_and(|spec| spec.isolation() == v1::Isolation::User);
+    match answer.runners.iter().find(|runner| is_isolated(&request.spec) && !is_isolated(&runner.spec)) {
+        None => Ok(answer),
+        Some(runner) => Err(Failure::new(
+            crate::errors::Exit::Generic,
+            format!("{} was launched without isolation", runner.name),
+        )
+        .cause("the node is of a release that does not know --isolation")
+        .next(format!("stratavore kill {}, then update the nodes", runner.name))),
+    }
 }
 
 /// Prints what was launched, or attaches to it.
@@ -311,6 +327,7 @@ pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSp
         god: String::new(),
         token_limit: 0,
         file: None,
+        isolation: isolation::number(args.isolation),
         max_runtime_ms: args
             .max_runtime
             .map_or(0, |most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::{OK, new, sure};
 use crate::app::App;
+use crate::args::isolation::{self, Isolation};
 use crate::args::value;
 use crate::client;
 use crate::complete;
@@ -33,7 +34,7 @@ pub(crate) struct ProjectsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum ProjectsCommand {
-    /// Change the directory or the command of later launches, the weight or the time zone.
+    /// Change the directory, the command or the isolation of later launches, the weight or the time zone.
     Set(SetArgs),
     /// Remove a project, with its ended runners and its secrets. Its directory and its history stay.
     Remove {
@@ -61,6 +62,9 @@ struct SetArgs {
     /// Of its budgets and later schedules, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
+    /// `user`: each launch runs under its person's account on the host. `process` leaves that to the launch.
+    #[arg(long, value_enum, ignore_case = true)]
+    isolation: Option<Isolation>,
     /// The adapter, and without COMMAND that agent's program; `command` alone is the host's $SHELL.
     #[arg(long, value_parser = value::agent())]
     agent: Option<Kind>,
@@ -111,6 +115,7 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
         request_id: String::new(),
         weight: args.weight,
         time_zone: args.time_zone.clone(),
+        isolation: isolation::number(args.isolation),
         project: project.into(),
         path: args.path.as_deref().map(|path| new::host_path(Some(path))).transpose()?,
         sets_command: args.agent.is_some() || !args.command.is_empty(),
@@ -123,10 +128,10 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
     if request.path.is_none()
         && request.weight.is_none()
         && request.time_zone.is_none()
-        && !request.sets_command
+        && args.isolation.is_none() && !request.sets_command
     {
         return Err(Failure::usage("nothing is to be changed")
-            .cause("neither --path, --weight, --time-zone, --agent nor a command is given")
+            .cause("neither --path, --weight, --time-zone, --isolation, --agent nor a command is given")
             .next("stratavore projects set --help"));
     }
     let call = async |channel, request_id| {
@@ -136,7 +141,7 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
     view::project::print(
         app.output(),
         answer.project.as_slice(),
-        args.weight.is_some() || args.time_zone.is_some(),
+        args.weight.is_some() || args.time_zone.is_some() || args.isolation.is_some(),
     )?;
     OK
 }

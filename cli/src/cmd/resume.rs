@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::{attach, launch, new, outfit};
 use crate::app::App;
+use crate::args::isolation::{self, Isolation};
 use crate::args::value;
 use crate::complete;
 use crate::errors::{Failure, Result};
@@ -36,6 +37,9 @@ pub(crate) struct GoOnArgs {
     /// Set one more environment variable.
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::env_var)]
     env: Vec<(String, String)>,
+    /// `user`: under an account of your own on the host. By default as before, or what the project requires.
+    #[arg(long, value_enum, ignore_case = true)]
+    isolation: Option<Isolation>,
     /// Do not attach.
     #[arg(short = 'd', long)]
     detach: bool,
@@ -152,6 +156,9 @@ async fn start(app: &App, session: &Session, mut wanted: SessionSpec, how: &GoOn
     // Whoever goes on with it need not be an operator.
     spec.priority = spec.priority.min(0);
     spec.god = launch::god(app)?;
+    if how.isolation.is_some() {
+        spec.isolation = isolation::number(how.isolation);
+    }
     spec.session = Some(wanted);
     let (project, name) = (session.project.clone(), how.name.clone().unwrap_or_default());
     let request = LaunchRunnersRequest { project, name, spec: Some(spec), ..Default::default() };

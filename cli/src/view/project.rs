@@ -6,7 +6,7 @@ use stratavore_proto::v1;
 use super::style::{CARE, PLAIN};
 use super::table::{Cell, Table};
 use super::time;
-use crate::args::Output;
+use crate::args::{Output, isolation};
 use crate::errors::Result;
 
 /// The JSON shape of a project.
@@ -26,6 +26,8 @@ pub(crate) struct ProjectJson {
     description: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     quotas: Vec<serde_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    isolation: Option<&'static str>,
 }
 
 impl From<&v1::Project> for ProjectJson {
@@ -41,6 +43,7 @@ impl From<&v1::Project> for ProjectJson {
             time_zone: project.time_zone.clone(),
             description: project.description.clone(),
             quotas: project.quotas.iter().map(super::quota::quota_json).collect(),
+            isolation: isolation::word(project.isolation()),
         }
     }
 }
@@ -58,7 +61,7 @@ pub(crate) fn print(output: Output, projects: &[v1::Project], verbose: bool) -> 
 fn table(projects: &[v1::Project], verbose: bool) -> Table {
     let mut heads = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
     if verbose {
-        heads.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION"]);
+        heads.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION"]);
     }
     heads.push("COMMAND");
     let mut table = Table::new(&heads).complete(verbose);
@@ -75,6 +78,7 @@ fn table(projects: &[v1::Project], verbose: bool) -> Table {
             row.push(project.weight.max(1).to_string().into());
             let texts = [&project.time_zone, &project.description];
             row.extend(texts.map(|text| if text.is_empty() { "-" } else { text }.into()));
+            row.push(isolation::word(project.isolation()).unwrap_or("process").into());
         }
         row.push(command.into());
         table.row(row);

@@ -51,6 +51,9 @@ pub(crate) struct RunnerJson {
     session: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     activity: Option<String>,
+    /// Left out for `process`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    isolation: Option<&'static str>,
 }
 
 impl From<&v1::Exit> for ExitJson {
@@ -101,6 +104,7 @@ impl From<&v1::Runner> for RunnerJson {
             restart_attempts: runner.restart_attempts,
             restart_limit: (runner.restart_limit != 0).then_some(runner.restart_limit),
             not_before: time::rfc3339(runner.not_before_unix_ms),
+            isolation: crate::args::isolation::word(spec.isolation()),
             command: spec.command,
             session: spec.session.map(|session| session.id),
             activity: known(&runner.activity),

@@ -80,6 +80,7 @@ impl Body for CreateProject {
             created_at,
             names_given: 0,
             weight: 0,
+            isolation: crate::Isolation::Process,
             served_at: crate::Millis(0),
             max_cpu_milli: 0,
             max_memory_bytes: self.max_memory_bytes,

@@ -332,6 +332,7 @@ fn quarantine(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool 
             max_memory_bytes: 0,
             time_zone: String::new(),
             file: None,
+            isolation: crate::Isolation::Process,
         }));
     }
     let runner = RunnerRecord {

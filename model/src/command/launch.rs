@@ -144,9 +144,11 @@ impl Launch {
             spec.workdir.clone_from(&project.path);
         }
         spec.slots = spec.slots.max(1);
+        spec.isolation = spec.isolation.max(project.isolation);
         // P22: nodes of the first release would not keep it.
         if !tx.state().is_at(REVISED_SINCE) {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
+            spec.isolation = crate::Isolation::Process;
         }
         check_spec(tx.state(), &spec)?;
         if let Some(constraints) = &mut spec.constraints {

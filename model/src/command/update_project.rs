@@ -26,6 +26,7 @@ pub struct UpdateProject {
     /// Empty: it has none any more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
+    pub isolation: Option<crate::Isolation>,
 }
 
 impl Body for UpdateProject {
@@ -47,6 +48,7 @@ impl Body for UpdateProject {
         audit.words("path", &self.path);
         self.weight.iter().for_each(|weight| audit.add("weight", weight));
         audit.words("time_zone", &self.time_zone);
+        audit.words("isolation", self.isolation.map(crate::Isolation::as_str));
         audit.words("command", &self.command);
     }
 
@@ -64,6 +66,7 @@ impl Body for UpdateProject {
             ));
         }
         project.weight = self.weight.unwrap_or(project.weight);
+        project.isolation = self.isolation.unwrap_or(project.isolation);
         if self.sets_command {
             check_command(tx.state(), "command", &self.command)?;
             (project.command, project.agent) = (self.command.clone(), bounded(&self.agent));

@@ -77,6 +77,7 @@ fn projects(lab: &mut Lab) {
         agent: "acp".into(),
         weight: Some(3),
         time_zone: None,
+        isolation: None,
     }))
     .unwrap();
     people(lab);

@@ -73,7 +73,7 @@ impl Api {
             command,
             agent,
             weight,
-            time_zone,
+            time_zone, isolation,
         } = request;
         let update = UpdateProject {
             project: id::parse("project", &project)?,
@@ -83,6 +83,7 @@ impl Api {
             agent,
             weight,
             time_zone: time_zone.as_deref().map(time_zone::spelled).transpose()?,
+            isolation: crate::convert::isolation::of("isolation", isolation)?,
         };
         let show =
             |state: &State, reply: &Reply| Some(UpdateProjectResponse { project: shown(state, reply) });

@@ -2,7 +2,7 @@
 
 use stratavore_model::command::DeclareRunnerDead;
 use stratavore_model::query::RunnerFilter;
-use stratavore_model::{Command, Rejected, Reply, RunnerId, State};
+use stratavore_model::{Command, Isolation, Rejected, Reply, RunnerId, State};
 use stratavore_proto::v1::{
     AdoptRunnerRequest, AdoptRunnerResponse, DeclareRunnerDeadRequest, DeclareRunnerDeadResponse,
     ExplainRunnerRequest, ExplainRunnerResponse, GetRunnerRequest, GetRunnerResponse, KillRunnersRequest,
@@ -99,7 +99,25 @@ impl Api {
         }) {
             self.check_finalized("each of --stdin, --priority, --together, --max-runtime and --god").await?;
         }
+        self.check_isolation(request).await?;
         Box::pin(self.read_project_file(who, request)).await
+    }
+
+    /// Apply raises a launch to what its project requires. Whoever has asked for less by name is told so instead.
+    async fn check_isolation(&self, request: &LaunchRunnersRequest) -> Result<(), ApiError> {
+        let asked = request.spec.as_ref().map_or(0, |spec| spec.isolation);
+        let required = || {
+            let name = request.project.parse().ok()?;
+            self.raft.read(|state| state.project(&name).map(|project| project.isolation))
+        };
+        match crate::convert::isolation::of("spec.isolation", asked)? {
+            Some(Isolation::User) => self.check_finalized("--isolation user").await,
+            Some(asked) if required() > Some(asked) => {
+                let message = format!("project {} requires --isolation user", request.project);
+                Err(Rejected::bad_argument("spec.isolation", message, "leave out --isolation").into())
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) async fn list_runners(

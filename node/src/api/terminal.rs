@@ -87,13 +87,16 @@ impl Api {
         let found = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
             let env = runs.then(|| runner::environment(state, who.actor(), &row.project, &row.spec));
-            Some((row.joint?.host, row.runner, env.unwrap_or_default()))
+            let secrets = stratavore_model::secret::variables(state, who.actor(), &row.project).into_keys();
+            Some((row.joint?.host, row.runner, env.unwrap_or_default(), secrets.collect()))
         });
-        let (host, runner, env) = found.ok_or_else(|| {
+        let (host, runner, env, secrets) = found.ok_or_else(|| {
             Rejected::new(Code::RunnerEnded, "the session is on no host", format!("stratavore resume {id}"))
         })?;
         let (way, connection) = self.way_to(host).ok_or_else(|| self.disconnected(host))?;
-        let header = stream_header::Request::Tunnel(v1::TunnelStream { open: Some(open), env });
+        let person = who.actor().to_string();
+        let header =
+            stream_header::Request::Tunnel(v1::TunnelStream { open: Some(open), env, secrets, person });
         let opened = way.open(host, who.actor(), header).await?;
         if runs {
             TerminalAudit::new(self, who.actor(), runner).record("exec");

@@ -25,6 +25,7 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         agent: record.agent.clone(),
         max_runners: record.max_runners,
         weight: record.weight.max(1),
+        isolation: super::isolation::to_proto(record.isolation),
         runners: u32::try_from(state.live(&record.name)).unwrap_or(u32::MAX),
         created_at_unix_ms: id::millis(record.created_at),
         time_zone: record.time_zone.clone(),

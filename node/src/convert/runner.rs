@@ -8,7 +8,7 @@ use stratavore_model::runner::{
 use stratavore_model::{Actor, Epoch, LastStart, ProjectName, Rejected, RunnerId, State, secret};
 use stratavore_proto::v1;
 
-use crate::convert::{constraints, id, project, session};
+use crate::convert::{constraints, id, isolation, project, session};
 
 /// A runner as the API shows it.
 pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
@@ -27,7 +27,10 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
         epoch: record.epoch.map(id::epoch),
         host: host.map(|host| host.name.to_string()).unwrap_or_default(),
         pid: record.pid,
-        spec: Some(spec_to_proto(&record.spec)),
+        spec: Some(v1::RunnerSpec {
+            isolation: isolation::in_effect(&record.spec, host),
+            ..spec_to_proto(&record.spec)
+        }),
         created_at_unix_ms: id::millis(record.created_at),
         started_at_unix_ms: id::millis_or_zero(record.started_at),
         ended_at_unix_ms: id::millis_or_zero(record.ended_at),
@@ -188,6 +191,7 @@ pub(crate) fn spec_to_proto(spec: &RunnerSpec) -> v1::RunnerSpec {
         constraints: spec.constraints.as_deref().map(constraints::to_proto),
         token_limit: spec.token_limit,
         file: spec.file.as_deref().map(project::file_to_proto),
+        isolation: isolation::to_proto(spec.isolation),
         max_runtime_ms: spec.max_runtime_ms,
         session: spec.session.as_deref().map(session::spec_to_proto),
         slots: spec.slots,
@@ -245,6 +249,7 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
             .filter(|file| *file != v1::ProjectFile::default())
             .map(project::file_of)
             .map(Box::new),
+        isolation: isolation::of("spec.isolation", message.isolation)?.unwrap_or_default(),
         max_runtime_ms: message.max_runtime_ms,
         session: message.session.map(session::spec_of).transpose()?,
         slots: message.slots,
@@ -275,7 +280,7 @@ fn restart_of(number: i32) -> Result<RestartPolicy, Rejected> {
     }
 }
 
-fn unknown_choice(field: &str, number: i32) -> Rejected {
+pub(super) fn unknown_choice(field: &str, number: i32) -> Rejected {
     Rejected::bad_argument(
         field,
         format!("this node does not know the choice {number} for {field}"),
@@ -300,6 +305,8 @@ pub(crate) fn start(
         rows: record.spec.rows,
         cols: record.spec.cols,
         no_stdin: record.spec.no_stdin,
+        person: record.created_by.to_string(),
+        isolated: record.spec.isolation == stratavore_model::Isolation::User,
         cpu_milli: record.spec.cpu_milli.max(record.marks.share.cpu_milli),
         memory_bytes: record.spec.memory_bytes.max(record.marks.share.memory_bytes),
         project: record.project.to_string(),
@@ -394,6 +401,7 @@ mod tests {
             priority: 0,
             together: false,
             god: "why".into(),
+            isolation: v1::Isolation::User as i32,
             max_runtime_ms: 0,
         };
         assert_eq!(spec_to_proto(&spec_of(message.clone()).unwrap()), message);

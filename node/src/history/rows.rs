@@ -186,6 +186,7 @@ mod tests {
             names_given: 0,
             agent: String::new(),
             weight: 0,
+            isolation: stratavore_model::Isolation::Process,
             served_at: Millis(0),
             max_cpu_milli: 0,
             max_memory_bytes: 0,

@@ -131,6 +131,8 @@ impl Sessions {
             epoch: Some(id::epoch(stay.epoch)),
             project: session.project.to_string(),
             directory: session.spec.workdir.clone(),
+            person: person.to_string(),
+            isolated: session.spec.isolation == stratavore_model::Isolation::User,
         };
         let (_up, mut down) = way.open(host, person, stream_header::Request::Lend(lend)).await.ok()?;
         let host_stream_reply::Reply::Attach(reply) = down.next().await.ok()?? else { return None };
@@ -156,6 +158,8 @@ fn sources(state: &State, session: &SessionRecord, asker: HostId) -> (Vec<HostId
         .hosts()
         .filter(|host| host.id != asker && host.state == HostState::Ready)
         .filter(|host| host.features.iter().any(|feature| feature == session::FEATURE))
+        // Any other would read the directory with its agent's rights.
+        .filter(|host| session.spec.isolation.is_offered_by(host))
         .map(|host| host.id)
         .collect();
     hosts.sort_by_key(|host| !likely.contains(host));

@@ -70,7 +70,7 @@ fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Opti
         cache_tokens,
         files_changed,
     } = totals;
-    let Begin { agent, needs, chat, command, env, workdir, tty, .. } = begin;
+    let Begin { agent, needs, chat, command, env, workdir, tty, isolated, .. } = begin;
     let on_disconnect = if agent == "command" { OnDisconnect::Keep } else { OnDisconnect::Stop };
     let session =
         SessionSpec { id, agent, needs, chat, workspace: Workspace::Worktree, ..SessionSpec::default() };
@@ -88,6 +88,7 @@ fn row(id: Uuid, epoch: u64, begin: Begin, totals: Totals, closed: bool) -> Opti
             tty,
             on_disconnect,
             session,
+            isolation: isolated.into(),
             ..RunnerSpec::default()
         }),
         created_by: begin.person.parse().unwrap_or(Actor::System),

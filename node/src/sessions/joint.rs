@@ -113,5 +113,6 @@ fn begin(session: &SessionRecord, joint: Joint, person: &Actor) -> Begin {
         workdir: spec.workdir.clone(),
         tty: spec.tty,
         chat: wanted.chat,
+        isolated: spec.isolation == stratavore_model::Isolation::User,
     }
 }

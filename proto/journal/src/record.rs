@@ -57,6 +57,8 @@ pub struct Begin {
     pub workdir: String,
     pub tty: bool,
     pub chat: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
 }
 
 /// S6: a checkpoint whose packs are stored.

@@ -28,6 +28,7 @@ numbered!(
     [HostUnreachable, NotListed, HostRebooted, HostRemoved]
 );
 numbered!(model::LeaseBound as LeaseBound, "bound of a lease", [Unbounded, Bounding, Bounded]);
+scalar!(model::Isolation as bool: |it: &Self| *it == Self::User, |isolated: bool| Ok(isolated.into()));
 
 message!(model::role::Roles as Roles { global, projects });
 message!(model::Epoch as Epoch { incarnation, index });
@@ -36,7 +37,8 @@ message!(model::NodeAddresses as NodeAddresses { grpc, quic, raft, join });
 message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, hold_ms, hold_max_ms });
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
-    rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints
+    rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
+    isolation: isolated
 });
 message!(model::ProjectFile as ProjectFile {
     quotas: Quotas { runners: max_runners, cpu_milli: max_cpu_milli, memory_bytes: max_memory_bytes },

@@ -68,6 +68,7 @@ fn spec() -> model::RunnerSpec {
         priority: -3,
         together: true,
         god: "why".into(),
+        isolation: model::Isolation::User,
         max_runtime_ms: 4,
         token_limit: 5,
         file: Some(quotas::file()),

@@ -45,7 +45,7 @@ message!(model::schedule::ScheduleRecord as ScheduleRow {
 });
 message!(model::ProjectRecord as ProjectRow {
     name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms,
-    max_cpu_milli, max_memory_bytes, time_zone, file
+    max_cpu_milli, max_memory_bytes, time_zone, file, isolation: isolated
 });
 
 message!(model::HostRecord as HostRow {

@@ -177,9 +177,9 @@ pub(super) fn has_own_route(start: &Start, host: &Host, has_url: bool) -> bool {
     ];
     let managed = object(host, Path::new("/etc/claude-code/managed-settings.json"));
     let all = files.iter().map(|path| object(host, path)).chain(json::parse(own.as_bytes())).chain(borrowed);
+    // What the environment has too, the proxy knows and honours.
+    let leads_past = |it: &Value| network.iter().any(|name| sets(it, name) && (host.env)(name).is_none());
     (host.env)(CERTIFICATE).is_some()
         || sets(&managed, URL)
-        || all
-            .chain([managed])
-            .any(|it| (!has_url && sets(&it, URL)) || network.iter().any(|name| sets(&it, name)))
+        || all.chain([managed]).any(|it| (!has_url && sets(&it, URL)) || leads_past(&it))
 }

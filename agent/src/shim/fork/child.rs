@@ -51,6 +51,8 @@ pub(crate) struct Child<'a> {
     pub(crate) oom_score_adj: Option<Vec<u8>>,
     /// `uid_map` and `gid_map` lines of a user namespace.
     pub(crate) maps: (Vec<u8>, Vec<u8>),
+    /// The account to run under.
+    pub(crate) uid: Option<u32>,
 }
 
 impl Child<'_> {
@@ -134,6 +136,12 @@ impl Child<'_> {
                 exit_now(127);
             }
             libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC);
+            if let Some(uid) = self.uid
+                && let Err(errno) =
+                    crate::account::hand_over(&self.stdio, uid).and_then(|()| crate::account::enter(uid))
+            {
+                return (Step::Account, errno.raw_os_error());
+            }
             if libc::chdir(self.workdir.as_ptr()) < 0 {
                 return (Step::Workdir, errno());
             }

@@ -133,10 +133,13 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn
     farm.environment.pop();
     run(&farm, "secrets remove ANTHROPIC_BASE_URL").ok();
     let settings = serde_json::json!({"env": {"ANTHROPIC_BASE_URL": farm.stub.url()}});
+    farm.laptop(r#"mkdir .claude; echo '{"apiKeyHelper": "echo its-own"}' >.claude/settings.json"#);
     farm.laptop(&format!("mkdir ~/.claude; echo '{settings}' >~/.claude/settings.json"));
     let name = farm.chat(&["--host", "host-0"]);
     farm.turn(&name, "by its own settings");
-    assert!(farm.cli(&["logs", &name]).stdout.contains("usage is estimated"));
+    assert!(farm.cli(&["logs", &name]).stdout.contains("gets no API key and its usage is estimated"));
+    assert_eq!(farm.stub.requests()[0].headers["x-api-key"], "its-own");
+    farm.beside(&name, "rm -r .claude");
     farm.rest(&name);
 
     farm.secret("ANTHROPIC_BASE_URL", &farm.stub.url());
@@ -148,7 +151,40 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn
         (bill.len(), sum(&bill, "estimated_tokens"), events(&farm, "budget.enforced")),
         (2, farm.served(), 1)
     );
-    assert!(farm.stub.requests().iter().all(|request| request.headers["x-api-key"] == KEY));
+    assert_eq!(farm.stub.requests().pop().unwrap().headers["x-api-key"], KEY);
+}
+
+#[test]
+fn plain_commands_exec_and_acp_agents_use_a_secret_key_without_having_it() {
+    let farm = farm(Plan::default(), 1);
+    let ask = r#"env; curl -sS $ANTHROPIC_BASE_URL/v1/messages -H "x-api-key: $ANTHROPIC_API_KEY" -d '{"messages": []}'"#;
+    let plain = |flags: &[&str]| {
+        let id = text(&farm.launch("web", &[&["--workdir", "/"], flags].concat(), &["sh", "-c", ask]), "id");
+        farm.await_runner(&id, "terminated");
+        farm.cli(&["logs", &id]).ok().stdout
+    };
+    let last_key = || farm.stub.requests().pop().unwrap().headers["x-api-key"].clone();
+    farm.secret("ANTHROPIC_API_KEY__POOL", KEY);
+    assert!(!plain(&[]).contains(KEY) && last_key() == KEY);
+    let typed = plain(&["-e", "ANTHROPIC_API_KEY=typed"]);
+    assert!(typed.contains("ANTHROPIC_API_KEY=typed") && !typed.contains(KEY) && last_key() == "typed");
+
+    let config =
+        farm.stub.environment().into_iter().find(|(name, _)| name == "OPENCODE_CONFIG_CONTENT").unwrap();
+    farm.secret(&config.0, &config.1.replace(&format!("{}/v1", farm.stub.url()), "{env:OPENAI_BASE_URL}"));
+    farm.running("web", &["--workspace", "scratch", "--name", "acp"], &["opencode", "acp"]);
+    farm.await_session("acp", "idle", |session| session["state"] == "idle");
+    farm.turn("acp", "hello");
+    assert_eq!(farm.stub.requests().pop().unwrap().headers["authorization"], format!("Bearer {KEY}"));
+    let all = farm.beside("acp", &format!("cat /proc/[0-9]*/environ || true; {ask}"));
+    assert!(all.contains("OPENCODE_DB=") && !all.contains(KEY) && last_key() == KEY);
+    farm.rest("acp");
+    let bill = run(&farm, "tokens -o json").items("UsageList");
+    assert_eq!((sum(&bill, "requests"), sum(&bill, "estimated_tokens")), (1, 0));
+    let routes = farm.agents[0].data.join("proxy/routes");
+    eventually_true("nothing to be left", PATIENCE, || {
+        farm.proxies(false).is_empty() && routes.read_dir().unwrap().count() == 0
+    });
     assert!(run(&farm, "explain web-1").ok().stdout.contains("parked: budget"));
     run(&farm, "budget remove --scope session:web-1").ok();
     farm.await_session(&name, "back", |it| it["state"] == "idle");

@@ -10,7 +10,7 @@ use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::{Ran, run};
 
 /// Logs somebody in with a token of these options; their context file.
-fn person(farm: &LocalFarm, name: &str, options: &str) -> PathBuf {
+pub(super) fn person(farm: &LocalFarm, name: &str, options: &str) -> PathBuf {
     let (token, file) = (farm.token("user", &words(options)), farm.path(&format!("{name}.yaml")));
     let line = format!(
         "login --user {name} --server {} --token-file {} --config {}",
@@ -27,7 +27,7 @@ fn by(farm: &LocalFarm, name: &str, line: &str) -> Ran {
     run(&mut farm.cli_command_as(&farm.path(&format!("{name}.yaml")), &words(line)))
 }
 
-fn words(line: &str) -> Vec<&str> {
+pub(super) fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 

@@ -78,6 +78,7 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("on disconnect", on_disconnect.into()),
         ("restart", restart_text(runner, json.restart).into()),
         ("last start", last_start_text(runner).into()),
+        ("isolation", json.isolation.unwrap_or("process").into()),
         ("fence", runner.fence.as_str().into()),
         ("created", format!("{} by {}", at(runner.created_at_unix_ms), runner.created_by).into()),
         ("started", at(runner.started_at_unix_ms).into()),

@@ -1,0 +1,294 @@
+//! An account on this host for each person, for `--isolation user`.
+//!
+//! ```text
+//! ACCOUNTS/uids/UID                  a link that names cluster and person: all agents of a machine share the numbers
+//!          HOST/PERSON/              root's, and open to that person's group only
+//!                      home/         the account's own, like the next
+//!                      sessions/ID/  see `sessions::place`
+//!                      stays/ID/     root's: what the agent tells a runner that waits for its files
+//! ```
+//!
+//! The agent never opens a path below what an account owns: `sessions::worker` does that under the account.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::Mode;
+use rustix::process::{Gid, Uid};
+use rustix::thread::{self, CapabilitySet};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use stratavore_proto::v1;
+
+use crate::config::{AgentSection, Isolation};
+use crate::failure::{Code, Failure};
+use crate::membership::Membership;
+use crate::sessions::inside::OWN_PROGRAM;
+
+/// Below it are the system's own users.
+const UID_MIN: u32 = 1000;
+/// Where systemd's name service looks for users that `/etc/passwd` lacks. ssh, for one, does not run without a name.
+const USER_RECORDS: &str = "/run/userdb";
+
+/// Where the accounts of one host come from.
+#[derive(Debug, Clone)]
+pub(crate) struct Accounts {
+    config: AgentSection,
+    cluster: String,
+    host: String,
+    data: PathBuf,
+    /// Why there are none.
+    lack: Option<String>,
+}
+
+/// One person's. Its group has the same number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Account {
+    /// As the cluster names them.
+    pub(crate) person: String,
+    pub(crate) uid: u32,
+    dir: PathBuf,
+}
+
+impl Accounts {
+    /// Touches nothing. Fails if the configuration asks for what cannot be.
+    pub(crate) fn new(config: &AgentSection, membership: &Membership, data: &Path) -> Result<Self, Failure> {
+        let wrong = |cause: String, next: &str| {
+            Failure::new(Code::Usage, "runners cannot get accounts of their own", cause, next)
+        };
+        let AgentSection { uid_min, uid_max, .. } = *config;
+        if uid_min < UID_MIN || uid_max < uid_min || uid_max == u32::MAX {
+            let next = format!("set agent.uid_min and agent.uid_max to unused ids from {UID_MIN} on");
+            return Err(wrong(format!("{uid_min} to {uid_max} is no range for them"), &next));
+        }
+        if !config.accounts_dir.is_absolute() || config.accounts_dir.starts_with(data) {
+            let cause = format!("they could not reach {}", config.accounts_dir.display());
+            return Err(wrong(
+                cause,
+                "set agent.accounts_dir to an absolute path outside of the data directory",
+            ));
+        }
+        match lack(uid_min, uid_max) {
+            Some(lack) if config.isolation == Isolation::User => {
+                Err(wrong(lack, "change that, or set agent.isolation to process"))
+            }
+            lack => Ok(Self {
+                config: config.clone(),
+                cluster: membership.cluster_id.clone(),
+                host: membership.host_id.clone(),
+                data: data.into(),
+                lack,
+            }),
+        }
+    }
+
+    /// What placement and `doctor` need to know.
+    pub(crate) fn features(&self) -> Vec<String> {
+        let all = [("isolation:user", self.lack.is_none()), ("isolation:always", self.isolates(false))];
+        all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.into()).collect()
+    }
+
+    /// Whether a runner that has asked for it, or has not, gets an account here.
+    pub(crate) fn isolates(&self, asked: bool) -> bool {
+        asked || self.config.isolation == Isolation::User
+    }
+
+    /// Makes what is missing of a person's account. Blocks.
+    pub(crate) fn of(&self, person: &str) -> io::Result<Account> {
+        if let Some(lack) = &self.lack {
+            return Err(io::Error::other(lack.clone()));
+        }
+        let name = short_name(person)
+            .ok_or_else(|| io::Error::other("the nodes do not say whose runner it is; update them"))?;
+        // It may have been there before the join, open to all.
+        fs::set_permissions(&self.data, Permissions::from_mode(0o700))?;
+        let root = &self.config.accounts_dir;
+        let (uids, host) = (root.join("uids"), root.join(&self.host));
+        if !root.exists() {
+            fs::create_dir_all(root)?;
+            make(root, (0, 0), 0o755)?;
+        }
+        check_reachable(&root.canonicalize()?)?;
+        [&uids, &host].into_iter().try_for_each(|dir| make(dir, (0, 0), 0o755))?;
+        let dir = host.join(name);
+        // Its files keep their owner when the range is changed.
+        let uid = match dir.metadata().map(|found| found.gid()) {
+            Ok(uid @ UID_MIN..) => uid,
+            _ => claim(&uids, &format!("{}/{name}", self.cluster), self.config.uid_min, self.config.uid_max)?,
+        };
+        let account = Account { person: person.into(), uid, dir };
+        make(&account.dir, (0, uid), 0o750)?;
+        make(&account.dir.join("stays"), (0, uid), 0o750)?;
+        make(&account.dir.join("sessions"), (uid, uid), 0o700)?;
+        make(&account.home(), (uid, uid), 0o700)?;
+        // Most programs do without.
+        account.register().ok();
+        Ok(account)
+    }
+}
+
+impl Account {
+    pub(crate) fn name(&self) -> String {
+        format!("sv-{}", short_name(&self.person).unwrap_or_default())
+    }
+
+    pub(crate) fn home(&self) -> PathBuf {
+        self.dir.join("home")
+    }
+
+    /// The account's own directory for a session.
+    pub(crate) fn session(&self, session: &str) -> PathBuf {
+        self.dir.join("sessions").join(session)
+    }
+
+    /// The agent's directory for what the runners of a session read.
+    pub(crate) fn stays(&self, session: &str) -> PathBuf {
+        self.dir.join("stays").join(session)
+    }
+
+    /// What takes the place of the agent's own in an environment.
+    pub(crate) fn variables(&self) -> [v1::EnvVar; 3] {
+        [("HOME", self.home().to_string_lossy().into()), ("USER", self.name()), ("LOGNAME", self.name())]
+            .map(|(name, value)| v1::EnvVar { name: name.into(), value })
+    }
+
+    /// Gives its number a name until the next boot. It has no password, so nobody logs in to it.
+    fn register(&self) -> io::Result<()> {
+        let (dir, name, uid) = (Path::new(USER_RECORDS), self.name(), self.uid);
+        if !dir.exists() {
+            make(dir, (0, 0), 0o755)?;
+        }
+        let user = json!({"userName": name, "uid": uid, "gid": uid, "homeDirectory": self.home(), "shell": "/bin/sh"});
+        for (kind, record) in [("user", user), ("group", json!({"groupName": name, "gid": uid}))] {
+            let record = record.to_string();
+            for path in [&name, &uid.to_string()].map(|key| dir.join(format!("{key}.{kind}"))) {
+                if !fs::read(&path).is_ok_and(|there| there == record.as_bytes()) {
+                    fs::write(&path, &record)?;
+                    fs::set_permissions(path, Permissions::from_mode(0o644))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Of `user/NAME`, if it is harmless in a path.
+fn short_name(person: &str) -> Option<&str> {
+    let is_plain = |name: &&str| {
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    person.strip_prefix("user/").filter(is_plain)
+}
+
+/// Why this agent cannot run anything under another user.
+fn lack(uid_min: u32, uid_max: u32) -> Option<String> {
+    let needed = CapabilitySet::SETUID
+        | CapabilitySet::SETGID
+        | CapabilitySet::CHOWN
+        | CapabilitySet::FOWNER
+        | CapabilitySet::KILL
+        | CapabilitySet::DAC_OVERRIDE;
+    let is_mapped = |map: &str| {
+        // A kernel without user namespaces has no such file.
+        let Ok(text) = fs::read_to_string(map) else { return true };
+        text.lines().any(|line| {
+            let numbers: Vec<u64> = line.split_whitespace().filter_map(|number| number.parse().ok()).collect();
+            matches!(numbers[..], [first, _, count] if first <= uid_min.into() && u64::from(uid_max) < first + count)
+        })
+    };
+    if !rustix::process::geteuid().is_root()
+        || !thread::capabilities(None).is_ok_and(|has| has.effective.contains(needed))
+    {
+        Some("the agent does not have root's rights".into())
+    } else if !["/proc/self/uid_map", "/proc/self/gid_map"].into_iter().all(is_mapped) {
+        Some(format!(
+            "the agent's user namespace lacks agent.uid_min to agent.uid_max ({uid_min} to {uid_max})"
+        ))
+    } else if fs::metadata(OWN_PROGRAM).is_ok_and(|program| program.mode() & 0o001 == 0) {
+        Some("other users may not execute stratavore-agent".into())
+    } else {
+        None
+    }
+}
+
+/// Whoever may change a directory above the accounts could lead the agent anywhere.
+fn check_reachable(root: &Path) -> io::Result<()> {
+    for dir in root.ancestors() {
+        let found = dir.metadata()?;
+        let is_shared = found.mode() & 0o022 != 0 && (dir == root || found.mode() & 0o1000 == 0);
+        if found.uid() != 0 || is_shared || found.mode() & 0o001 == 0 {
+            let dir = dir.display();
+            return Err(io::Error::other(format!(
+                "{dir} must be open to every user and writable by root only; or choose another agent.accounts_dir"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The search begins where the name says, so that a person has the same number on all hosts unless two of them meet.
+fn claim(uids: &Path, who: &str, min: u32, max: u32) -> io::Result<u32> {
+    let fnv =
+        who.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let first = min + fnv % (max - min + 1);
+    for uid in (first..=max).chain(min..first) {
+        let link = uids.join(uid.to_string());
+        match symlink(who, &link) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ if fs::read_link(link)? == Path::new(who) => {
+                return fs::File::open(uids)?.sync_all().map(|()| uid);
+            }
+            _ => {}
+        }
+    }
+    Err(io::Error::other(format!("all ids from {min} to {max} are taken; raise agent.uid_max")))
+}
+
+/// A directory in one that only root can change.
+pub(crate) fn make(dir: &Path, (user, group): (u32, u32), mode: u32) -> io::Result<()> {
+    match fs::create_dir(dir) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => lchown(dir, Some(user), Some(group))?,
+    }
+    fs::set_permissions(dir, Permissions::from_mode(mode))
+}
+
+/// A terminal or pipes become the account's, so that its programs can open `/dev/stdout` and the like.
+pub(crate) fn hand_over(ends: &[BorrowedFd<'_>], uid: u32) -> rustix::io::Result<()> {
+    ends.iter().try_for_each(|end| rustix::fs::fchown(end, Some(Uid::from_raw(uid)), None))
+}
+
+/// For good. Only in a process with one thread; allocates nothing.
+pub(crate) fn enter(uid: u32) -> rustix::io::Result<()> {
+    let (user, group) = (Uid::from_raw(uid), Gid::from_raw(uid));
+    thread::set_thread_groups(&[])?;
+    thread::set_thread_res_gid(group, group, group)?;
+    thread::set_thread_res_uid(user, user, user)?;
+    keep_files_private();
+    Ok(())
+}
+
+/// Also what it leaves in `/tmp`.
+pub(crate) fn keep_files_private() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_person_keeps_a_number_of_their_own_until_none_is_left() {
+        let uids = tempfile::tempdir().unwrap();
+        let claim = |who| claim(uids.path(), who, 5000, 5002);
+        let mut numbers = ["c/ann", "c/bob", "d/ann"].map(|who| claim(who).unwrap());
+        assert_eq!(claim("c/bob").unwrap(), numbers[1]);
+        numbers.sort_unstable();
+        assert_eq!(numbers, [5000, 5001, 5002]);
+        assert!(claim("c/cat").unwrap_err().to_string().contains("uid_max"));
+        assert_eq!(["user/ann", "user/../x", "system", ""].map(short_name), [Some("ann"), None, None, None]);
+    }
+}

@@ -1,0 +1,232 @@
+//! All that the agent does to files which a runner can change. For an isolated runner a [`worker`](super::worker) does it
+//! under the runner's account, else this process itself. Everything here blocks.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, from_value, to_value};
+use stratavore_adapter::{Home, Kind, Status};
+use stratavore_checkpoint::{Checkpoint, History, Pack, Settings, Take, Taken, Vault};
+
+use super::inside::Voice;
+use super::memory::{Change, Known, changed_memory, install_memory};
+use super::worker::{Outcome, Workers};
+use super::{Error, place};
+use crate::account::Account;
+
+/// For a job on a few files, and for one on a whole tree, of which git may take two hours.
+const BRIEF: Duration = Duration::from_mins(1);
+const LONG: Duration = Duration::from_hours(3);
+const OPEN: &str = "open";
+
+/// Whose the files are: an account's, or by default the agent's.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Owner(Option<Arc<Workers>>);
+
+/// Makes a method of [`Owner`] of each function, and [`perform`] for the worker.
+macro_rules! jobs {
+    ($($limit:ident $name:ident($($argument:ident: $type:ty),+) -> $outcome:ty;)*) => {
+        impl Owner {
+            $(pub(super) fn $name(&self, $($argument: $type),+) -> Result<$outcome, Error> {
+                let Some(workers) = &self.0 else { return $name($($argument),+) };
+                Ok(from_value(workers.call(stringify!($name), to_value(($($argument,)+))?, $limit)?.0)?)
+            })*
+        }
+
+        pub(super) fn perform(job: &str, arguments: Value) -> Result<Outcome, Error> {
+            match job {
+                $(stringify!($name) => {
+                    let ($($argument,)+) = from_value(arguments)?;
+                    Ok((to_value($name($($argument),+)?)?, None))
+                })*
+                OPEN => {
+                    let (path, access): (PathBuf, _) = from_value(arguments)?;
+                    Ok((Value::Null, Some(open(&path, access)?)))
+                }
+                _ => Err(Error::Failed(format!("there is no job {job}"))),
+            }
+        }
+    };
+}
+
+jobs! {
+    BRIEF status(kind: Kind, dir: PathBuf) -> Status;
+    BRIEF transcripts(kind: Kind, dir: PathBuf) -> Vec<(String, u64)>;
+    BRIEF clear_conversation(kind: Kind, dir: PathBuf) -> ();
+    BRIEF install_home(content: Vec<u8>, dir: PathBuf) -> ();
+    BRIEF install_memory(changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> ();
+    BRIEF changed_memory(dir: PathBuf, record: PathBuf, secrets: Vec<String>) -> (Change, Known);
+    BRIEF settings(tree: PathBuf) -> Settings;
+    BRIEF create_dir(dir: PathBuf) -> ();
+    BRIEF rename(from: PathBuf, to: PathBuf) -> ();
+    BRIEF pack_path(vault: PathBuf, pack: Pack) -> PathBuf;
+    BRIEF remove_packs(vault: PathBuf, packs: Vec<Pack>) -> ();
+    LONG remove(dir: PathBuf) -> ();
+    LONG remove_tree(tree: PathBuf) -> ();
+    LONG worktree(source: PathBuf, tree: PathBuf, branch: String) -> ();
+    LONG take(subject: Subject, histories: Vec<History>, voice: Voice) -> Option<Taken>;
+    LONG missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
+    LONG restore(target: Target, checkpoint: Checkpoint, voice: Voice) -> ();
+    LONG rewind(vault: PathBuf, to: Checkpoint, present: Checkpoint, tree: PathBuf) -> ();
+    LONG prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
+}
+
+impl Owner {
+    pub(super) fn of(account: Option<&Account>) -> Self {
+        Self(account.map(|account| Arc::new(Workers::new(account.clone()))))
+    }
+
+    pub(super) fn account(&self) -> Option<&Account> {
+        self.0.as_ref().map(|workers| &workers.account)
+    }
+
+    /// A regular file.
+    pub(super) fn open(&self, path: &Path, access: Access) -> io::Result<File> {
+        let Some(workers) = &self.0 else { return open(path, access) };
+        let (_, file) = workers.call(OPEN, to_value((path, access))?, BRIEF)?;
+        file.ok_or_else(|| io::Error::other("the agent has too many open files"))
+    }
+}
+
+/// To write, the file and its directory are made if they are missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Access {
+    Read,
+    Append,
+    Replace,
+}
+
+/// What a checkpoint is taken of.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Subject {
+    pub(super) vault: PathBuf,
+    pub(super) tree: PathBuf,
+    /// The program and its private home.
+    pub(super) agent: Option<(Kind, PathBuf)>,
+    pub(super) base: Option<Checkpoint>,
+    pub(super) last: Option<Checkpoint>,
+    pub(super) secrets: Vec<String>,
+}
+
+/// Where a checkpoint is restored.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Target {
+    pub(super) vault: PathBuf,
+    pub(super) tree: PathBuf,
+    pub(super) agent: PathBuf,
+    pub(super) branch: Option<String>,
+}
+
+fn open(path: &Path, access: Access) -> io::Result<File> {
+    let mut options = File::options();
+    match access {
+        Access::Read => options.read(true),
+        Access::Append => options.create(true).append(true),
+        Access::Replace => options.create(true).write(true).truncate(true),
+    };
+    path.parent().filter(|_| access != Access::Read).map_or(Ok(()), fs::create_dir_all)?;
+    // Opening a pipe would wait for its other end.
+    let file = options.custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)?;
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other(format!("{} is no regular file", path.display())))
+    }
+}
+
+fn status(kind: Kind, dir: PathBuf) -> Result<Status, Error> {
+    Ok(kind.status(&dir))
+}
+
+/// With their lengths.
+fn transcripts(kind: Kind, dir: PathBuf) -> Result<Vec<(String, u64)>, Error> {
+    let measured = |name: String| fs::metadata(dir.join(&name)).ok().map(|found| (name, found.len()));
+    Ok(kind.transcripts(&dir).into_iter().filter_map(measured).collect())
+}
+
+/// Removes the transcripts, and what describes an earlier run.
+fn clear_conversation(kind: Kind, dir: PathBuf) -> Result<(), Error> {
+    fs::create_dir_all(&dir)?;
+    stratavore_adapter::forget_state(&dir);
+    Ok(kind.transcripts(&dir).iter().try_for_each(|name| fs::remove_file(dir.join(name)))?)
+}
+
+fn install_home(content: Vec<u8>, dir: PathBuf) -> Result<(), Error> {
+    Home::from_bytes(&content)
+        .and_then(|home| home.install(&dir))
+        .map_err(|error| Error::Failed(error.to_string()))
+}
+
+fn settings(tree: PathBuf) -> Result<Settings, Error> {
+    Ok(Settings::read(&tree)?)
+}
+
+fn create_dir(dir: PathBuf) -> Result<(), Error> {
+    Ok(fs::create_dir(dir)?)
+}
+
+fn rename(from: PathBuf, to: PathBuf) -> Result<(), Error> {
+    Ok(fs::rename(from, to)?)
+}
+
+fn pack_path(vault: PathBuf, pack: Pack) -> Result<PathBuf, Error> {
+    Ok(Vault::open(&vault)?.pack_path(&pack))
+}
+
+fn remove_packs(vault: PathBuf, packs: Vec<Pack>) -> Result<(), Error> {
+    let vault = Vault::open(&vault)?;
+    packs.iter().for_each(|pack| drop(fs::remove_file(vault.pack_path(pack))));
+    Ok(())
+}
+
+fn remove(dir: PathBuf) -> Result<(), Error> {
+    Ok(place::remove(&dir)?)
+}
+
+/// With what an agent that was killed in a restore has left beside it.
+fn remove_tree(tree: PathBuf) -> Result<(), Error> {
+    let beside = tree.with_file_name("").read_dir()?.flatten();
+    let torn = beside.filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"));
+    Ok(torn.map(|entry| entry.path()).chain([tree]).try_for_each(|dir| place::remove(&dir))?)
+}
+
+fn worktree(source: PathBuf, tree: PathBuf, branch: String) -> Result<(), Error> {
+    Ok(stratavore_checkpoint::worktree(&source, &tree, &branch)?)
+}
+
+fn take(subject: Subject, histories: Vec<History>, voice: Voice) -> Result<Option<Taken>, Error> {
+    let Subject { vault, tree, agent, base, last, secrets } = &subject;
+    let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
+    let agent_files = &agent.as_ref().map(|(kind, dir)| kind.agent_files(dir)).unwrap_or_default();
+    let (base, last) = (base.as_ref(), last.as_ref());
+    let take = Take { tree, agent_dir, agent_files, base, last, histories: &histories, secrets };
+    Ok(Vault::open(vault)?.take(&take, &|step| voice.step(step))?)
+}
+
+fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
+    Ok(Vault::open(&vault)?.missing(&checkpoint))
+}
+
+fn restore(
+    Target { vault, tree, agent, branch }: Target,
+    checkpoint: Checkpoint,
+    voice: Voice,
+) -> Result<(), Error> {
+    let vault = Vault::open(&vault)?;
+    vault.restore(&checkpoint, &tree, &|step| voice.step(step))?;
+    vault.restore_agent_files(&checkpoint, &agent)?;
+    Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::branch(&tree, &branch))?)
+}
+
+fn rewind(vault: PathBuf, to: Checkpoint, present: Checkpoint, tree: PathBuf) -> Result<(), Error> {
+    Ok(Vault::open(&vault)?.rewind(&to, &present, &tree)?)
+}
+
+fn prune(vault: PathBuf, keep: [Checkpoint; 2]) -> Result<(), Error> {
+    Ok(Vault::open(&vault)?.prune(&keep.each_ref())?)
+}
