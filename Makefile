@@ -19,7 +19,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-claude demo-failover demo-history build test test-long runner record lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history build test test-long runner record lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -49,6 +49,11 @@ demo-claude: build ## Claude Code works on your tree, its host dies, it goes on 
 	@deploy/packages.sh agents && deploy/agents.sh claude
 	@cargo build --quiet --release -p stratavore-stub
 	@deploy/demo-claude.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+
+demo-budget: build ## five projects share three hosts; a budget ends, a limit passes, a session makes room; the bill is compared
+	@deploy/packages.sh agents && deploy/agents.sh claude
+	@cargo build --quiet --release -p stratavore-stub
+	@deploy/demo-budget.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-failover: build ## kill nodes, silence and shut down hosts, put a clock wrong, and check what survives
 	@deploy/demo-failover.sh target/release/stratavore
@@ -106,10 +111,11 @@ bench: build ## figures as lines of "name value unit", beside etcd's
 	@cargo build --release -p stratavore-chaos -p stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench
 
-sim: packages cargo ## play 500 seeds of the simulation and two days of steady load, and say what was tried
+sim: packages cargo ## play 500 seeds of the simulation, two days of steady load and a year of budgets, and say what was tried
 	@cargo build --release -p stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" --seeds 1..501
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" steady
+	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" spending --seeds 1..501
 
 mutants: packages cargo ## make mistakes on purpose, and see which seed notices each
 	@cargo build --release -p stratavore-sim --features mutants

@@ -99,6 +99,10 @@ impl SessionFarm {
         std::os::unix::fs::symlink(stratavore_stub::programs(), disk.join("bin"))
             .expect("install the programs");
         self.join_agent(&name, &disk.join(&name));
+        // A host that is cut off from the cluster still reaches its provider.
+        if let Some(network) = &self.network {
+            network.within(&name, || self.stub.listen_here()).expect("serve in a host's network");
+        }
         self.boot(at);
     }
 

@@ -32,7 +32,22 @@ const EDGES: [(&str, &[&str]); 20] = [
     ("agent", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "proxy", "screen", "settings"]),
     ("cli", &["adapter", "certs", "checkpoint", "join", "journal", "proto", "screen", "servers", "settings"]),
     ("chaos", &["certs", "checkpoint", "join", "proto", "screen", "servers", "settings", "stub"]),
-    ("sim", &["agent", "certs", "cli", "model", "node", "proto", "raft", "scheduler", "screen", "settings"]),
+    (
+        "sim",
+        &[
+            "agent",
+            "certs",
+            "cli",
+            "model",
+            "node",
+            "proto",
+            "proxy",
+            "raft",
+            "scheduler",
+            "screen",
+            "settings",
+        ],
+    ),
 ];
 
 /// Long enough for any one thing, short enough to be read at once.

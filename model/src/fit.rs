@@ -127,7 +127,10 @@ impl Misfit {
     /// Whether it passes when other runners end.
     #[must_use]
     pub const fn is_resource(self) -> bool {
-        matches!(self, Self::Slots | Self::Cpu | Self::Memory | Self::Resource | Self::AntiAffinity | Self::Pressure)
+        matches!(
+            self,
+            Self::Slots | Self::Cpu | Self::Memory | Self::Resource | Self::AntiAffinity | Self::Pressure
+        )
     }
 
     /// Whether `host`, carrying `load`, fails `need` in this respect.

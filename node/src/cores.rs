@@ -19,6 +19,14 @@ pub mod clock_reset {
     pub use crate::api::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
 }
 
+/// Budgets and schedules.
+pub mod spending {
+    pub use crate::cron::next as next_time;
+    pub use crate::leader::schedules::due;
+    pub use crate::spending::calendar::{renewals, window};
+    pub use crate::spending::reports::Reports;
+}
+
 /// Requests of the API -> what is proposed, or looked for, and what is said of a refusal.
 pub mod requests {
     pub use crate::convert::command::{

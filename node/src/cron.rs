@@ -10,7 +10,7 @@ use crate::time_zone;
 const PATTERN_BYTES_MAX: usize = 256;
 
 /// The first time after `now`; none if there is no more.
-pub(crate) fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Rejected> {
+pub fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Rejected> {
     let wrong = |why: String| {
         Rejected::bad_argument(
             "cron",

@@ -250,11 +250,7 @@ impl Farm {
                     required: vec![],
                     ..wish.clone()
                 };
-                self.running.push((
-                    self.running.first().map_or(RunnerId::from_random([0; 10]), |first| first.0),
-                    at,
-                    none,
-                ));
+                self.running.push((RunnerId::from_random([0; 10]), at, none));
             }
             _ => panic!("no such advice is known: {step}"),
         }

@@ -9,18 +9,20 @@ use stratavore_proto::v1::{Price, RateLimit, Usage, UsageItem};
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS, Waiting};
 use crate::ledger::{Ledger, Position, Slot, Tally};
 use crate::usage::{Counter, Tokens, cost, price_of};
-use crate::{Dir, Route, boot_ms, locked, random, unix_ms};
+use crate::{Clocks, Dir, ENDED, IsOver, Route, locked, random};
 
 /// Models whose limits are remembered for one runner.
 const LIMITS_MAX: usize = 16;
 
 /// A runner as one process of the proxy knows it.
 #[derive(Debug)]
-pub(crate) struct Runner {
+pub struct Runner {
     pub(crate) name: String,
     pub(crate) route: Route,
     pub(crate) path: PathBuf,
     dir: Dir,
+    is_over: IsOver,
+    clocks: Clocks,
     /// Locked on blocking threads only.
     books: Mutex<(Option<Ledger>, Tally)>,
     /// What the file `waiting` says.
@@ -29,16 +31,16 @@ pub(crate) struct Runner {
 
 /// A request from its arrival until the provider has taken it.
 #[derive(Debug)]
-pub(crate) struct Ticket {
-    pub(crate) runner: Arc<Runner>,
-    pub(crate) number: u64,
-    pub(crate) item: UsageItem,
-    pub(crate) estimate: Tokens,
-    pub(crate) output_max: u64,
+pub struct Ticket {
+    pub runner: Arc<Runner>,
+    pub number: u64,
+    pub item: UsageItem,
+    pub estimate: Tokens,
+    pub output_max: u64,
 }
 
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     Go(Box<Entry>),
     /// Until this time since the boot.
     Throttled(u64),
@@ -47,12 +49,14 @@ pub(crate) enum Verdict {
 }
 
 impl Runner {
-    pub(crate) fn load(dir: &Dir, name: &str) -> Option<Self> {
+    pub fn load(dir: &Dir, name: &str, is_over: IsOver, clocks: Clocks) -> Option<Self> {
         Some(Self {
             name: name.into(),
             route: dir.route(name)?,
             path: dir.of(name),
             dir: dir.clone(),
+            is_over,
+            clocks,
             books: Mutex::default(),
             shown: Mutex::default(),
         })
@@ -73,8 +77,13 @@ impl Runner {
 
 impl Ticket {
     /// `not_before`: a wait that this process knows of. Blocks. The caller syncs the entry.
-    pub(crate) fn admit(&self, not_before: u64) -> io::Result<Verdict> {
-        let Runner { path, dir, books, .. } = &*self.runner;
+    pub fn admit(&self, not_before: u64) -> io::Result<Verdict> {
+        let Runner { name, path, dir, is_over, clocks, books, .. } = &*self.runner;
+        let Clocks { boot_ms, unix_ms } = clocks;
+        // S8: however long it has waited.
+        if is_over(dir, name) {
+            return Ok(Verdict::Refused(ENDED.into()));
+        }
         let (mut books, _lock) = (locked(books), files::lock(path)?);
         let (terms, limits): (Terms, Limits) =
             (files::read(&path.join(TERMS))?, files::read(&path.join(LIMITS))?);
@@ -141,17 +150,17 @@ impl Drop for Ticket {
 
 /// A request in the ledger. It ends, with what is known by then, when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub struct Entry {
     pub(crate) position: Position,
     slot: Slot,
     price: Option<Price>,
     /// None while the provider has nothing to charge.
-    pub(crate) counter: Option<Counter>,
+    pub counter: Option<Counter>,
 }
 
 impl Entry {
     /// The next piece of the answer, or its end; whether the count is final.
-    pub(crate) fn follow(&mut self, chunk: Option<&[u8]>) -> bool {
+    pub fn follow(&mut self, chunk: Option<&[u8]>) -> bool {
         let Some(counter) = &mut self.counter else { return true };
         let before = counter.said;
         match chunk {

@@ -50,7 +50,7 @@ impl Dir {
     }
 
     pub fn waiting(&self, runner: &str) -> Option<Waiting> {
-        waiting(&self.of(runner))
+        waiting(&self.of(runner), boot_ms())
     }
 }
 
@@ -99,9 +99,8 @@ pub struct Waiting {
     pub(crate) written_ms: u64,
 }
 
-pub(crate) fn waiting(route: &Path) -> Option<Waiting> {
-    let is_fresh =
-        |it: &Waiting| it.written_ms != 0 && boot_ms().abs_diff(it.written_ms) < 4 * WAITING_RENEW_MS;
+pub(crate) fn waiting(route: &Path, now: u64) -> Option<Waiting> {
+    let is_fresh = |it: &Waiting| it.written_ms != 0 && now.abs_diff(it.written_ms) < 4 * WAITING_RENEW_MS;
     read(&route.join(WAITING)).ok().filter(is_fresh)
 }
 

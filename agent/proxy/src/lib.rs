@@ -36,6 +36,27 @@ pub use route::{Provider, Route, Variables, choose_accounts, is_login, set_aside
 /// S8: whether the runner of this name has ended, or has reached its deadline.
 pub type IsOver = fn(&Dir, &str) -> bool;
 
+/// What admits, counts and reports requests without a socket, for whoever runs it in another time than the machine's: the
+/// simulation in `chaos/sim`.
+pub mod cores {
+    pub use crate::admit::{Entry, Runner, Ticket, Verdict};
+    pub use crate::usage::{Counter, Tokens};
+}
+
+/// A host's clocks.
+#[derive(Debug, Clone, Copy)]
+pub struct Clocks {
+    pub boot_ms: fn() -> u64,
+    pub unix_ms: fn() -> u64,
+}
+
+impl Clocks {
+    const SYSTEM: Self = Self { boot_ms, unix_ms };
+}
+
+/// Why a request fails when [`IsOver`] says so.
+const ENDED: &str = "the session has ended on this host";
+
 /// CLOCK_BOOTTIME, which all processes of a host share and nobody sets.
 fn boot_ms() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use crate::admit::{Entry, Ticket, Verdict};
 use crate::serve::Proxy;
 use crate::usage::{self, Counter, Question};
-use crate::{Provider, boot_ms, limits, random, unix_ms, upstream};
+use crate::{ENDED, Provider, boot_ms, limits, random, unix_ms, upstream};
 
 /// Twice what providers take.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -258,10 +258,10 @@ impl Exchange {
         }
     }
 
-    /// S8.
+    /// S8: the last thing before it leaves, since the ledger may have taken long, and not all requests are in it.
     fn check_fence(&self) -> Result<(), Failure> {
         match (self.proxy.is_over)(&self.proxy.dir, &self.ticket.runner.name) {
-            true => Err(Failure::Final("the session has ended on this host".into())),
+            true => Err(Failure::Final(ENDED.into())),
             false => Ok(()),
         }
     }
@@ -287,7 +287,6 @@ impl Exchange {
                 Verdict::Parked => 0,
             };
             self.is_held.store(true, Ordering::Relaxed);
-            self.check_fence()?;
             let left = Duration::from_millis(until.saturating_sub(boot_ms()));
             if until == 0 {
                 sleep((began.elapsed() / 8).clamp(LOOK_MIN, LOOK_MAX)).await;

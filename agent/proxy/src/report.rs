@@ -8,18 +8,21 @@ use stratavore_proto::v1::{Cost, GrantAsk, RateLimit, SpendingTerms, Usage, Usag
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, Waiting};
 use crate::ledger::{Ledger, Slot, Tally};
 use crate::usage::{Tokens, price_of};
-use crate::{Dir, Route, boot_ms, unix_ms};
+use crate::{Clocks, Dir, Route, unix_ms};
 
 /// The ledger that the agent writes.
 const TRANSCRIPT: &str = "transcript";
 /// The same time comes back a little different with each answer, which is not worth a write.
 const JITTER_MS: u64 = 1000;
+/// P5: a host's clock may be so slow. Over a day without contact that is a quarter of an hour.
+const SLOW_BY_ONE_IN: u64 = 100;
 
 /// Of one runner. A new one reports the same.
 #[derive(Debug)]
 pub struct Reporter {
     path: PathBuf,
     route: Route,
+    clocks: Clocks,
     tally: Tally,
     told_limits: Limits,
     sent: Sent,
@@ -37,14 +40,19 @@ struct Sent {
 
 impl Reporter {
     pub fn new(dir: &Dir, runner: &str) -> Option<Self> {
+        Self::with_clocks(dir, runner, Clocks::SYSTEM)
+    }
+
+    pub fn with_clocks(dir: &Dir, runner: &str, clocks: Clocks) -> Option<Self> {
         let (tally, told_limits, sent) = Default::default();
         let route = dir.route(runner).filter(Route::is_metered)?;
-        Some(Self { path: dir.of(runner), route, tally, told_limits, sent })
+        Some(Self { path: dir.of(runner), route, clocks, tally, told_limits, sent })
     }
 
     /// Whether a request has begun to wait since the last report.
     pub fn is_urgent(&self) -> bool {
-        files::waiting(&self.path).is_some_and(|waiting| waiting.ticket != self.sent.ticket)
+        files::waiting(&self.path, (self.clocks.boot_ms)())
+            .is_some_and(|waiting| waiting.ticket != self.sent.ticket)
     }
 
     /// Whether the grants should go back, for new ones or for good.
@@ -59,8 +67,8 @@ impl Reporter {
     /// Grants that it returns are unusable from here on. Never waits for the proxy: while that admits a request, they stay.
     pub fn report(&mut self, has_ended: bool) -> io::Result<UsageReport> {
         self.tally.refresh(&self.path, true)?;
-        let (terms, now): (Terms, _) = (files::read(&self.path.join(TERMS))?, boot_ms());
-        let (waiting, revision) = (files::waiting(&self.path).unwrap_or_default(), terms.given.revision);
+        let (terms, now): (Terms, _) = (files::read(&self.path.join(TERMS))?, (self.clocks.boot_ms)());
+        let (waiting, revision) = (files::waiting(&self.path, now).unwrap_or_default(), terms.given.revision);
         let (mut asks, mut ticket) = (terms.returned, waiting.ticket);
         if !asks && self.would_return(&terms, &waiting, now) {
             if let Some(lock) = files::try_lock(&self.path)? {
@@ -85,7 +93,7 @@ impl Reporter {
             epoch: Some(self.route.epoch),
             project: self.route.project.clone(),
             account: self.route.account.clone(),
-            totals: self.tally.totals(unix_ms()),
+            totals: self.tally.totals((self.clocks.unix_ms)()),
             unproxied: self.tally.names().any(|name| name == TRANSCRIPT),
             ask,
             limits: limits.all.iter().filter(is_news).map(|limit| from_now(limit.clone(), now)).collect(),
@@ -111,12 +119,12 @@ impl Reporter {
             allowance.amount =
                 allowance.amount.saturating_add(if allowance.usd { spent.micro_usd } else { spent.tokens });
             allowance.until_ms = steady(
-                at_ms.saturating_add(allowance.until_ms),
+                at_ms.saturating_add(allowance.until_ms - allowance.until_ms.div_ceil(SLOW_BY_ONE_IN)),
                 before.given.allowances.iter().map(|it| it.until_ms),
             );
         }
         for wait in &mut given.waits {
-            wait.until_ms = boot_ms().saturating_add(wait.until_ms);
+            wait.until_ms = (self.clocks.boot_ms)().saturating_add(wait.until_ms);
         }
         let terms = Terms { given, returned: false, ticket: *ticket };
         if terms == before { Ok(()) } else { files::write(&self.path.join(TERMS), &terms) }

@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::admit::Runner;
 use crate::route::Network;
-use crate::{Dir, IsOver, boot_ms, keeper, locked, relay, upstream};
+use crate::{Clocks, Dir, IsOver, boot_ms, keeper, locked, relay, upstream};
 
 const CONNECTIONS_MAX: usize = 16_384;
 /// A buffer stays as large as it once was, for as long as the answer streams.
@@ -80,7 +80,8 @@ impl Proxy {
         let ((name, secret), provider) = (parts.next()?.split_once('_')?, parts.next()?);
         let mut runners = locked(&self.runners);
         if !runners.contains_key(name) {
-            runners.insert(name.into(), Arc::new(Runner::load(&self.dir, name)?));
+            runners
+                .insert(name.into(), Arc::new(Runner::load(&self.dir, name, self.is_over, Clocks::SYSTEM)?));
         }
         let runner = runners.get(name).filter(|runner| runner.route.endpoints.contains_key(provider))?;
         bool::from(runner.route.secret.as_bytes().ct_eq(secret.as_bytes()))

@@ -78,6 +78,10 @@ impl Host {
 
     /// In HTTP/1.0, whose answers have no framing.
     fn ask(&self) -> TcpStream {
+        self.ask_for("messages?beta=true")
+    }
+
+    fn ask_for(&self, what: &str) -> TcpStream {
         let (address, path) = self.env["ANTHROPIC_BASE_URL"]["http://".len()..].split_once('/').unwrap();
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -87,9 +91,7 @@ impl Host {
             BODY.len()
         );
         stream
-            .write_all(
-                format!("POST /{path}/v1/messages?beta=true HTTP/1.0\r\n{headers}\r\n\r\n{BODY}").as_bytes(),
-            )
+            .write_all(format!("POST /{path}/v1/{what} HTTP/1.0\r\n{headers}\r\n\r\n{BODY}").as_bytes())
             .unwrap();
         stream
     }
@@ -205,8 +207,9 @@ fn s8_nothing_goes_out_after_the_deadline_not_even_what_has_waited() {
     let waited = host.ask();
     host.holds_back();
     std::fs::write(host.dir.of("one").join("over"), "").unwrap();
+    assert!(until(&waited, "has ended").ends_with("has ended"));
     host.grant(1_000_000, u64::MAX, false);
-    for program in [waited, host.ask()] {
+    for program in [host.ask(), host.ask_for("messages/count_tokens")] {
         assert!(until(&program, "has ended").ends_with("has ended"));
     }
     assert!(host.provider.accept().is_err() && totals(&host.dir, "one").is_empty());

@@ -14,13 +14,13 @@ const LINE_BYTES_MAX: usize = 16 << 20;
 const TOKENS_MAX: u64 = 100_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Tokens {
-    pub(crate) input: u64,
-    pub(crate) output: u64,
-    pub(crate) cache_read: u64,
-    pub(crate) cache_write: u64,
+pub struct Tokens {
+    pub input: u64,
+    pub output: u64,
+    pub cache_read: u64,
+    pub cache_write: u64,
     /// The part of `cache_write` that is kept for an hour.
-    pub(crate) cache_write_1h: u64,
+    pub cache_write_1h: u64,
 }
 
 impl Tokens {
@@ -100,7 +100,7 @@ pub(crate) fn estimate(body: &[u8]) -> Tokens {
 
 /// Follows an answer in whatever pieces it comes.
 #[derive(Debug, Default)]
-pub(crate) struct Counter {
+pub struct Counter {
     is_stream: bool,
     line: Vec<u8>,
     /// The estimate, as far as the provider has said nothing else.
@@ -114,7 +114,7 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
-    pub(crate) fn new(estimate: Tokens, is_stream: bool) -> Self {
+    pub fn new(estimate: Tokens, is_stream: bool) -> Self {
         Self { is_stream, said: estimate, ..Self::default() }
     }
 

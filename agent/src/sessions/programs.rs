@@ -35,7 +35,9 @@ fn find(program: &str) -> Option<File> {
 /// What placement needs to know of this host for sessions. Runs no program.
 pub(crate) fn features() -> Vec<String> {
     let present = stratavore_adapter::PROGRAMS.iter().filter(|program| find(program).is_some());
-    ["sessions", "project-file"].map(str::to_owned).into_iter()
+    ["sessions", "project-file"]
+        .map(str::to_owned)
+        .into_iter()
         .chain(present.map(|program| format!("program:{program}")))
         .collect()
 }

@@ -55,7 +55,7 @@ fn fault(name: &str) -> Result<FaultKind, String> {
     })
 }
 
-fn range(text: &str) -> Result<(u64, u64), String> {
+pub(super) fn range(text: &str) -> Result<(u64, u64), String> {
     let (from, to) = text.split_once("..").ok_or("give FROM..TO, for example 1..500")?;
     let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is not a number"));
     let (from, to) = (number(from)?, number(to)?);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::command::{cores, play_safely};
-use super::{CAN_BE_CHOSEN, Case, MINUTES_DEFAULT, Mutant, steady};
+use super::{CAN_BE_CHOSEN, Case, MINUTES_DEFAULT, Mutant, spending, steady};
 
 /// Within which a mistake has to be noticed.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -61,7 +61,13 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     let mut missed = 0;
     for mutant in wanted {
         let began = Instant::now();
-        let caught = if mutant.takes_hours() { load(*mutant) } else { hunt(*mutant, arguments.from) };
+        let caught = if mutant.takes_hours() {
+            load(*mutant)
+        } else if mutant.is_of_spending() {
+            spend(*mutant, arguments.from)
+        } else {
+            hunt(*mutant, arguments.from)
+        };
         let took = format!("{:.1} s", began.elapsed().as_secs_f64());
         let id = mutant.id();
         match caught {
@@ -80,6 +86,13 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<bool> {
 fn load(mutant: Mutant) -> Option<Caught> {
     let what = steady::play(steady::SHORT, Some(mutant)).err()?;
     Some(Caught { seed: 0, rule: "steady", what })
+}
+
+/// The first seed of budgets and schedules that notices, if one does in time.
+fn spend(mutant: Mutant, from: u64) -> Option<Caught> {
+    let began = Instant::now();
+    let (seed, failure) = spending::notices(mutant, (from..).take_while(|_| began.elapsed() < PATIENCE))?;
+    Some(Caught { seed, rule: failure.rule, what: failure.what })
 }
 
 /// The first seed from `from` on that notices, if one does in time.

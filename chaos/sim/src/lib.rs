@@ -54,6 +54,7 @@ mod reinstall;
 mod rival;
 mod shim;
 mod shrink;
+pub mod spending;
 mod stamp;
 pub mod steady;
 mod story;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use stratavore_raft::fault::{self, AlteredDigest};
-use stratavore_sim::{command, decisions, fuzz, hunt, million, steady};
+use stratavore_sim::{command, decisions, fuzz, hunt, million, spending, steady};
 
 /// As in the nodes, whose decisions are measured here.
 #[global_allocator]
@@ -34,6 +34,8 @@ enum Command {
     Fuzz(fuzz::command::Arguments),
     /// Two days of steady load, with every table within its bounds at the end.
     Steady(steady::Arguments),
+    /// Budgets, grants and schedules while hosts, proxies and leaders fail, and over a year.
+    Spending(spending::Arguments),
     /// Measure how fast placement decides; one line `name value unit` per figure.
     Decisions,
     /// Measures the planner with a million waiting runners on ten thousand hosts.
@@ -56,6 +58,7 @@ fn main() -> ExitCode {
         Some(Command::Mutants(arguments)) => hunt::run(&arguments),
         Some(Command::Fuzz(arguments)) => fuzz::command::run(&arguments),
         Some(Command::Steady(arguments)) => steady::run(&arguments),
+        Some(Command::Spending(arguments)) => spending::run(&arguments),
         Some(Command::Decisions) => {
             decisions::run();
             Ok(true)

@@ -32,7 +32,8 @@ const BOUND: Duration = Duration::from_secs(120);
 /// Memory, processor time and broken links of twenty thousand agents, spread evenly over three nodes with default settings.
 #[must_use]
 pub fn many(effort: Effort) -> Vec<Figure> {
-    let farm = Plan::default().nodes(3).agents(0).configured("daemon:\n  idle_renewals_per_second: 0\n").start();
+    let farm =
+        Plan::default().nodes(3).agents(0).configured("daemon:\n  idle_renewals_per_second: 0\n").start();
     let runtime = runtime();
     runtime.block_on(measure(&farm, Duration::from_secs(effort.seconds(30)))).expect("idle agents")
 }

@@ -52,8 +52,7 @@ pub fn million() -> Vec<Figure> {
     let queued = farm.metric(0, "stratavore_queue_length");
     assert_eq!(queued, Ok(f64::from(100_000)));
     figures.push(Figure::new("waiting_node_peak_rss_after_start", peak_mib(&farm), "MiB", "< 2 GiB"));
-    let killed =
-        seconds(|| drop(farm.cli(&["kill", "all", "--yes"]).ok().says(&["205000 waiting runners"])));
+    let killed = seconds(|| drop(farm.cli(&["kill", "all", "--yes"]).ok().says(&["205000 waiting runners"])));
     figures.push(Figure::new("waiting_killed", killed, "s", ""));
     figures.push(Figure::new("waiting_node_peak_rss_after_kill", peak_mib(&farm), "MiB", "< 2 GiB"));
     figures

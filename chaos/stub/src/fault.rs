@@ -19,6 +19,10 @@ pub enum Fault {
     LimitFor(Duration),
     /// 401 for this key.
     Revoked(String),
+    /// What a gateway on the way might answer. No tokens count.
+    Instead { status: u16, header: &'static str, body: &'static str },
+    /// Answers have the second text in place of the first.
+    Replace(&'static str, &'static str),
 }
 
 impl Fault {
@@ -28,7 +32,8 @@ impl Fault {
             Self::Revoked(key) => {
                 request.headers.values().any(|value| value.ends_with(key)).then_some((401, None))
             }
-            Self::Break | Self::Stall | Self::LimitFor(_) => None,
+            Self::Instead { status, .. } => Some((*status, None)),
+            Self::Break | Self::Stall | Self::LimitFor(_) | Self::Replace(..) => None,
         }
     }
 }
@@ -44,6 +49,13 @@ impl Shared {
             *fault = Some(Fault::LimitUntil(SystemTime::now() + length));
         }
         fault.take_if(|fault| *fault == Fault::Break).or_else(|| fault.clone())
+    }
+
+    /// A script's limit counts from the first try of its request.
+    pub(crate) fn limit(&self, request: &Request, length: Duration) -> Fault {
+        let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = requests.iter().find(|other| other.body == request.body).unwrap_or(request);
+        Fault::LimitUntil(first.at + length)
     }
 
     pub(crate) fn cut(

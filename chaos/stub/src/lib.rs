@@ -67,7 +67,18 @@ impl Stub {
     pub fn with_log(log: Option<File>) -> io::Result<Stub> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let shared = Arc::new(Shared { log, ..Shared::default() });
-        let stub = Stub { address: listener.local_addr()?, shared: shared.clone() };
+        let stub = Stub { address: listener.local_addr()?, shared };
+        stub.accept(listener)?;
+        Ok(stub)
+    }
+
+    /// Serves at the same address in the network namespace of this thread too, until the process ends.
+    pub fn listen_here(&self) -> io::Result<()> {
+        self.accept(TcpListener::bind(self.address)?)
+    }
+
+    fn accept(&self, listener: TcpListener) -> io::Result<()> {
+        let shared = self.shared.clone();
         std::thread::Builder::new().spawn(move || {
             for stream in listener.incoming().take_while(|_| !shared.ended.load(Ordering::SeqCst)).flatten() {
                 let shared = shared.clone();
@@ -75,7 +86,7 @@ impl Stub {
                 std::thread::spawn(move || shared.serve(&stream).ok());
             }
         })?;
-        Ok(stub)
+        Ok(())
     }
 
     pub fn url(&self) -> String {
@@ -151,7 +162,7 @@ impl Shared {
             return http::refuse(stream, if api.is_some() { 400 } else { 404 }, None);
         };
         let mut answer = script::answer(&Conversation::of(&body));
-        let fault = self.next_fault();
+        let fault = self.next_fault().or_else(|| Some(self.limit(&request, answer.limit?)));
         answer.refusal = fault.as_ref().and_then(|fault| fault.refusal(&request)).or(answer.refusal);
         if answer.refusal.is_none() {
             let called = answer.call.as_ref().map_or(0, |call| call.input.to_string().len());
@@ -165,16 +176,23 @@ impl Shared {
         let number = self.keep(Request { output_tokens: if is_cut { 0 } else { output }, ..request })?;
         let id = format!("{time:x}{number:x}");
         std::thread::sleep(answer.wait);
+        if let Some(Fault::Instead { status, header, body }) = fault {
+            return http::write(stream, status, header, body);
+        }
         if let Some((status, after)) = answer.refusal {
             return http::refuse(stream, status, after);
         }
         let (whole, events) = wire::Reply { id, request: &body, answer, input, output }.written_for(api);
+        let [whole, events] = [whole.to_string(), events].map(|text| match fault {
+            Some(Fault::Replace(old, new)) => text.replace(old, new),
+            _ => text,
+        });
         if is_cut {
             self.cut(stream, &events, fault == Some(Fault::Stall), (number, output))
         } else if body["stream"] == true {
             http::write(stream, 200, "content-type: text/event-stream", &events)
         } else {
-            http::write(stream, 200, "content-type: application/json", &whole.to_string())
+            http::write(stream, 200, "content-type: application/json", &whole)
         }
     }
 

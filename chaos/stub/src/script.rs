@@ -11,6 +11,8 @@ pub(crate) struct Answer {
     pub(crate) wait: Duration,
     /// Status and `retry-after`.
     pub(crate) refusal: Option<(u16, Option<u64>)>,
+    /// For how long the request is told to come back later.
+    pub(crate) limit: Option<Duration>,
     pub(crate) text: String,
     pub(crate) call: Option<Call>,
 }
@@ -53,7 +55,7 @@ fn steps(script: &str) -> Vec<(&str, &str)> {
     script
         .split(" ;; ")
         .filter_map(|step| step.trim().split_once(": "))
-        .filter(|(verb, _)| CALLS.contains(verb) || ["say", "wait", "status"].contains(verb))
+        .filter(|(verb, _)| CALLS.contains(verb) || ["say", "wait", "status", "limit"].contains(verb))
         .collect()
 }
 
@@ -69,6 +71,7 @@ fn play<'a>(
         "wait" => {
             answer.wait = answer.wait.checked_add(Duration::try_from_secs_f64(text.parse().ok()?).ok()?)?
         }
+        "limit" => answer.limit = Some(Duration::from_secs(text.parse::<u32>().ok()?.into())),
         "status" => {
             let mut words = text.split_whitespace();
             answer.refusal =

@@ -40,6 +40,9 @@ fn a_higher_priority_goes_first_and_a_batch_waits_until_all_of_it_fits() {
     });
     assert_eq!(epochs[0], epochs[1]);
     farm.cli(&words("launch web --count 101 --together")).refused(6, &["may have 100"]);
+    for priority in ["10", "-10", "high"] {
+        farm.cli(&["launch", "web", "--priority", priority]).refused(2, &["priority"]);
+    }
     farm.cli(&words("projects set web --weight 0")).refused(2, &["between 1 and 1000"]);
     assert_eq!(
         farm.cli(&words("projects set web --weight 3 -o json")).ok().items("ProjectList")[0]["weight"],

@@ -128,7 +128,8 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
     if request.path.is_none()
         && request.weight.is_none()
         && request.time_zone.is_none()
-        && args.isolation.is_none() && !request.sets_command
+        && args.isolation.is_none()
+        && !request.sets_command
     {
         return Err(Failure::usage("nothing is to be changed")
             .cause("neither --path, --weight, --time-zone, --isolation, --agent nor a command is given")

@@ -49,7 +49,7 @@ impl SmartArgs {
                     "from",
                 ])
                 .chain(&["model", "token_limit", "temperature"])
-            .any(|id| {
+                .any(|id| {
                     typed
                         .value_source(id)
                         .is_some_and(|source| source == clap::parser::ValueSource::CommandLine)

@@ -8,7 +8,7 @@ use crate::query::known_project;
 use crate::reply::{Code, Rejected, Reply};
 use crate::session;
 use crate::spending::{
-    AMOUNT_MAX, Action, Budget, Charge, GLOBAL, Period, Spending, Unit, Window, budgets, charges,
+    AMOUNT_MAX, Action, Bill, Budget, Charge, GLOBAL, Period, Spending, Unit, Window, budgets,
 };
 use crate::state::State;
 use crate::time::DAY_MS;
@@ -130,10 +130,6 @@ impl SetBudget {
             Unit::MicroUsd => charge.usage.micro_usd,
         };
         let days = self.window.since.0.div_ceil(DAY_MS)..self.window.until.0.div_ceil(DAY_MS);
-        charges(state)
-            .filter(|charge| days.contains(&charge.day))
-            .filter(is_in_scope)
-            .map(amount)
-            .fold(0, u64::saturating_add)
+        Bill::of(state, days).charges().filter(is_in_scope).map(amount).fold(0, u64::saturating_add)
     }
 }

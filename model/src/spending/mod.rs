@@ -6,6 +6,7 @@ mod settle;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -251,6 +252,34 @@ pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
         Spending::Charge(charge) => Some(charge),
         _ => None,
     })
+}
+
+/// The lines of some days. They are shared with the state and outlast a look at it, so adding them up holds back no entry.
+#[derive(Debug)]
+pub struct Bill(Vec<Arc<Spending>>);
+
+impl Bill {
+    /// `days` count from 1970.
+    #[must_use]
+    pub fn of(state: &State, days: Range<u64>) -> Self {
+        let is_within =
+            |row: &&Arc<Spending>| matches!(&***row, Spending::Charge(charge) if charge.day < days.end);
+        Self(
+            state
+                .spending_from(format!("charge\0{:012}", days.start))
+                .take_while(is_within)
+                .cloned()
+                .collect(),
+        )
+    }
+
+    /// The oldest day first.
+    pub fn charges(&self) -> impl Iterator<Item = &Charge> {
+        self.0.iter().filter_map(|row| match &**row {
+            Spending::Charge(charge) => Some(charge),
+            _ => None,
+        })
+    }
 }
 
 /// The meter of an epoch.

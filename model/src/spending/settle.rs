@@ -172,10 +172,15 @@ impl Settlement<'_> {
     fn charge(&mut self, item: Item, usage: Usage, at: Millis, unproxied: bool) {
         let cost =
             Cost { tokens: usage.tokens(), micro_usd: if item.subscription { 0 } else { usage.micro_usd } };
-        for budget in self.budgets.iter_mut().filter(|budget| at >= budget.window.since) {
+        for budget in &mut self.budgets {
+            let grant = self.meter.grants.iter_mut().find(|grant| budget.gave(grant));
+            // The age is by the host's clock. What came before a grant was reported with the question for it.
+            if at < budget.window.since && grant.is_none() {
+                continue;
+            }
             let amount = budget.unit.of(cost);
             budget.spent = budget.spent.saturating_add(amount);
-            if let Some(grant) = self.meter.grants.iter_mut().find(|grant| budget.gave(grant)) {
+            if let Some(grant) = grant {
                 budget.granted = budget.granted.saturating_sub(amount.min(grant.left));
                 grant.left = grant.left.saturating_sub(amount);
             }

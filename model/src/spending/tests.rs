@@ -110,6 +110,8 @@ fn s9_a_total_is_charged_once_in_any_order_and_a_new_ledger_is_not_free() {
     assert!(trim.is_due(&farm.lab.state));
     farm.lab.system(Command::TrimSpending(trim)).unwrap();
     assert_eq!((farm.billed(), trim.is_due(&farm.lab.state)), (35, false));
+    assert_eq!(Vec::from_iter(farm.lab.state.billed_tokens()), [("web", 35)]);
+    assert_eq!([0..1, 1..u64::MAX].map(|days| Bill::of(&farm.lab.state, days).charges().count()), [1, 0]);
 }
 
 #[test]
@@ -169,6 +171,18 @@ fn s10_a_grant_and_what_was_spent_of_it_stay_in_their_window() {
     farm.tell(&spent(&one, "a", 130));
     farm.lab.system(renew).unwrap();
     assert_eq!((farm.budget().spent, farm.budget().granted, farm.billed()), (30, 0, 130));
+}
+
+#[test]
+fn s10_what_is_spent_of_a_grant_counts_whatever_the_hosts_clock_says() {
+    let mut farm = Farm::new();
+    let one = farm.session().unwrap();
+    farm.set(GLOBAL, Unit::Tokens, 1000, Action::Park);
+    farm.tell(&asking(&one, 0, 600));
+    let mut set_ahead = spent(&one, "a", 600);
+    set_ahead.totals[0].age_ms = 2 * HOUR;
+    assert_eq!(farm.tell(&set_ahead).allowances(&farm.lab.state)[0].left, 25);
+    assert_eq!(farm.budget().spent, 600);
 }
 
 #[test]

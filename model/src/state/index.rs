@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 use super::EventTotals;
-use crate::constraints::{Amounts, count};
 use super::names::Names;
+use crate::constraints::{Amounts, count};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
 use crate::host::{HostRecord, HostState};
@@ -15,6 +15,7 @@ use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::load::HostLoad;
 use crate::queue::Lanes;
 use crate::runner::{QueuePlace, RunnerRecord, RunnerState, ShownState, Want};
+use crate::spending::Spending;
 use crate::time::Millis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -46,6 +47,8 @@ pub(super) struct Index {
     pub(super) keys_by_identity: BTreeSet<(Actor, SpkiHash)>,
     pub(super) dedup_order: BTreeSet<(Millis, Actor, Uuid)>,
     pub(super) events: EventTotals,
+    /// Lines of the bill and their tokens, by project; wide, so that no sum is cut.
+    pub(super) billed: BTreeMap<String, (usize, u128)>,
 }
 
 /// The runners of one project.
@@ -283,6 +286,16 @@ impl Index {
         } else {
             self.dedup_order.remove(&place)
         };
+    }
+
+    pub(super) fn spending(&mut self, row: &Spending, enter: bool) {
+        let Spending::Charge(charge) = row else { return };
+        let (lines, tokens) = self.billed.entry(charge.project.clone()).or_default();
+        let own = u128::from(charge.usage.tokens());
+        (*lines, *tokens) = if enter { (*lines + 1, *tokens + own) } else { (*lines - 1, *tokens - own) };
+        if *lines == 0 {
+            self.billed.remove(&charge.project);
+        }
     }
 
     pub(super) fn segment(&mut self, segment: &SegmentRecord, enter: bool) {

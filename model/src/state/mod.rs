@@ -388,6 +388,17 @@ impl State {
         from.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| row.as_ref())
     }
 
+    /// The rows from a key on.
+    pub(crate) fn spending_from(&self, first: String) -> impl Iterator<Item = &Arc<Spending>> {
+        self.spending.range(first..).map(|(_, row)| row)
+    }
+
+    /// Each project that the bill has, with all its tokens.
+    pub fn billed_tokens(&self) -> impl Iterator<Item = (&str, u64)> {
+        let all = self.index.billed.iter();
+        all.map(|(project, (_, tokens))| (project.as_str(), u64::try_from(*tokens).unwrap_or(u64::MAX)))
+    }
+
     /// A remembered request.
     #[must_use]
     pub fn dedup(&self, actor: &Actor, request: Uuid) -> Option<&DedupRecord> {

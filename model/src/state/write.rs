@@ -123,6 +123,7 @@ impl State {
             Row::Key(key) => self.index.key(key, enter),
             Row::Dedup(dedup) => self.index.dedup(dedup, enter),
             Row::Segment(segment) => self.index.segment(segment, enter),
+            Row::Spending(row) => self.index.spending(row, enter),
             Row::Cluster(_)
             | Row::Clock(_)
             | Row::Node(_)
@@ -133,7 +134,6 @@ impl State {
             | Row::Project(_)
             | Row::Session(_)
             | Row::Secret(_)
-            | Row::Spending(_)
             | Row::History(_) => {}
         }
     }

@@ -99,7 +99,9 @@ impl Api {
         request: v1::GetBillRequest,
     ) -> Result<v1::GetBillResponse, ApiError> {
         self.fresh(None).await?;
-        Ok(self.raft.read(|state| bill::of(state, &request, |project| who.may_in(state, project)))?)
+        let extract =
+            self.raft.read(|state| bill::extract(state, &request, |project| who.may_in(state, project)));
+        Ok(bill::of(extract, &request)?)
     }
 
     pub(crate) async fn set_prices(

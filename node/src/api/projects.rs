@@ -73,7 +73,8 @@ impl Api {
             command,
             agent,
             weight,
-            time_zone, isolation,
+            time_zone,
+            isolation,
         } = request;
         let update = UpdateProject {
             project: id::parse("project", &project)?,

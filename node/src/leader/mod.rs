@@ -12,9 +12,9 @@ mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod outlook;
 pub(crate) mod placement;
-mod quotas;
 mod preemption;
-mod schedules;
+mod quotas;
+pub(crate) mod schedules;
 pub(crate) mod timers;
 pub(crate) mod trimming;
 

@@ -227,10 +227,11 @@ async fn pause(rest: Duration) {
 /// forgotten by now).
 fn may_help(state: &State, batch: &AppliedBatch) -> bool {
     let leaves_or_waits = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupies().is_none());
-    let limit_is_set =
-        batch.events.iter().any(|event| matches!(event.kind, EventKind::QuotaSet | EventKind::ClusterResourcesSet));
-    batch.jumped || limit_is_set || !batch.hosts.is_empty()
-        || batch.runners.iter().any(leaves_or_waits)
+    let limit_is_set = batch
+        .events
+        .iter()
+        .any(|event| matches!(event.kind, EventKind::QuotaSet | EventKind::ClusterResourcesSet));
+    batch.jumped || limit_is_set || !batch.hosts.is_empty() || batch.runners.iter().any(leaves_or_waits)
 }
 
 #[cfg(test)]

@@ -20,7 +20,8 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
         loop {
             tokio::time::sleep(LOOK).await;
             let now = term.now();
-            let due = term.raft.read(|state| due(state, now));
+            let fresh_id = || id::random().ok().map(RunnerId::from_random);
+            let due = term.raft.read(|state| due(state, now, fresh_id));
             let read = due.into_iter().map(|command| Box::pin(with_file(&files, command)));
             for command in futures::future::join_all(read).await {
                 if let Err(error) = term.propose(command).await {
@@ -33,9 +34,13 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
     stop.run_until_cancelled(work).await;
 }
 
-fn due(state: &State, now: Millis) -> Vec<Command> {
+/// What the leader proposes at one look.
+pub fn due(state: &State, now: Millis, mut fresh_id: impl FnMut() -> Option<RunnerId>) -> Vec<Command> {
     let overdue = state.overdue(now.max(state.now())).next().map(|_| Command::StopOverdue(StopOverdue {}));
-    overdue.into_iter().chain(state.schedules().filter_map(|schedule| fire(schedule, now))).collect()
+    overdue
+        .into_iter()
+        .chain(state.schedules().filter_map(|schedule| fire(schedule, now, &mut fresh_id)))
+        .collect()
 }
 
 /// Each launch reads the project's file. Nobody is there to mend a broken one, so the limits that were known hold.
@@ -56,15 +61,18 @@ async fn with_file(files: &ProjectFiles, mut command: Command) -> Command {
 }
 
 /// The next time counts from now: all that an outage has missed fires once.
-fn fire(schedule: &ScheduleRecord, now: Millis) -> Option<Command> {
+fn fire(
+    schedule: &ScheduleRecord,
+    now: Millis,
+    mut fresh_id: impl FnMut() -> Option<RunnerId>,
+) -> Option<Command> {
     let due_at = schedule.next_at.filter(|at| *at <= now)?;
     let next_at = match schedule.cron.as_str() {
         "" => None,
         pattern => cron::next(pattern, &schedule.time_zone, now)
             .inspect_err(|error| tracing::error!(schedule = schedule.id, %error, next = error.next, "it cannot fire while this node leads")).ok()?,
     };
-    let runners =
-        (0..schedule.count).map(|_| id::random().ok().map(RunnerId::from_random)).collect::<Option<_>>()?;
+    let runners = (0..schedule.count).map(|_| fresh_id()).collect::<Option<_>>()?;
     Some(Command::FireSchedule(FireSchedule {
         id: schedule.id.clone(),
         due_at,

@@ -232,7 +232,12 @@ impl Parts {
         }
     }
 
-    pub(super) fn start_leader(&self, groups: &Groups, idle_renewals_per_second: u32, quotas: &config::Quotas) {
+    pub(super) fn start_leader(
+        &self,
+        groups: &Groups,
+        idle_renewals_per_second: u32,
+        quotas: &config::Quotas,
+    ) {
         let leader = Leader {
             node: self.node,
             raft: self.raft.clone(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_model::spending::{self, Charge, Usage};
+use stratavore_model::spending::{self, Bill, Charge, Usage};
 use stratavore_model::{Code, DAY_MS, Millis, Rejected, State};
 use stratavore_proto::v1::{BillLine, GetBillRequest, GetBillResponse};
 
@@ -34,10 +34,27 @@ fn no_column() -> Rejected {
     )
 }
 
+/// What a bill needs of the state.
+#[derive(Debug)]
+pub(crate) struct Extract {
+    bill: Bill,
+    projects: BTreeSet<String>,
+    incomplete: bool,
+}
+
+/// `sees`: whether the caller may know of a project.
+pub(crate) fn extract(state: &State, request: &GetBillRequest, sees: impl Fn(&str) -> bool) -> Extract {
+    let days = request.since_unix_ms / DAY_MS..request.until_unix_ms.unwrap_or(u64::MAX).div_ceil(DAY_MS);
+    let mut kept = spending::charges(state).map(|charge| charge.day);
+    let incomplete =
+        kept.next() == Some(0) && kept.find(|day| *day > 0).is_none_or(|first| days.start <= first);
+    let projects = state.billed_tokens().map(|(project, _)| project).filter(|project| sees(project));
+    Extract { bill: Bill::of(state, days), projects: projects.map(str::to_owned).collect(), incomplete }
+}
+
 pub(crate) fn of(
-    state: &State,
+    Extract { bill, projects, incomplete }: Extract,
     request: &GetBillRequest,
-    sees: impl Fn(&str) -> bool,
 ) -> Result<GetBillResponse, Rejected> {
     let columns = request.by.iter().map(|name| column(name)).collect::<Result<Vec<_>, _>>()?;
     if request.by.iter().collect::<BTreeSet<_>>().len() < columns.len() {
@@ -51,11 +68,8 @@ pub(crate) fn of(
             "make --until later than --since",
         ));
     }
-    let days = request.since_unix_ms / DAY_MS..until.div_ceil(DAY_MS);
     let (mut sums, mut unpriced) = (BTreeMap::<_, [Usage; 3]>::new(), BTreeSet::new());
-    for charge in
-        spending::charges(state).filter(|charge| days.contains(&charge.day) && sees(&charge.project))
-    {
+    for charge in bill.charges().filter(|charge| projects.contains(&charge.project)) {
         let group: Vec<_> = columns.iter().map(|column| column(charge)).collect();
         let sum = sums.entry((charge.item.subscription, group)).or_default();
         for (sum, counts) in sum.iter_mut().zip([true, charge.item.estimated, charge.item.unpriced]) {
@@ -76,9 +90,6 @@ pub(crate) fn of(
         estimated_tokens: estimated.tokens(),
         unpriced_tokens: unpriced.tokens(),
     });
-    let mut kept = spending::charges(state).map(|charge| charge.day);
-    let incomplete =
-        kept.next() == Some(0) && kept.find(|day| *day > 0).is_none_or(|first| days.start <= first);
     Ok(GetBillResponse {
         lines: lines.collect(),
         unpriced_models: unpriced.into_iter().cloned().collect(),
@@ -89,17 +100,20 @@ pub(crate) fn of(
 /// Tokens by scope and name: of all, of each project, and of the present start of each live runner.
 pub(crate) fn counters(state: &State) -> BTreeMap<(&'static str, &str), u64> {
     let mut sums = BTreeMap::from([(("global", ""), 0_u64)]);
-    let mut add = |key, usage: &Usage| {
+    let mut add = |key, tokens| {
         let sum = sums.entry(key).or_default();
-        *sum = sum.saturating_add(usage.tokens());
+        *sum = sum.saturating_add(tokens);
     };
-    for charge in spending::charges(state) {
-        add(("global", ""), &charge.usage);
-        add(("project", &charge.project), &charge.usage);
+    for (project, tokens) in state.billed_tokens() {
+        add(("global", ""), tokens);
+        add(("project", project), tokens);
     }
-    for meter in spending::meters(state, None).filter(|meter| meter.is_live(state)) {
+    let present = state
+        .sessions()
+        .filter_map(|session| spending::meter(state, session.id, session.owner(state)?.epoch?));
+    for meter in present.filter(|meter| meter.is_live(state)) {
         let Some(runner) = &meter.runner else { continue };
-        meter.readings.iter().for_each(|reading| add(("runner", runner.as_str()), &reading.usage));
+        meter.readings.iter().for_each(|reading| add(("runner", runner.as_str()), reading.usage.tokens()));
     }
     sums
 }

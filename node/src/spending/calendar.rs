@@ -10,7 +10,7 @@ use crate::convert::id;
 use crate::time_zone;
 
 /// The period that holds `now`. Weeks begin on Monday.
-pub(crate) fn window(period: Period, zone: &str, now: Millis) -> Result<Window, Rejected> {
+pub fn window(period: Period, zone: &str, now: Millis) -> Result<Window, Rejected> {
     window_in(period, &time_zone::find(zone)?, now).map_err(|error| {
         Rejected::bad_argument(
             "period",
@@ -44,7 +44,7 @@ fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jif
 }
 
 /// One for each period and zone that has a budget whose window does not hold `now`.
-pub(crate) fn renewals(state: &State, now: Millis) -> Vec<RenewBudgets> {
+pub fn renewals(state: &State, now: Millis) -> Vec<RenewBudgets> {
     let mut due: Vec<RenewBudgets> = Vec::new();
     for budget in spending::budgets(state, None).filter(|budget| !budget.window.contains(now)) {
         let (period, time_zone) = (budget.period, budget.time_zone.clone());

@@ -3,3 +3,4 @@
 pub(crate) mod bill;
 pub(crate) mod calendar;
 pub(crate) mod prices;
+pub(crate) mod reports;

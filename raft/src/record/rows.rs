@@ -125,7 +125,9 @@ impl Field for model::Marks {
             deadline_ms,
             overdue,
             share_cpu_milli,
-            share_memory_bytes, parked, nominated,
+            share_memory_bytes,
+            parked,
+            nominated,
         }) = field
         else {
             return Ok(Self::default());

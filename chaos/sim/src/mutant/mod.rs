@@ -70,6 +70,24 @@ mutants! {
     SilenceIsAge = "silence-is-age";
     QuotaForNewcomers = "quota-for-newcomers";
     TrimByTheHour = "trim-by-the-hour";
+    ProxyWithoutDeadline = "proxy-without-deadline";
+    NoEstimate = "no-estimate";
+    ReportsAddUp = "reports-add-up";
+    OneLedger = "one-ledger";
+    AskWithoutRevision = "ask-without-revision";
+    ReturnedGrantIsUsed = "returned-grant-is-used";
+    FenceFreesGrants = "fence-frees-grants";
+    RunningIsFree = "running-is-free";
+    GrantOutlivesPeriod = "grant-outlives-period";
+    GrantByExactClock = "grant-by-exact-clock";
+    NoRecall = "no-recall";
+    PeriodNeverEnds = "period-never-ends";
+    DayOf24Hours = "day-of-24-hours";
+    FiresAgain = "fires-again";
+    MissedTimesPileUp = "missed-times-pile-up";
+    MissedTimeIsLost = "missed-time-is-lost";
+    TimesOverlap = "times-overlap";
+    NextTimeIn24Hours = "next-time-in-24-hours";
 }
 
 /// Whether this build can make mistakes at all.
@@ -86,6 +104,18 @@ impl Mutant {
     #[must_use]
     pub const fn takes_hours(self) -> bool {
         matches!(self, Self::TrimByTheHour)
+    }
+
+    /// Whether only a change of the clocks shows it.
+    #[must_use]
+    pub const fn takes_months(self) -> bool {
+        matches!(self, Self::DayOf24Hours | Self::NextTimeIn24Hours)
+    }
+
+    /// Whether it lies in the worlds of [`crate::spending`]. Those come last.
+    #[must_use]
+    pub const fn is_of_spending(self) -> bool {
+        self as usize >= Self::ProxyWithoutDeadline as usize
     }
 }
 

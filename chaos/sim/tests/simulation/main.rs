@@ -5,4 +5,5 @@
 mod fuzz;
 mod leases;
 mod seeds;
+mod spending;
 mod steady;

@@ -1,9 +1,11 @@
 //! Budgets hold.
 
-use rustix::process::Signal;
 use stratavore_chaos::farm::{Plan, text};
-use stratavore_chaos::processes::signal;
+use stratavore_chaos::network::Network;
+use stratavore_chaos::sessions::CLAUDE;
+use stratavore_chaos::spending::sum;
 use stratavore_chaos::survival::either;
+use stratavore_stub::Request;
 
 use super::{events, farm, run, set_budget};
 
@@ -52,35 +54,56 @@ fn codex_is_counted_and_understands_the_refusal() {
 }
 
 #[test]
-fn s10_sessions_that_race_to_a_budget_while_a_host_is_not_heard_overrun_it_by_one_answer_each_at_most() {
-    let (farm, count) = (farm(Plan::default(), 2), either(8, 20));
-    let budget = count as u64 * 2500;
+fn s10_sessions_that_race_to_a_budget_through_a_partition_overrun_it_by_one_answer_each_at_most() {
+    if !Network::is_possible() {
+        return eprintln!("not tested: cutting networks needs root");
+    }
+    let (farm, count, real) = (farm(Plan::default().networked(), 2), 20, either(1, 5));
+    // Some five requests each: those of the stand-ins are about as large as Claude Code's.
+    let budget = count as u64 * 80_000;
     set_budget(&farm, budget, "");
+    let task = format!("run: until [ -e ~/go ]; do sleep 0.2; done{}", " ;; run: true".repeat(200));
     for host in ["host-0", "host-1"] {
-        farm.light(count / 2, 1000, &["--host", host]);
+        farm.light(
+            count / 2 - real,
+            1000,
+            &["--host", host, "-e", "PADDING=60000", "-e", "SCRIPT=say: more"],
+        );
+        for _ in 0..real {
+            _ = farm.launch(
+                "web",
+                &["--workspace=scratch", "--host", host],
+                &[&CLAUDE[..], &["-p", &task]].concat(),
+            );
+        }
     }
     farm.put("go-1", "");
     farm.await_requests(count);
-    let (silent, first) = (farm.agent_pid(0), farm.stub.requests().swap_remove(0));
     farm.exact_bill("host");
-    signal(silent, Signal::STOP);
+
+    farm.cut_host(0);
     std::fs::write(farm.disk(0).join("home/go"), "").unwrap();
-    farm.await_requests(count + count / 2);
+    // The host that is cut off spends from its grants, and the other one joins in.
+    farm.await_requests(count + 1);
     farm.put("go", "");
     farm.await_sessions(count / 2, "parked");
-    signal(silent, Signal::CONT);
+    assert!(sum(&run(&farm, "budget -o json").items("BudgetList"), "granted") > 0);
+    farm.heal_host(0);
     for number in 1..=count {
         farm.await_session(&format!("web-{number}"), "parked for good", |it| {
             it["detail"].to_string().contains("does not cover")
         });
     }
     farm.exact_bill("host");
-    let (spent, bound) =
-        (farm.served(), budget - first.input_tokens..=budget + count as u64 * first.output_tokens);
-    assert!(bound.contains(&spent), "{spent} is outside of {bound:?}");
-    let asked = farm.stub.requests().len();
+    let requests = farm.stub.requests();
+    let largest = |tokens: fn(&Request) -> u64| requests.iter().map(tokens).max().unwrap();
+    // A request that waits is a little longer than its session's last.
+    let bound =
+        budget - 2 * largest(|it| it.input_tokens)..=budget + count as u64 * largest(|it| it.output_tokens);
+    println!("{} requests have spent {} of {budget}", requests.len(), farm.served());
+    assert!(bound.contains(&farm.served()), "outside of {bound:?}");
     run(&farm, "budget reset").ok();
-    farm.await_requests(asked + count);
+    farm.await_requests(requests.len() + count);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::sessions::PATIENCE;
-use stratavore_chaos::survival::either;
+use stratavore_chaos::survival::{either, is_long};
 use stratavore_stub::Fault;
 
 use super::{farm, run};
@@ -20,6 +20,9 @@ fn sessions_that_are_throttled_at_once_ask_nothing_early_and_lose_no_turn() {
     farm.stub.set_fault(Some(Fault::LimitFor(Duration::from_secs(either(15, 90)))));
     farm.put("go", "");
     names.iter().for_each(|name| farm.say(name, "say: in time"));
+    if is_long() {
+        farm.await_sessions(real + light, "throttled");
+    }
     farm.await_sessions(light, "resting");
     for name in &names {
         assert_eq!(farm.await_turn(name, 1)["last_sentence"], "in time");

@@ -84,6 +84,32 @@ fn no_runner_and_no_file_of_the_host_has_the_key_and_a_revoked_one_ends_only_the
 }
 
 #[test]
+fn a_strange_answer_ends_at_most_the_turn_and_the_session_goes_on() {
+    let farm = farm(Plan::default(), 1);
+    let name = farm.chat(&[]);
+    for (status, header, words) in
+        [(307, "location: /login", "a redirect"), (200, "content-type: text/html", "a web page")]
+    {
+        let asked = farm.stub.requests().len();
+        farm.stub.set_fault(Some(Fault::Instead { status, header, body: "<p>Please log in" }));
+        let failed = farm.turn(&name, "say: never");
+        assert!(
+            text(&failed, "detail").contains(words) && farm.stub.requests().len() == asked + 1,
+            "{failed}"
+        );
+    }
+    farm.stub.set_fault(Some(Fault::Replace("\"usage\":{", "\"novel\":[1],\"usage\":{\"credits\":7,")));
+    assert_eq!(farm.turn(&name, "say: other fields")["last_sentence"], "other fields");
+    assert_eq!(sum(&farm.exact_bill("project"), "estimated_tokens"), 0);
+
+    farm.stub.set_fault(Some(Fault::Replace("\"usage\"", "\"credits\"")));
+    println!("{} {}", farm.turn(&name, "say: no usage"), farm.stub.requests().len());
+    farm.stub.set_fault(None);
+    assert_eq!(farm.turn(&name, "say: still here")["last_sentence"], "still here");
+    assert!(sum(&run(&farm, "tokens -o json").items("UsageList"), "estimated_tokens") > 0);
+}
+
+#[test]
 fn the_proxy_serves_without_agent_and_nodes_changes_with_an_upgrade_and_ends_with_its_runners() {
     let mut farm = farm(Plan::default(), 0);
     let (data, old, new) = (farm.path("host"), farm.binaries().agent(), farm.path("stratavore-agent"));

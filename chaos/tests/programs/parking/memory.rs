@@ -24,7 +24,8 @@ fn small_host(limit_mib: u64, reserve_percent: u32) -> Option<(MemoryGroup, Sess
         return None;
     };
     let mut farm = farm(Plan::default(), 0);
-    farm.environment.push(("STRATAVORE_AGENT__MEMORY_RESERVE_PERCENT".into(), reserve_percent.to_string().into()));
+    farm.environment
+        .push(("STRATAVORE_AGENT__MEMORY_RESERVE_PERCENT".into(), reserve_percent.to_string().into()));
     group.around(|| farm.add_host());
     Some((group, farm))
 }

@@ -45,7 +45,7 @@ pub(super) fn project() -> Row {
         names_given: 3,
         agent: String::new(),
         weight: 4,
- isolation: stratavore_model::Isolation::User,
+        isolation: stratavore_model::Isolation::User,
         served_at: Millis(5),
         max_cpu_milli: 6,
         max_memory_bytes: 7,

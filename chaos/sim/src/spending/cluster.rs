@@ -1,0 +1,161 @@
+//! The nodes, as one log with a leader that comes and goes; and what people ask of them.
+
+use stratavore_model::command::{Assign, CreateSchedule, Placement, ResetBudget, SetBudget};
+use stratavore_model::{
+    Actor, Command, Millis, NodeId, OnDisconnect, Outcome, RunnerId, SessionSpec, waited_enough,
+};
+use stratavore_node::cores::spending::{Reports, due, next_time, renewals, window};
+use stratavore_proto::v1::UsageReports;
+use stratavore_scheduler::{View, plan};
+
+use super::Step;
+use super::berlin::ZONE;
+use super::host::PROGRAM;
+use super::judge::{Schedule, Times, Wish};
+use super::world::{Caller, DELAY_MAX, What, World};
+
+impl World {
+    pub(super) fn has_leader(&self) -> bool {
+        self.now >= self.elected_at
+    }
+
+    /// The leader's loops.
+    pub(super) fn look(&mut self) -> Step {
+        if !self.has_leader() {
+            return Ok(());
+        }
+        let (state, now, random) = (&self.lab.state, self.lab.now, &mut self.random);
+        let fresh_id =
+            || Some(RunnerId::from_random(std::array::from_fn(|_| random.next().to_le_bytes()[0])));
+        let renewed = renewals(state, now).into_iter().map(Command::RenewBudgets);
+        for command in renewed.chain(due(state, now, fresh_id)) {
+            self.send(What::Commit { command: Box::new(command), term: self.lab.term, decided_at: self.now });
+        }
+        (0..self.hosts.len()).try_for_each(|host| self.fence(host))?;
+        if self.lab.state.queue().len() > 0 {
+            let planned = plan(&View::of(&self.lab.state), now).assign;
+            let placements: Vec<_> =
+                planned.into_iter().map(|(runner, host)| Placement { runner, host }).collect();
+            if !placements.is_empty() {
+                self.lab.system(Command::Assign(Assign { placements }))?;
+            }
+        }
+        self.judge.none_is_late(self.now, self.elected_at.max(self.lossy_until + DELAY_MAX))
+    }
+
+    fn fence(&mut self, at: usize) -> Step {
+        let (id, waited) = (self.hosts[at].id, self.now - self.hosts[at].renewed_at.max(self.elected_at));
+        if !waited_enough(self.hold, waited) {
+            return Ok(());
+        }
+        let runners: Vec<_> = self.lab.state.runners_on(id).map(|runner| runner.id).collect();
+        if !runners.is_empty() {
+            self.lab.fence(id, waited, &runners)?;
+            self.hosts[at].starts.iter_mut().for_each(|start| start.is_fenced = true);
+            self.note("fence", format!("of host-{at}"));
+            self.after_fence(at)?;
+            for start in &self.hosts[at].starts {
+                self.judge.is_set_aside(&self.lab.state, self.now, &start.spender)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn commit(&mut self, command: Command, term: u64, decided_at: u64) -> Step {
+        self.lab.entry_term = Some(term);
+        let outcome = self.apply(Actor::System, command);
+        self.lab.entry_term = None;
+        outcome.map_or(Ok(()), |outcome| self.judge.applied(&self.lab.state, &outcome, decided_at))
+    }
+
+    fn apply(&mut self, actor: Actor, command: Command) -> Option<Outcome> {
+        let command = self.as_applied(command)?;
+        let outcome = self.lab.apply(actor, None, command);
+        for event in &outcome.events {
+            self.note(event.kind.as_str(), event.reason.clone());
+        }
+        // A node writes them down.
+        self.lab.log.clear();
+        drop(self.lab.changes.take());
+        Some(outcome)
+    }
+
+    pub(super) fn reports(&mut self, caller: Caller, said: UsageReports) {
+        if self.has_leader() {
+            let reports = Reports::new(self.hosts[caller.host].id, said.clone());
+            let commands = reports.commands(&self.lab.state, self.lab.now);
+            self.send(What::Charge(caller, said, commands));
+        }
+    }
+
+    pub(super) fn charge(&mut self, caller: Caller, said: UsageReports, commands: Vec<Command>) -> Step {
+        let host = self.hosts[caller.host].id;
+        for command in commands {
+            let is_hosts = matches!(command, Command::ChargeUsage(_));
+            let actor = if is_hosts { Actor::Host(host) } else { Actor::Node(NodeId(1)) };
+            self.apply(actor, command).map(|outcome| outcome.reply.into_result()).transpose()?;
+        }
+        // Else the node has died with the answer.
+        if self.has_leader() {
+            let answer = Reports::new(host, said).answer(&self.lab.state, self.lab.now);
+            self.send(What::Answer { caller, answer: self.as_heard(answer), given_at: self.now });
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_budget(&mut self, wish: Wish) -> Step {
+        let amount = wish.amount;
+        self.judge.wishes.push(wish);
+        self.set_budget(self.judge.wishes.len() - 1, amount)
+    }
+
+    pub(super) fn set_budget(&mut self, wish: usize, amount: u64) -> Step {
+        let Wish { scope, period, unit, action, .. } = self.judge.wishes[wish].clone();
+        self.note("budget set", format!("{scope} {period:?} {amount} {unit:?} {action:?}"));
+        let (time_zone, window) = (ZONE.into(), window(period, ZONE, self.lab.now)?);
+        let set = SetBudget { scope, period, unit, amount, action: Some(action), time_zone, window };
+        self.lab.user(Command::SetBudget(set))?;
+        self.judge.changed(wish, amount, self.now);
+        Ok(())
+    }
+
+    pub(super) fn reset_budget(&mut self, wish: usize) -> Step {
+        let Wish { scope, period, unit, .. } = self.judge.wishes[wish].clone();
+        self.note("budget reset", format!("{scope} {period:?} {unit:?}"));
+        let reset = ResetBudget { scope, period: Some(period), unit: Some(unit), remove: false };
+        self.lab.user(Command::ResetBudget(reset))?;
+        self.judge.was_reset(wish, self.now);
+        Ok(())
+    }
+
+    /// The scope of the new session; none if it is refused, as when a budget that stops is spent.
+    pub(super) fn launch(&mut self, project: &str) -> Option<String> {
+        let mut launch = self.lab.launch_command(project, 1);
+        (launch.spec.on_disconnect, launch.spec.hold_ms) = (OnDisconnect::Stop, self.hold);
+        launch.spec.session = Some(Box::new(SessionSpec { needs: PROGRAM.into(), ..SessionSpec::default() }));
+        let runner = launch.ids[0];
+        self.lab.user(Command::Launch(launch)).ok()?;
+        Some(format!("session:{}", self.lab.state.runner(runner)?.spec.session.as_ref()?.id))
+    }
+
+    pub(super) fn add_schedule(&mut self, times: Times, count: usize) -> Step {
+        let id = format!("job{}", self.judge.schedules.len());
+        self.lab.create_project(&id, 100)?;
+        let mut launch = self.lab.launch_command(&id, count);
+        (launch.spec.on_disconnect, launch.spec.hold_ms) = (OnDisconnect::Stop, self.hold);
+        let cron = match times {
+            Times::Once(_) => String::new(),
+            Times::EverySeconds(seconds) => format!("*/{seconds} * * * * *"),
+            Times::HalfPastTwo => "30 2 * * *".into(),
+        };
+        let first_at = match times {
+            Times::Once(at) => Millis(at),
+            _ => next_time(&cron, ZONE, self.lab.now)?.unwrap_or_default(),
+        };
+        let project = launch.project.clone();
+        let create = CreateSchedule { id, launch, cron, time_zone: ZONE.into(), first_at };
+        self.lab.user(Command::CreateSchedule(Box::new(create)))?;
+        self.judge.schedules.push(Schedule { project, times, count, done_until: self.now });
+        Ok(())
+    }
+}

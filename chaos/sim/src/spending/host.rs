@@ -1,0 +1,398 @@
+//! A host: programs that ask, the proxy that admits them, and the agent that reports.
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fs, io};
+
+use stratavore_model::command::{JoinSession, NotePrograms, Observation};
+use stratavore_model::spending::scopes;
+use stratavore_model::{Command, Epoch, Exit, HostId, RunnerId, RunnerRecord, RunnerState};
+use stratavore_proto::v1::{self, UsageAnswer, UsageItem, UsageReports};
+use stratavore_proxy::cores::{Counter, Entry, Runner, Ticket, Tokens, Verdict};
+use stratavore_proxy::{Clocks, Dir, Reporter, Route};
+use uuid::Uuid;
+
+use super::judge::Spender;
+use super::world::{Caller, SECOND, What, World};
+use super::{Step, broken};
+use crate::Mutant;
+use crate::clock::Clock;
+
+pub(super) const PROGRAM: &str = "program:agent";
+/// As the agent: between two reports, and until it gives a call up.
+const ROUND: u64 = 2 * SECOND;
+const CALL: u64 = 5 * SECOND;
+/// What a clock shows when its machine is up.
+const BOOTED: u64 = 10 * SECOND;
+
+thread_local! {
+    /// Of the host and the runner whose turn it is: the time since the boot, the wall clock, and whether its deadline has passed.
+    static SEEN: Cell<(u64, u64, bool)> = const { Cell::new((0, 0, false)) };
+}
+
+const CLOCKS: Clocks = Clocks { boot_ms: || SEEN.get().0, unix_ms: || SEEN.get().1 };
+
+/// What the sessions of a project do; each is the most, and varies.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Program {
+    pub(super) input: u64,
+    pub(super) output: u64,
+    pub(super) at_once: usize,
+    pub(super) pause_ms: u64,
+    pub(super) answer_ms: u64,
+    /// After each request, in thousandths: that it ends, and that it waits for its person for good.
+    pub(super) ends: u64,
+    pub(super) idles: u64,
+    pub(super) subscription: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) id: HostId,
+    dir: Dir,
+    /// Of its time since the boot, in ms.
+    clock: Clock,
+    ppm: i64,
+    pub(super) wall_ahead_ms: i64,
+    pub(super) cut_until: u64,
+    pub(super) agent_back_at: u64,
+    pub(super) renewed_at: u64,
+    /// Of its runners, by its own clock.
+    deadline: u64,
+    hold: u64,
+    connections: u64,
+    calls: u64,
+    /// The starts that the call under way reports of.
+    calling: Option<Vec<String>>,
+    round_at: u64,
+    pub(super) starts: Vec<Start>,
+}
+
+/// One epoch of a session.
+#[derive(Debug)]
+pub(super) struct Start {
+    runner: RunnerId,
+    pub(super) spender: Spender,
+    program: Program,
+    /// The agent's, and the proxy's. Each is made anew after its process.
+    reporter: Option<Reporter>,
+    process: Option<Arc<Runner>>,
+    /// Of the cluster's last answer. The program starts with the first.
+    heard_at: Option<u64>,
+    asks_at: u64,
+    looks_at: u64,
+    waiting: Vec<Ticket>,
+    running: Vec<Running>,
+    /// Its deadline has passed. What it has left behind still asks, until the agent hears of that.
+    is_over: bool,
+    pub(super) is_fenced: bool,
+    has_ended: bool,
+}
+
+#[derive(Debug)]
+struct Running {
+    entry: Box<Entry>,
+    sent_at: u64,
+    ends_at: u64,
+}
+
+impl Start {
+    pub(super) fn waits_with(&self) -> Vec<u64> {
+        self.waiting.iter().map(|ticket| ticket.estimate.input).collect()
+    }
+
+    pub(super) fn end(&mut self) {
+        self.waiting.clear();
+        self.running.clear();
+        self.has_ended = true;
+    }
+}
+
+impl Host {
+    pub(super) fn new(id: HostId, dir: PathBuf, now: u64, ppm: i64, hold: u64) -> Self {
+        Self {
+            id,
+            dir: Dir(dir),
+            clock: Clock::new(BOOTED, now, ppm),
+            ppm,
+            wall_ahead_ms: 0,
+            cut_until: 0,
+            agent_back_at: 0,
+            renewed_at: now,
+            deadline: BOOTED + hold,
+            hold,
+            connections: 0,
+            calls: 0,
+            calling: None,
+            round_at: 0,
+            starts: Vec::new(),
+        }
+    }
+
+    pub(super) fn renew(&mut self, now: u64) {
+        (self.renewed_at, self.deadline) = (now, self.clock.at(now) + self.hold);
+    }
+
+    fn show_clocks(&self, now: u64, is_over: bool) {
+        SEEN.set((self.clock.at(now), now.saturating_add_signed(self.wall_ahead_ms), is_over));
+    }
+
+    pub(super) fn kill_agent(&mut self, back_at: u64) {
+        (self.agent_back_at, self.calling) = (self.agent_back_at.max(back_at), None);
+        self.starts.iter_mut().for_each(|start| start.reporter = None);
+    }
+
+    /// The old process finishes its requests.
+    pub(super) fn upgrade_proxy(&mut self) {
+        self.starts.iter_mut().for_each(|start| start.process = None);
+    }
+
+    /// `loses_estimates`: only of a mistaken one.
+    pub(super) fn kill_proxy(&mut self, loses_estimates: bool) -> io::Result<()> {
+        for start in &mut self.starts {
+            start.running.retain_mut(|running| running.entry.counter.take_if(|_| loses_estimates).is_none());
+            let files = files_of(&self.dir, &start.spender.name)?;
+            start.waiting.clear();
+            start.running.clear();
+            start.process = None;
+            put_back(files)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn cut_power(&mut self, now: u64, back_at: u64) -> io::Result<()> {
+        self.kill_proxy(false)?;
+        self.kill_agent(back_at);
+        self.starts.iter_mut().for_each(Start::end);
+        self.clock = Clock::new(BOOTED, now, self.ppm);
+        Ok(())
+    }
+}
+
+/// A process that is killed writes nothing more, and one that is dropped does.
+fn files_of(dir: &Dir, runner: &str) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
+    let paths = dir.0.join("routes").join(runner).read_dir()?.map(|file| file.map(|file| file.path()));
+    paths.map(|path| path.and_then(|path| Ok((path.clone(), fs::read(path)?)))).collect()
+}
+
+fn put_back(files: Vec<(PathBuf, Vec<u8>)>) -> io::Result<()> {
+    files.into_iter().try_for_each(|(path, bytes)| fs::write(path, bytes))
+}
+
+fn no_route() -> io::Error {
+    io::Error::other("a start has lost its route")
+}
+
+impl World {
+    pub(super) fn tick(&mut self, at: usize) -> Step {
+        let (now, host) = (self.now, &mut self.hosts[at]);
+        if host.clock.at(now) >= host.deadline {
+            host.starts.iter_mut().for_each(|start| start.is_over = true);
+        }
+        let mut starts = std::mem::take(&mut host.starts);
+        for start in starts.iter_mut().filter(|start| !start.has_ended) {
+            self.hosts[at].show_clocks(now, start.is_over && !self.is(Mutant::ProxyWithoutDeadline));
+            self.finish_answers(start)?;
+            self.ask(at, start)?;
+            self.admit(start)?;
+        }
+        let has_leader = self.has_leader();
+        let host = &mut self.hosts[at];
+        host.starts = starts;
+        if now < host.agent_back_at {
+            return Ok(());
+        }
+        if now >= host.cut_until && has_leader {
+            host.renew(now);
+            self.follow_orders(at)?;
+        }
+        self.report(at)
+    }
+
+    fn finish_answers(&mut self, start: &mut Start) -> Step {
+        let done: Vec<_> = start.running.extract_if(.., |running| running.ends_at <= self.now).collect();
+        for Running { mut entry, sent_at, .. } in done {
+            let output = self.random.between(start.program.output / 2, start.program.output + 1);
+            entry.follow(Some(format!("data: {{\"usage\":{{\"output_tokens\":{output}}}}}\n\n").as_bytes()));
+            self.judge.answer(&start.spender, output, sent_at)?;
+            start.looks_at = self.now;
+            if self.random.chance(start.program.ends) {
+                start.end();
+            } else if self.random.chance(start.program.idles) {
+                start.asks_at = u64::MAX;
+            }
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self, at: usize, start: &mut Start) -> Step {
+        let Program { input, output, at_once, pause_ms, subscription, .. } = start.program;
+        let may_ask = self.is_busy && start.heard_at.is_some() && !start.has_ended;
+        if !may_ask || self.now < start.asks_at || start.waiting.len() + start.running.len() >= at_once {
+            return Ok(());
+        }
+        let load = || {
+            Runner::load(&self.hosts[at].dir, &start.spender.name, |_, _| SEEN.get().2, CLOCKS).map(Arc::new)
+        };
+        let runner = start.process.take().or_else(load).ok_or_else(no_route)?;
+        start.process = Some(Arc::clone(&runner));
+        start.waiting.push(Ticket {
+            runner,
+            number: self.random.next(),
+            item: UsageItem { model: "m".into(), subscription, ..UsageItem::default() },
+            estimate: Tokens { input: self.random.between(input / 2, input + 1), ..Tokens::default() },
+            output_max: if self.is(Mutant::RunningIsFree) { 0 } else { output },
+        });
+        (start.asks_at, start.looks_at) = (self.now + self.random.below(pause_ms), self.now);
+        Ok(())
+    }
+
+    /// The proxy looks more often than this, and finds the same.
+    fn admit(&mut self, start: &mut Start) -> Step {
+        if self.now < start.looks_at {
+            return Ok(());
+        }
+        start.looks_at = self.now + ROUND;
+        let name = &start.spender.name;
+        for ticket in std::mem::take(&mut start.waiting) {
+            match ticket.admit(0)? {
+                Verdict::Go(_) if start.is_fenced => {
+                    return broken("fence", format!("{name} sends after its fence"));
+                }
+                Verdict::Go(mut entry) => {
+                    let input = ticket.estimate.input;
+                    self.note("request", format!("of {name}: {input} tokens"));
+                    self.judge.request(
+                        &start.spender,
+                        input,
+                        self.now,
+                        start.heard_at.unwrap_or(self.now),
+                    )?;
+                    self.judge.is_set_aside(&self.lab.state, self.now, &start.spender)?;
+                    entry.counter = Some(Counter::new(ticket.estimate, true));
+                    if self.random.chance(500) {
+                        entry.follow(Some(
+                            format!("data: {{\"usage\":{{\"input_tokens\":{input}}}}}\n\n").as_bytes(),
+                        ));
+                    }
+                    let ends_at = self.now + self.random.below(start.program.answer_ms);
+                    start.running.push(Running { entry, sent_at: self.now, ends_at });
+                }
+                Verdict::Refused(why) => self.note("request refused", format!("of {name}: {why}")),
+                Verdict::Parked | Verdict::Throttled(_) => start.waiting.push(ticket),
+            }
+        }
+        Ok(())
+    }
+
+    /// What the supervisor does, as far as spending hangs on it.
+    fn follow_orders(&mut self, at: usize) -> Step {
+        let (host, lab) = (&mut self.hosts[at], &mut self.lab);
+        let id = host.id;
+        host.starts.iter_mut().filter(|start| start.is_over || start.is_fenced).for_each(Start::end);
+        if lab.state.host(id).is_some_and(|row| row.host_epoch.is_none()) {
+            host.connections += 1;
+            lab.connect(id, "boot", host.connections, Vec::new());
+            lab.as_host(
+                id,
+                Command::NotePrograms(NotePrograms { host: id, features: vec![PROGRAM.into()] }),
+            )?;
+        }
+        let (mut said, mut new) = (Vec::new(), Vec::new());
+        for runner in lab.state.runners_on(id) {
+            let Some(epoch) = runner.epoch else { continue };
+            let start =
+                host.starts.iter().find(|start| (start.runner, start.spender.epoch) == (runner.id, epoch));
+            if runner.state == RunnerState::Starting {
+                said.push(lab.observed(runner.id, epoch, 1, RunnerState::Running));
+                new.extend(runner.spec.session.as_ref().map(|session| (runner.clone(), session.id, epoch)));
+            } else if start.map_or_else(|| self.random.chance(40), |start| start.has_ended) {
+                let exit = Some(Exit { code: Some(0), reason: "exited".into(), ..Exit::default() });
+                said.push(Observation { exit, ..lab.observed(runner.id, epoch, 2, RunnerState::Terminated) });
+            }
+        }
+        if !said.is_empty() {
+            lab.report(id, said)?;
+        }
+        new.into_iter().try_for_each(|(runner, session, epoch)| self.start(at, &runner, session, epoch))
+    }
+
+    fn start(&mut self, at: usize, runner: &RunnerRecord, session: Uuid, epoch: Epoch) -> Step {
+        let (name, project) = (format!("{}@{epoch}", runner.name), runner.project.to_string());
+        let Some(&(_, program)) = self.programs.iter().find(|(own, _)| *own == project) else {
+            return Ok(());
+        };
+        self.note("start", format!("of {name} on host-{at}"));
+        self.lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: None }))?;
+        let (host, told) =
+            (&mut self.hosts[at], v1::Epoch { incarnation: epoch.incarnation, index: epoch.index });
+        host.dir.save(&name, &Route::new(&session.to_string(), told, &project, "host")?)?;
+        let scopes = scopes(&project, &runner.created_by, session);
+        host.starts.push(Start {
+            runner: runner.id,
+            spender: Spender { name, session, epoch, project, scopes, subscription: program.subscription },
+            program,
+            reporter: None,
+            process: None,
+            heard_at: None,
+            asks_at: 0,
+            looks_at: 0,
+            waiting: Vec::new(),
+            running: Vec::new(),
+            is_over: false,
+            is_fenced: false,
+            has_ended: false,
+        });
+        Ok(())
+    }
+
+    /// As the agent's loop: one call at a time.
+    fn report(&mut self, at: usize) -> Step {
+        let (now, keeps_grants) = (self.now, self.is(Mutant::ReturnedGrantIsUsed));
+        let host = &mut self.hosts[at];
+        host.show_clocks(now, false);
+        let is_urgent = |start: &Start| {
+            !start.waiting.is_empty() && start.reporter.as_ref().is_some_and(Reporter::is_urgent)
+        };
+        let is_due = now >= host.round_at || (host.calling.is_none() && host.starts.iter().any(is_urgent));
+        if host.starts.is_empty() || !is_due {
+            return Ok(());
+        }
+        let mut said = UsageReports { reports: Vec::new(), prices_version: host.dir.prices().version };
+        for start in &mut host.starts {
+            let name = &start.spender.name;
+            let reporter = start.reporter.take().or_else(|| Reporter::with_clocks(&host.dir, name, CLOCKS));
+            let files = if keeps_grants { files_of(&host.dir, name)? } else { Vec::new() };
+            said.reports.push(start.reporter.insert(reporter.ok_or_else(no_route)?).report(start.has_ended)?);
+            put_back(files)?;
+        }
+        host.calling = Some(host.starts.iter().map(|start| start.spender.name.clone()).collect());
+        (host.calls, host.round_at) = (host.calls + 1, now + CALL);
+        let caller = Caller { host: at, call: host.calls };
+        if now >= host.cut_until {
+            self.send(What::Reports(caller, said));
+        }
+        Ok(())
+    }
+
+    pub(super) fn answered(&mut self, caller: Caller, answer: UsageAnswer, given_at: u64) -> Step {
+        let (now, host) = (self.now, &mut self.hosts[caller.host]);
+        let arrives = host.calls == caller.call && now >= host.cut_until;
+        let Some(names) = host.calling.take_if(|_| arrives) else { return Ok(()) };
+        host.round_at = now + ROUND;
+        host.show_clocks(now, false);
+        answer.prices.map_or(Ok(()), |prices| host.dir.set_prices(&prices))?;
+        for (name, terms) in names.iter().zip(answer.terms) {
+            let Some(start) = host.starts.iter_mut().find(|start| start.spender.name == *name) else {
+                continue;
+            };
+            if terms.known {
+                (start.heard_at, start.looks_at) = (Some(given_at), now);
+            }
+            start.reporter.as_mut().map_or(Ok(()), |reporter| reporter.accept(terms))?;
+        }
+        host.starts.retain(|start| !start.has_ended || host.dir.route(&start.spender.name).is_some());
+        Ok(())
+    }
+}

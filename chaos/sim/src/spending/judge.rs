@@ -1,0 +1,298 @@
+//! What a person would ask, with the provider's own count and a calendar in hand.
+
+use std::collections::BTreeMap;
+
+use stratavore_model::spending::{self, Action, Period, Unit, Usage};
+use stratavore_model::{Epoch, EventKind, Outcome, ProjectName, State};
+use uuid::Uuid;
+
+use super::{Step, berlin, broken};
+
+/// Millionths of a dollar for a token in and out, and the same as a price list.
+const PRICE: [u64; 2] = [2, 10];
+pub(super) const PRICES: &str = "{date: 2027-01-01, models: {m: {input: 2, output: 10}}}";
+
+/// How late a schedule may fire while nothing is wrong.
+const LATE_MS: u64 = 3000;
+
+/// One start of a session.
+#[derive(Debug, Clone)]
+pub(super) struct Spender {
+    pub(super) name: String,
+    pub(super) session: Uuid,
+    pub(super) epoch: Epoch,
+    pub(super) project: String,
+    pub(super) scopes: [String; 4],
+    pub(super) subscription: bool,
+}
+
+impl Spender {
+    fn cost(&self, unit: Unit, [input, output]: [u64; 2]) -> u64 {
+        match unit {
+            Unit::Tokens => input + output,
+            Unit::MicroUsd if self.subscription => 0,
+            Unit::MicroUsd => input * PRICE[0] + output * PRICE[1],
+        }
+    }
+}
+
+/// A budget as people have set it.
+#[derive(Debug, Clone)]
+pub(super) struct Wish {
+    pub(super) scope: String,
+    pub(super) period: Period,
+    pub(super) unit: Unit,
+    pub(super) action: Action,
+    pub(super) amount: u64,
+}
+
+impl Wish {
+    fn binds(&self, spender: &Spender) -> bool {
+        self.action != Action::Warn
+            && spender.scopes.contains(&self.scope)
+            && spender.cost(self.unit, [1, 0]) > 0
+    }
+
+    fn row<'a>(&self, state: &'a State) -> Option<&'a spending::Budget> {
+        spending::budgets(state, Some(&self.scope))
+            .find(|row| (row.period, row.unit) == (self.period, self.unit))
+    }
+}
+
+/// One period of one budget.
+#[derive(Debug, Default)]
+struct Account {
+    /// A host that is cut off does not hear that it was lowered.
+    highest: u64,
+    resets: u64,
+    spent: u64,
+    /// The longest of each spender.
+    answers: BTreeMap<String, u64>,
+}
+
+/// When a schedule is to fire.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Times {
+    Once(u64),
+    EverySeconds(u64),
+    HalfPastTwo,
+}
+
+impl Times {
+    fn last(self, at: u64) -> u64 {
+        match self {
+            Self::Once(time) => {
+                if time <= at {
+                    time
+                } else {
+                    0
+                }
+            }
+            Self::EverySeconds(seconds) => at - at % (seconds * 1000),
+            Self::HalfPastTwo => (0..=berlin::day_of(at))
+                .rev()
+                .map(berlin::half_past_two)
+                .find(|time| *time <= at)
+                .unwrap_or(0),
+        }
+    }
+}
+
+/// A schedule, which has a project to itself.
+#[derive(Debug)]
+pub(super) struct Schedule {
+    pub(super) project: ProjectName,
+    pub(super) times: Times,
+    pub(super) count: usize,
+    /// No time up to here is owed.
+    pub(super) done_until: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Judge {
+    pub(super) wishes: Vec<Wish>,
+    /// By the place of the wish and the number of the period.
+    accounts: BTreeMap<(usize, u64), Account>,
+    /// Requests, tokens and millionths of a dollar, by project and whether a subscription covers them.
+    invoice: BTreeMap<(String, bool), [u64; 3]>,
+    /// Tokens in and out, by spender.
+    totals: BTreeMap<String, [u64; 2]>,
+    pub(super) schedules: Vec<Schedule>,
+}
+
+impl Judge {
+    fn account(&mut self, wish: usize, at: u64) -> &mut Account {
+        let Wish { period, amount, .. } = self.wishes[wish];
+        let fresh = || Account { highest: amount, ..Account::default() };
+        self.accounts.entry((wish, berlin::number(period, at))).or_insert_with(fresh)
+    }
+
+    pub(super) fn changed(&mut self, wish: usize, amount: u64, now: u64) {
+        let account = self.account(wish, now);
+        account.highest = account.highest.max(amount);
+        self.wishes[wish].amount = amount;
+    }
+
+    pub(super) fn was_reset(&mut self, wish: usize, now: u64) {
+        self.account(wish, now).resets += 1;
+    }
+
+    /// What the provider has counted in the present period.
+    pub(super) fn spent(&mut self, wish: usize, now: u64) -> u64 {
+        self.account(wish, now).spent
+    }
+
+    /// The provider takes a request of a host that has last heard what the cluster said at `heard_at`.
+    pub(super) fn request(&mut self, spender: &Spender, input: u64, now: u64, heard_at: u64) -> Step {
+        let is_over =
+            |wish: &&Wish| berlin::number(wish.period, heard_at) != berlin::number(wish.period, now);
+        if let Some(wish) = self.wishes.iter().filter(|wish| wish.binds(spender)).find(is_over) {
+            let (name, period) = (&spender.name, wish.period.as_str());
+            return broken("period", format!("{name} sends on a grant of the {period} budget's last period"));
+        }
+        self.count(spender, [input, 0], now)
+    }
+
+    /// It has answered a request of `sent_at`.
+    pub(super) fn answer(&mut self, spender: &Spender, output: u64, sent_at: u64) -> Step {
+        self.count(spender, [0, output], sent_at)
+    }
+
+    fn count(&mut self, spender: &Spender, [input, output]: [u64; 2], sent_at: u64) -> Step {
+        let line = self.invoice.entry((spender.project.clone(), spender.subscription)).or_default();
+        let more = [u64::from(input > 0), input + output, input * PRICE[0] + output * PRICE[1]];
+        line.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+        let total = self.totals.entry(spender.name.clone()).or_default();
+        *total = [total[0] + input, total[1] + output];
+        for at in 0..self.wishes.len() {
+            let wish = self.wishes[at].clone();
+            if !wish.binds(spender) {
+                continue;
+            }
+            let account = self.account(at, sent_at);
+            account.spent += spender.cost(wish.unit, [input, output]);
+            let longest = account.answers.entry(spender.name.clone()).or_default();
+            *longest = spender.cost(wish.unit, [0, output]).max(*longest);
+            let most = (account.highest + account.answers.values().sum::<u64>()) * (1 + account.resets);
+            if account.spent > most {
+                let what = format!(
+                    "{} is spent, and with one answer each it allows {most}: {wish:?}",
+                    account.spent
+                );
+                return broken("overrun", what);
+            }
+        }
+        Ok(())
+    }
+
+    /// What it has spent is on the bill or still granted to it, but for one answer: else others may spend that again.
+    pub(super) fn is_set_aside(&mut self, state: &State, now: u64, spender: &Spender) -> Step {
+        let Some(meter) = spending::meter(state, spender.session, spender.epoch) else { return Ok(()) };
+        let usage = meter.readings.iter().fold(Usage::default(), |sum, reading| sum.plus(reading.usage));
+        let total = self.totals.get(&spender.name).copied().unwrap_or_default();
+        for (at, wish) in self.wishes.clone().iter().enumerate() {
+            let account = self.account(at, now);
+            let answer = account.answers.get(&spender.name).filter(|_| account.resets == 0);
+            let (Some(row), Some(answer)) = (wish.row(state), answer) else { continue };
+            let grant =
+                meter.grants.iter().find(|grant| grant.budget == row.key() && grant.opened == row.opened);
+            let known =
+                spender.cost(wish.unit, [usage.input, usage.output]) + grant.map_or(0, |grant| grant.left);
+            let (name, spent) = (&spender.name, spender.cost(wish.unit, total));
+            if spent > known + answer {
+                return broken(
+                    "grant",
+                    format!("{name} has spent {spent}, and {known} is billed or granted of {row}"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Long after the last fault: a session that waits with requests of these sizes is shown a budget that is too small.
+    pub(super) fn waits(&self, state: &State, now: u64, spender: &Spender, inputs: &[u64]) -> Step {
+        let is_reason = |wish: &Wish| {
+            wish.row(state).is_some_and(|row| {
+                let is_short = |input: &u64| row.spent + spender.cost(wish.unit, [*input, 0]) > row.amount;
+                berlin::number(wish.period, row.window.until.0 - 1) == berlin::number(wish.period, now)
+                    && inputs.iter().any(is_short)
+            })
+        };
+        let parks = |wish: &&Wish| wish.binds(spender) && wish.action == Action::Park;
+        if inputs.is_empty() || self.wishes.iter().filter(parks).any(is_reason) {
+            return Ok(());
+        }
+        broken("waits", format!("{} waits with {inputs:?} tokens, which every budget has", spender.name))
+    }
+
+    /// When all has been reported: `tokens` and `budget status` beside the invoice.
+    pub(super) fn compare(&mut self, state: &State, now: u64) -> Step {
+        let mut bill = BTreeMap::<_, [u64; 3]>::new();
+        for charge in spending::charges(state) {
+            let line = bill.entry((charge.project.clone(), charge.item.subscription)).or_default();
+            let more = [charge.usage.requests, charge.usage.tokens(), charge.usage.micro_usd];
+            line.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+        }
+        if bill != self.invoice {
+            return broken("bill", format!("the bill has {bill:?}, the provider {:?}", self.invoice));
+        }
+        for (at, wish) in self.wishes.clone().iter().enumerate() {
+            let (Some(row), account) = (wish.row(state), self.account(at, now)) else { continue };
+            if row.spent < account.spent && account.resets == 0 {
+                return broken(
+                    "bill",
+                    format!("{row} shows {} as spent, and {} is", row.spent, account.spent),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// When every session has ended and said so.
+    pub(super) fn nothing_is_granted(state: &State) -> Step {
+        match spending::budgets(state, None).find(|row| row.granted > 0) {
+            Some(row) => broken("waits", format!("{} of {row} stays granted to nobody", row.granted)),
+            None => Ok(()),
+        }
+    }
+
+    /// An entry that the leader made at `decided_at` was applied.
+    pub(super) fn applied(&mut self, state: &State, outcome: &Outcome, decided_at: u64) -> Step {
+        for schedule in &mut self.schedules {
+            let Schedule { project, times, count, done_until } = schedule;
+            let own = || outcome.events.iter().filter(|event| event.project.as_ref() == Some(project));
+            let has = |kind| own().filter(|event| event.kind == kind).count();
+            if has(EventKind::ScheduleFired) + has(EventKind::ScheduleSkipped) == 0 {
+                continue;
+            }
+            if times.last(decided_at) <= *done_until {
+                return broken(
+                    "schedule",
+                    format!("{project} fires, and no time of it has come since the last"),
+                );
+            }
+            *done_until = decided_at;
+            let (launched, live) = (has(EventKind::RunnerLaunched), state.live(project));
+            let is_right = (launched == *count && live == launched) || (launched == 0 && live > 0);
+            if !is_right {
+                return broken(
+                    "schedule",
+                    format!("{project} launches {launched} of {count}, and {live} live"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Nothing has been wrong with the leader since `calm_since`.
+    pub(super) fn none_is_late(&self, now: u64, calm_since: u64) -> Step {
+        let is_late =
+            |it: &&Schedule| now > calm_since + LATE_MS && it.times.last(now - LATE_MS) > it.done_until;
+        match self.schedules.iter().find(is_late) {
+            Some(it) => {
+                broken("schedule", format!("a time of {} has come, and it does not fire", it.project))
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Everything of one world, and what happens next. Times are true ones, in ms of the Unix epoch.
+
+use stratavore_model::command::SetPrices;
+use stratavore_model::{Command, Millis};
+use stratavore_proto::v1::{UsageAnswer, UsageReports};
+
+use super::host::{Host, Program};
+use super::judge::{Judge, PRICES};
+use super::{Failure, Step, Tally, berlin};
+use crate::Mutant;
+use crate::decisions::lab::Lab;
+use crate::queue::Queue;
+use crate::random::Random;
+use crate::story::Story;
+
+pub(super) const SECOND: u64 = 1000;
+/// Between two looks of a host.
+const TICK: u64 = 250;
+/// The longest that anything is under way.
+pub(super) const DELAY_MAX: u64 = 20 * SECOND;
+
+/// Whom an answer is for.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Caller {
+    pub(super) host: usize,
+    pub(super) call: u64,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum What {
+    Tick,
+    /// The leader looks at its clock.
+    Look,
+    /// A host's call reaches a node.
+    Reports(Caller, UsageReports),
+    /// What the node has made of it is committed.
+    Charge(Caller, UsageReports, Vec<Command>),
+    Answer {
+        caller: Caller,
+        answer: UsageAnswer,
+        given_at: u64,
+    },
+    /// What the leader has proposed is committed.
+    Commit {
+        command: Box<Command>,
+        term: u64,
+        decided_at: u64,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct World {
+    pub(super) now: u64,
+    queue: Queue<What>,
+    pub(super) random: Random,
+    pub(super) lab: Lab,
+    pub(super) hosts: Vec<Host>,
+    /// How long runners live without contact.
+    pub(super) hold: u64,
+    /// By project: what its sessions do.
+    pub(super) programs: Vec<(String, Program)>,
+    pub(super) judge: Judge,
+    pub(super) mutant: Option<Mutant>,
+    /// Programs make new requests.
+    pub(super) is_busy: bool,
+    /// Before this no node leads.
+    pub(super) elected_at: u64,
+    /// Before this messages are late, lost and doubled.
+    pub(super) lossy_until: u64,
+    story: Story,
+    tally: Tally,
+    _files: tempfile::TempDir,
+}
+
+impl World {
+    /// With a host for each error of a clock, in millionths.
+    pub(super) fn new(
+        random: Random,
+        now: u64,
+        clocks: &[i64],
+        hold: u64,
+        mutant: Option<Mutant>,
+    ) -> Step<Self> {
+        // A sync costs nothing there.
+        let files = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
+        let mut lab = Lab::new();
+        (lab.checked, lab.now) = (false, Millis(now));
+        lab.user(Command::SetPrices(SetPrices { date: "2027-01-01".into(), text: PRICES.into() }))?;
+        let join = |(at, ppm): (usize, &i64)| {
+            let name = format!("host-{at}");
+            Host::new(lab.join_host(&name, 8), files.path().join(name), now, *ppm, hold)
+        };
+        let hosts = clocks.iter().enumerate().map(join).collect();
+        let mut world = Self {
+            now,
+            queue: Queue::new(),
+            random,
+            lab,
+            hosts,
+            hold,
+            programs: Vec::new(),
+            judge: Judge::default(),
+            mutant,
+            is_busy: true,
+            elected_at: now,
+            lossy_until: 0,
+            story: Story::new(true),
+            tally: Tally::new(),
+            _files: files,
+        };
+        world.queue.push(now, What::Tick);
+        world.queue.push(now + TICK / 2, What::Look);
+        Ok(world)
+    }
+
+    /// Plays a script in it.
+    pub(super) fn run(mut self, script: impl FnOnce(&mut Self) -> Step) -> Result<Tally, Failure> {
+        match script(&mut self) {
+            Ok(()) => Ok(self.tally),
+            Err(failure) => {
+                self.note("broken", String::new());
+                Err(Failure { story: self.story.lines(), ..failure })
+            }
+        }
+    }
+
+    pub(super) fn pass(&mut self, span: u64) -> Step {
+        let until = self.now + span;
+        while let Some((at, what)) = self.queue.pop(until) {
+            self.set_time(at);
+            match what {
+                What::Tick => {
+                    (0..self.hosts.len()).try_for_each(|host| self.tick(host))?;
+                    self.queue.push(self.now + TICK, What::Tick);
+                }
+                What::Look => {
+                    self.look()?;
+                    self.queue.push(self.now + SECOND, What::Look);
+                }
+                What::Reports(caller, said) => self.reports(caller, said),
+                What::Charge(caller, said, commands) => self.charge(caller, said, commands)?,
+                What::Answer { caller, answer, given_at } => self.answered(caller, answer, given_at)?,
+                What::Commit { command, term, decided_at } => self.commit(*command, term, decided_at)?,
+            }
+        }
+        self.set_time(until);
+        Ok(())
+    }
+
+    /// Leaves out a time in which leases are renewed and nothing else is to happen.
+    pub(super) fn skip_to(&mut self, time: u64) {
+        self.set_time(time);
+        self.elected_at = self.now;
+        self.hosts.iter_mut().for_each(|host| host.renew(self.now));
+    }
+
+    fn set_time(&mut self, time: u64) {
+        self.now = self.now.max(time);
+        self.lab.now = Millis(self.now);
+    }
+
+    /// Over the network, or through the log.
+    pub(super) fn send(&mut self, what: What) {
+        if self.now >= self.lossy_until {
+            return self.queue.push(self.now + 5, what);
+        }
+        for _ in 0..*self.random.pick(&[0, 1, 1, 1, 2, 2]).unwrap_or(&1) {
+            let longest = if self.random.chance(400) { DELAY_MAX } else { TICK };
+            self.queue.push(self.now + self.random.below(longest), what.clone());
+        }
+    }
+
+    pub(super) fn is(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
+    }
+
+    /// Counts it, and adds a line to the story.
+    pub(super) fn note(&mut self, kind: &'static str, detail: String) {
+        *self.tally.entry(kind).or_default() += 1;
+        self.story.note(|| format!("{}  {kind} {detail}", berlin::told(self.now)));
+    }
+}

@@ -1,0 +1,92 @@
+//! A year in Berlin without a fault. Sessions that never have enough live on an hourly, a daily, a weekly and a monthly budget,
+//! and a schedule fires at a time that one night lacks and another has twice. Time is played around each midnight, each
+//! firing, and every hour of the two days on which the clocks change.
+
+use std::collections::BTreeSet;
+
+use stratavore_model::spending::{Action, Period, Unit};
+
+use super::berlin::{self, CHANGE_DAYS, HOUR};
+use super::host::Program;
+use super::judge::{Times, Wish};
+use super::world::{SECOND, World};
+use super::{Failure, Step, Tally, broken};
+use crate::Mutant;
+use crate::random::Random;
+
+const PROGRAM: Program = Program {
+    input: 100,
+    output: 2,
+    at_once: 1,
+    pause_ms: 0,
+    answer_ms: 0,
+    ends: 0,
+    idles: 0,
+    subscription: false,
+};
+const AMOUNT: u64 = 150;
+/// Within which sessions go on when a period has begun.
+const PATIENCE: u64 = 20 * SECOND;
+
+/// Plays the year.
+///
+/// # Errors
+/// What does not hold.
+pub fn play_year(mutant: Option<Mutant>) -> Result<Tally, Failure> {
+    let mut marks: BTreeSet<_> =
+        (0..365).flat_map(|day| [berlin::half_past_two(day), berlin::midnight(day + 1)]).collect();
+    for day in CHANGE_DAYS {
+        let (first, next) = (berlin::midnight(day), berlin::midnight(day + 1));
+        marks.extend((0..).map(|hour| first + hour * HOUR).take_while(|at| *at < next));
+        // When 02:30 comes for the second time, or would have come without the change.
+        marks.insert(berlin::change(day) + HOUR / 2);
+    }
+    World::new(Random::new(0, "year"), berlin::midnight(0), &[0, 0], 60 * SECOND, mutant)?.run(|world| {
+        for period in [Period::Hourly, Period::Daily, Period::Weekly, Period::Monthly] {
+            let (project, action) = (period.as_str(), Action::Park);
+            world.lab.create_project(project, 1)?;
+            world.programs.push((project.into(), PROGRAM));
+            world.add_budget(Wish {
+                scope: format!("project:{project}"),
+                period,
+                unit: Unit::Tokens,
+                action,
+                amount: AMOUNT,
+            })?;
+            world.launch(project);
+        }
+        world.add_schedule(Times::HalfPastTwo, 1)?;
+        world.spend()?;
+        for mark in marks {
+            world.skip_to(mark - 2 * SECOND);
+            world.pass(6 * SECOND)?;
+            world.spend()?;
+        }
+        world.is_busy = false;
+        world.pass(PATIENCE)?;
+        world.judge.compare(&world.lab.state, world.now)
+    })
+}
+
+impl World {
+    /// Until each session has had something of its present period, and waits for the next.
+    fn spend(&mut self) -> Step {
+        let began = self.now;
+        loop {
+            let unused = (0..self.judge.wishes.len()).find(|wish| self.judge.spent(*wish, self.now) == 0);
+            let waits = self.hosts.iter().flat_map(|host| &host.starts).all(|start| {
+                let inputs = start.waits_with();
+                !inputs.is_empty()
+                    && self.judge.waits(&self.lab.state, self.now, &start.spender, &inputs).is_ok()
+            });
+            if unused.is_none() && waits {
+                return Ok(());
+            }
+            if self.now > began + PATIENCE {
+                let wish = unused.map(|wish| &self.judge.wishes[wish]);
+                return broken("waits", format!("sessions do not go on in a new period: {wish:?}"));
+            }
+            self.pass(SECOND)?;
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Budgets, grants and schedules in virtual time. `make sim` plays five hundred seeds.
+
+use stratavore_sim::Mutant;
+use stratavore_sim::spending::{Failure, Tally, notices, play, play_year};
+
+#[track_caller]
+fn holds(outcome: Result<Tally, Failure>) -> Tally {
+    outcome.unwrap_or_else(|failure| panic!("{}\n{failure}", failure.story.join("\n")))
+}
+
+#[test]
+fn some_seeds_hold_and_a_seed_is_the_same_world_each_time() {
+    let all: Vec<_> = (1..7).map(|seed| holds(play(seed, None))).collect();
+    for kind in ["request", "fence", "budget.exhausted", "budget.renewed", "schedule.fired", "proxy killed"] {
+        assert!(all.iter().any(|tally| tally.contains_key(kind)), "no {kind}: {all:?}");
+    }
+    assert_eq!(holds(play(1, None)), all[0]);
+}
+
+#[test]
+fn s10_budgets_and_a_schedule_keep_to_the_calendar_over_both_clock_changes_of_a_year() {
+    let tally = holds(play_year(None));
+    assert_eq!(tally["schedule.fired"] + tally.get("schedule.skipped").unwrap_or(&0), 365);
+}
+
+fn all_are_noticed(is_meant: impl Fn(&Mutant) -> bool) {
+    let is_missed = |mutant: &&Mutant| {
+        let noticed = notices(**mutant, 1..40).map(|(seed, failure)| (seed, failure.rule));
+        println!("{}: {noticed:?}", mutant.id());
+        noticed.is_none_or(|(_, rule)| ["files", "refused"].contains(&rule))
+    };
+    let missed: Vec<_> = Mutant::ALL.iter().filter(|mutant| is_meant(mutant)).filter(is_missed).collect();
+    assert!(missed.is_empty(), "nobody notices {missed:?}");
+}
+
+#[test]
+fn each_mistake_is_noticed_by_a_seed() {
+    all_are_noticed(|mutant| mutant.is_of_spending() && !mutant.takes_months());
+}
+
+#[test]
+fn each_mistake_about_the_calendar_is_noticed_within_the_year() {
+    all_are_noticed(|mutant| mutant.takes_months());
+}
