@@ -39,6 +39,7 @@ pub(super) fn half_past_two(day: u64) -> u64 {
 /// Two instants have the same number if they lie in one period.
 pub(super) fn number(period: Period, at: u64) -> u64 {
     match period {
+        Period::Total => 0,
         Period::Hourly => at / HOUR,
         Period::Daily => day_of(at),
         // The year begins on a Friday.

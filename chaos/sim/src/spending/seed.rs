@@ -187,11 +187,8 @@ impl World {
         (self.elected_at, self.lossy_until) = (self.elected_at.min(self.now), self.lossy_until.min(self.now));
         self.hosts.iter_mut().for_each(|host| (host.cut_until, host.agent_back_at) = (0, 0));
         self.pass(DELAY_MAX)?;
-        // Aimed: all that is left of the global budget is granted, perhaps to sessions that do not need it.
-        let taken = budgets(&self.lab.state, Some(GLOBAL)).map(|row| row.spent + row.granted).sum();
-        if self.random.chance(500) {
-            self.set_budget(0, taken)?;
-            self.pass(DELAY_MAX / 2)?;
+        if self.random.chance(600) {
+            self.squeeze()?;
         }
         self.is_busy = false;
         self.settle()?;
@@ -206,6 +203,16 @@ impl World {
         self.pass(10 * SECOND)?;
         self.judge.compare(&self.lab.state, self.now)?;
         Judge::nothing_is_granted(&self.lab.state)
+    }
+
+    /// Aimed: all that is left of the global budget is granted when a newcomer asks, so grants are recalled over a bad network.
+    fn squeeze(&mut self) -> Step {
+        let taken = budgets(&self.lab.state, Some(GLOBAL)).map(|row| row.spent + row.granted).sum();
+        self.set_budget(0, taken)?;
+        self.launch(PROJECTS[1]);
+        self.pass(3 * SECOND)?;
+        self.lossy_until = self.now + DELAY_MAX;
+        self.pass(2 * DELAY_MAX)
     }
 
     fn settle(&mut self) -> Step {
