@@ -16,7 +16,7 @@ model=claude-sonnet-4-6
 claude=(claude --model "$model" --permission-mode manual --allowedTools=Bash)
 
 step=0
-held() { printf '%d. %s\n\n' $((++step)) "$*"; }
+held() { printf '\n%d. %s\n\n' $((++step)) "$*"; }
 typed() { printf '\033[1m$ %s\033[0m\n' "$*"; }
 shown() { typed "stratavore $*"; stratavore "$@"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
@@ -104,13 +104,30 @@ held "Each project wants six slots: Claude Code and five jobs. The 12 slots went
 
 for project in "${projects[@]}"; do
   until_so "Claude Code of $project is ready" is "$project-claude" state idle
-  say "$project-claude" "say: Hello from $project."
+  say "$project-claude" "run: until [ -e ~/go ]; do sleep 0.3; done ;; say: Hello from $project."
 done
+until_so "all five are in a turn" are 5 working sessions
+shown launch ops --name hotfix --priority 5 -- sleep 3600
+shown explain hotfix
+[ "$(stratavore describe hotfix -o json | field state)" = pending ] || fail "a turn was cut short for it"
+for host in "${!slots[@]}"; do touch "$own/$host/home/go"; done
+until_so "the hotfix runs" quietly stratavore wait hotfix --for running --timeout 5s
 for project in "${projects[@]}"; do
-  until_so "$project has had a turn" is "$project-claude" last_sentence "Hello from $project."
+  until_so "$project has finished its turn" is "$project-claude" last_sentence "Hello from $project."
+  if is "$project-claude" state parked; then parked=$project-claude; fi
 done
+shown sessions
+[ -n "${parked:-}" ] || fail "no session is parked"
+held "A higher priority found the hosts full. It waited for the end of a turn, and then $parked made room."
+
+typed "stratavore kill hotfix shop-job-1 api-job-1 …"
+for project in "${projects[@]}"; do jobs+=("$project-job-"{1..5}); done
+quietly stratavore kill hotfix "${jobs[@]}"
+until_so "$parked is back" is "$parked" state idle
+held "When there was room again, $parked came back by itself."
+
 until_so "the bill has these turns" is_exact
-shown budget set --scope project:shop monthly $(($(tokens_of shop) * 5 / 2))
+shown budget set --scope project:shop monthly $(($(tokens_of shop) * 7 / 4))
 say shop-claude "run: echo plums >>list ;; say: Plums are on the list."
 until_so "the budget has ended" is shop-claude state parked
 shown budget explain shop-claude
