@@ -10,7 +10,7 @@ pub const FEATURE: &str = "isolation:user";
 pub const ALWAYS_FEATURE: &str = "isolation:always";
 
 /// From the weakest to the strongest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize)]
 pub enum Isolation {
     /// As the agent's user.
     #[default]

@@ -133,7 +133,7 @@ pub struct Order {
     #[prost(sint32, optional, tag = "18")]
     pub oom_score_adj: Option<i32>,
     /// User and group of the command; absent: the shim's own.
-    #[prost(uint32, optional, tag = "18")]
+    #[prost(uint32, optional, tag = "19")]
     pub uid: Option<u32>,
 }
 

@@ -178,6 +178,10 @@ fn without_the_proxy_usage_is_estimated_and_a_budget_acts_at_the_end_of_the_turn
         (2, farm.served(), 1)
     );
     assert_eq!(farm.stub.requests().pop().unwrap().headers["x-api-key"], KEY);
+    assert!(run(&farm, "explain web-1").ok().stdout.contains("parked: budget"));
+    run(&farm, "budget remove --scope session:web-1").ok();
+    farm.await_session(&name, "back", |it| it["state"] == "idle");
+    assert_eq!(farm.turn(&name, "say: again")["last_sentence"], "again");
 }
 
 #[test]
@@ -211,8 +215,4 @@ fn plain_commands_exec_and_acp_agents_use_a_secret_key_without_having_it() {
     eventually_true("nothing to be left", PATIENCE, || {
         farm.proxies(false).is_empty() && routes.read_dir().unwrap().count() == 0
     });
-    assert!(run(&farm, "explain web-1").ok().stdout.contains("parked: budget"));
-    run(&farm, "budget remove --scope session:web-1").ok();
-    farm.await_session(&name, "back", |it| it["state"] == "idle");
-    assert_eq!(farm.turn(&name, "say: again")["last_sentence"], "again");
 }
