@@ -62,6 +62,7 @@ by_bill() {
 }
 total() { awk '{ for (at = 2; at <= 5; at++) sum[at] += $at } END { printf "%d %d %d %d\n", sum[2], sum[3], sum[4], sum[5] }'; }
 tokens_of() { by_stub | awk -v project="$1" '$1 == project { print $3 + $4 }'; }
+has_budget() { [ "$(stratavore budget status --scope project:shop -o json | field "$1")" = "$2" ]; }
 is_exact() { [ "$(by_bill project)" = "$(by_stub)" ]; }
 
 mkdir -p "$HOME"
@@ -85,6 +86,7 @@ for project in "${projects[@]}"; do
   agent "$project" "$project-claude" --chat -- "${claude[@]}"
   quietly stratavore launch "$project" --name "$project-job" --count 5 -- sleep 3600
 done
+quietly stratavore budget set --scope project:shop monthly 10M
 for host in large medium small; do
   "$machine" "$own/$host" "$own" stratavore-agent run --data-dir "$own/$host" >>"$own/log" 2>&1 &
   started[$host]=$!
@@ -128,10 +130,11 @@ held "When there was room again, $parked came back by itself."
 
 until_so "the bill has these turns" is_exact
 shown budget set --scope project:shop monthly $(($(tokens_of shop) * 7 / 4))
+until_so "its host has heard of that" has_budget granted 0
 say shop-claude "run: echo plums >>list ;; say: Plums are on the list."
 until_so "the budget has ended" is shop-claude state parked
 shown budget explain shop-claude
-held "The budget of shop covered the first request of a turn, and not the second. The session is parked in mid-turn."
+held "The lowered budget of shop covered the first request of a turn, and not the second. The session is parked in mid-turn."
 
 shown budget set --scope project:shop monthly 1M
 until_so "the turn goes on" is shop-claude last_sentence "Plums are on the list."
@@ -150,8 +153,7 @@ shown tokens
 for by in person model host account day; do
   [ "$(by_bill "$by" | total)" = "$(by_stub | total)" ] || fail "the bill by $by differs from the stub's count"
 done
-[ "$(stratavore budget status --scope project:shop -o json | field spent)" = "$(tokens_of shop)" ] ||
-  fail "the budget of shop differs from the stub's count"
+has_budget spent "$(tokens_of shop)" || fail "the budget of shop differs from the stub's count"
 printf '\nThe stub has counted:\n%-8s %8s %8s %8s %10s\n' PROJECT REQUESTS INPUT OUTPUT USD
 { by_stub; echo "(all) $(by_stub | total)"; } | awk '{ printf "%-8s %8d %8d %8d %10.6f\n", $1, $2, $3, $4, $5 / 1e6 }'
 held "The bill equals the stub's count: for each project, and in its sums by person, model, host, account and day. So does the budget."

@@ -61,9 +61,11 @@ pub fn play(seed: u64, mutant: Option<Mutant>) -> Result<Tally, Failure> {
         changes[0],
         changes[1],
     ];
-    let begins = one_of(&mut random, ends) - BEFORE * SECOND - random.below(SECOND);
-    let clocks: Vec<_> =
-        (0..random.between(2, 4)).map(|_| one_of(&mut random, [-CLOCK_PPM_MAX, 0, CLOCK_PPM_MAX])).collect();
+    let begins = one_of(&mut random, ends) - BEFORE * SECOND + random.below(SECOND / 4);
+    let mut clocks: Vec<_> =
+        (0..random.between(1, 3)).map(|_| one_of(&mut random, [-CLOCK_PPM_MAX, 0, CLOCK_PPM_MAX])).collect();
+    // That of the host which the aimed fault cuts off.
+    clocks.insert(0, -CLOCK_PPM_MAX);
     let hold = one_of(&mut random, [20, 120]) * SECOND;
     World::new(random, begins, &clocks, hold, mutant)?.run(|world| {
         world.set_up()?;
@@ -75,15 +77,14 @@ pub fn play(seed: u64, mutant: Option<Mutant>) -> Result<Tally, Failure> {
 impl World {
     fn set_up(&mut self) -> Step {
         // Short answers make the bound tight. Rich budgets give grants that last through an outage.
-        let (longest, wealth) =
-            (one_of(&mut self.random, [10, 10, 2000]), one_of(&mut self.random, [1, 1, 40]));
+        let (longest, wealth) = (one_of(&mut self.random, [10, 10, 2000]), one_of(&mut self.random, [1, 40]));
         for project in PROJECTS {
             self.lab.create_project(project, 100)?;
             let random = &mut self.random;
             let program = Program {
                 input: one_of(random, [200, 1000]),
-                output: one_of(random, [10, longest]),
-                at_once: one_of(random, [1, 1, 4]),
+                output: one_of(random, [10, longest, longest]),
+                at_once: one_of(random, [1, 4]),
                 pause_ms: one_of(random, [SECOND, 6 * SECOND]),
                 answer_ms: one_of(random, [SECOND, 5 * SECOND]),
                 ends: 15,
@@ -125,11 +126,14 @@ impl World {
         let faults: Vec<_> = FAULTS.into_iter().filter(|_| self.random.chance(550)).collect();
         // Aimed: a host is away from long before the period's end until after it.
         let leaves_at = self.random.between(5, 25) * one_of(&mut self.random, [1, 1, 100]);
+        // Aimed: every program asks in the first moment of the next period.
+        let all_at_once = self.random.chance(600);
         for second in 0..BEFORE + AFTER {
             if second == leaves_at {
                 self.note("host cut off", "(host-0, until the next period)".into());
                 self.hosts[0].cut_until = self.now + BEFORE * SECOND;
             }
+            self.is_busy = !(all_at_once && (BEFORE - 6..BEFORE).contains(&second));
             if self.has_leader() {
                 self.act()?;
             }

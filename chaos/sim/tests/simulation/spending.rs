@@ -25,7 +25,7 @@ fn s10_budgets_and_a_schedule_keep_to_the_calendar_over_both_clock_changes_of_a_
 
 fn all_are_noticed(is_meant: impl Fn(&Mutant) -> bool) {
     let is_missed = |mutant: &&Mutant| {
-        let noticed = notices(**mutant, 1..40).map(|(seed, failure)| (seed, failure.rule));
+        let noticed = notices(**mutant, 1..120).map(|(seed, failure)| (seed, failure.rule));
         println!("{}: {noticed:?}", mutant.id());
         noticed.is_none_or(|(_, rule)| ["files", "refused"].contains(&rule))
     };
