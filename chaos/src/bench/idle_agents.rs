@@ -18,7 +18,7 @@ use crate::processes::{cpu_time, memory_kib};
 use crate::swarm::{Behaviour, Counters, Swarm, Wish, join};
 
 /// As many as a cluster takes.
-const AGENTS: usize = 1_500;
+const AGENTS: usize = 20_000;
 const SLOTS: u32 = 10;
 /// Until the costs of joining, or of a change, are over.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -32,8 +32,7 @@ const BOUND: Duration = Duration::from_secs(120);
 /// Memory, processor time and broken links of twenty thousand agents, spread evenly over three nodes with default settings.
 #[must_use]
 pub fn many(effort: Effort) -> Vec<Figure> {
-    let farm =
-        Plan::default().nodes(3).agents(0).configured("daemon:\n  idle_renewals_per_second: 0\n").start();
+    let farm = Plan::default().nodes(3).agents(0).start();
     let runtime = runtime();
     runtime.block_on(measure(&farm, Duration::from_secs(effort.seconds(30)))).expect("idle agents")
 }

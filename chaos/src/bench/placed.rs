@@ -18,7 +18,7 @@ const HOSTS: usize = 100;
 /// Room for all runners.
 const SLOTS: u32 = 1000;
 /// Runners of a short run: some seconds of work at the aim. A long one has as many as a project's quota allows.
-const RUNNERS: u64 = 5_000;
+const RUNNERS: u64 = 50_000;
 const RUNNERS_MAX: u32 = 100_000;
 /// Runners of one request.
 const BATCH: u32 = 100;

@@ -7,7 +7,7 @@ use crate::bench::{Figure, launch};
 use crate::farm::{LocalFarm, Plan};
 use crate::processes::memory_kib;
 
-const WAITING: u32 = 205_000;
+const WAITING: u32 = 1_000_000;
 /// Runners of one request: as many as it takes.
 const BATCH: u32 = 1000;
 
@@ -50,9 +50,10 @@ pub fn million() -> Vec<Figure> {
     farm.kill_node();
     figures.push(Figure::new("waiting_node_start", seconds(|| farm.start_node()), "s", ""));
     let queued = farm.metric(0, "stratavore_queue_length");
-    assert_eq!(queued, Ok(f64::from(100_000)));
+    assert_eq!(queued, Ok(f64::from(WAITING / 10)));
     figures.push(Figure::new("waiting_node_peak_rss_after_start", peak_mib(&farm), "MiB", "< 2 GiB"));
-    let killed = seconds(|| drop(farm.cli(&["kill", "all", "--yes"]).ok().says(&["205000 waiting runners"])));
+    let killed =
+        seconds(|| drop(farm.cli(&["kill", "all", "--yes"]).ok().says(&["1000000 waiting runners"])));
     figures.push(Figure::new("waiting_killed", killed, "s", ""));
     figures.push(Figure::new("waiting_node_peak_rss_after_kill", peak_mib(&farm), "MiB", "< 2 GiB"));
     figures
