@@ -8,7 +8,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::command::{PLACEMENTS_MAX, Preempt};
+use stratavore_model::constraints::{Amounts, count, enough_for};
 use stratavore_model::parking::{self, Victim};
+use stratavore_model::quota::Usage;
 use stratavore_model::{
     HostId, HostLoad, HostRecord, Millis, Need, RunnerId, RunnerRecord, RunnerState, ShownState, State,
     misfit,
@@ -36,7 +38,8 @@ impl Victims<'_> {
     /// `web-1, web-2 on host-0`.
     #[must_use]
     pub fn words(&self) -> String {
-        let names: Vec<_> = self.runners.iter().map(|runner| runner.name.as_str()).collect();
+        let mut names: Vec<_> = self.runners.iter().map(|runner| runner.name.as_str()).collect();
+        names.sort_unstable();
         format!("{} on {}", names.join(", "), self.host.name)
     }
 }
@@ -66,10 +69,11 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
     if plan.more {
         return Vec::new();
     }
-    let mut placed = BTreeSet::new();
+    let (mut placed, mut limits) = (BTreeSet::new(), Limits::of(view));
     for (runner, host) in plan.assign {
         if let Some((room, runner)) = rooms.get_mut(&host).zip(view.state.runner(runner)) {
             room.give(runner);
+            limits.take(runner);
             placed.insert(runner.id);
         }
     }
@@ -79,12 +83,15 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
     let (mut found, mut hopeless) = (Vec::new(), None::<&RunnerRecord>);
     for runner in waiting.into_iter().filter(|runner| !placed.contains(&runner.id)) {
         let need = Need::of(runner);
-        if hopeless.is_some_and(|other| other.spec == runner.spec && other.pinned == runner.pinned) {
+        if !limits.allow(runner)
+            || hopeless.is_some_and(|other| other.spec == runner.spec && other.pinned == runner.pinned)
+        {
             continue;
         }
         let is_open = |room: &Room<'_>| room.kept_for.iter().all(|other| *other == runner.id);
         if let Some(room) = rooms.values_mut().find(|room| is_open(room) && room.will_fit(&need)) {
             room.give(runner);
+            limits.take(runner);
             continue;
         }
         let best = best(rooms.values().filter(|room| is_open(room)), &need, runner.spec.priority, true);
@@ -95,6 +102,7 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
         let victims: Vec<_> = best.runners.iter().map(|victim| victim.id).collect();
         room.candidates.retain(|(other, _)| !victims.contains(&other.id));
         room.give(runner);
+        limits.take(runner);
         found.push(Preempt { runner: runner.id, host: best.host.id, victims });
     }
     found
@@ -115,6 +123,39 @@ pub fn victims_for<'a>(view: &View<'a>, need: &Need<'_>, priority: i32, now: Mil
 /// A batch would need victims on several hosts at one moment.
 fn may_preempt(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> bool {
     runner.admitted && runner.batch().is_none() && view.may_start(runner, now)
+}
+
+/// What holds a runner back on every host: quotas and shared resources. Nobody is parked for those.
+struct Limits<'a> {
+    state: &'a State,
+    quotas: Usage<'a>,
+    shared: Amounts,
+}
+
+impl<'a> Limits<'a> {
+    fn new(state: &'a State) -> Self {
+        Self { state, quotas: Usage::of(state), shared: state.shared_in_use().clone() }
+    }
+
+    /// With the nominees counted.
+    fn of(view: &View<'a>) -> Self {
+        let mut limits = Self::new(view.state);
+        for runner in view.state.nominated().filter(|runner| view.nominees.has(runner)) {
+            limits.take(runner);
+        }
+        limits
+    }
+
+    fn allow(&self, runner: &RunnerRecord) -> bool {
+        self.quotas.excess(&runner.project, &runner.spec, 1).is_none()
+            && enough_for(&Need::of(runner).constraints.shared, self.state.shared_resources(), &self.shared)
+                > 0
+    }
+
+    fn take(&mut self, runner: &'a RunnerRecord) {
+        self.quotas.take(&runner.project, &runner.spec);
+        count(&mut self.shared, &Need::of(runner).constraints.shared, true);
+    }
 }
 
 type Candidate<'a> = (&'a RunnerRecord, Victim);
@@ -147,7 +188,7 @@ fn is_leaving(runner: &RunnerRecord) -> bool {
 }
 
 fn with<'a>(load: &HostLoad, runners: impl IntoIterator<Item = &'a RunnerRecord>) -> HostLoad {
-    runners.into_iter().fold(HostLoad::clone(load), |load, runner| load.with(&Need::of(runner)))
+    runners.into_iter().fold(load.clone(), |load, runner| load.with(&Need::of(runner)))
 }
 
 /// A host as it will be when those have left that are being stopped.
@@ -248,11 +289,16 @@ impl Nominees {
             .retain(|runner| !parking::waits_for_budget(state, runner) && !state.may_live_unlisted(runner));
         nominated.sort_by_key(|runner| (Reverse(runner.spec.priority), runner.queued));
         let mut nominees = Self::default();
+        if nominated.is_empty() {
+            return nominees;
+        }
+        let mut limits = Limits::new(state);
         for runner in nominated {
             let Some(host) = runner.marks.nominated.and_then(|id| state.host(id)) else { continue };
             let stays = state.runners_on(host.id).filter(|other| !is_leaving(other));
             let load = with(&HostLoad::default(), stays.chain(nominees.on(state, host.id)));
-            if misfit(host, &load, &Need::of(runner)).is_none() {
+            if limits.allow(runner) && misfit(host, &load, &Need::of(runner)).is_none() {
+                limits.take(runner);
                 nominees.0.entry(host.id).or_default().push(runner.id);
             }
         }
@@ -309,7 +355,7 @@ pub(crate) fn explained(view: &View<'_>, runner: &RunnerRecord, summary: String,
             _ => format!("preempting: {} being parked for it", is_or_are(&victims)),
         }
     } else {
-        let victims = may_preempt(view, runner, now)
+        let victims = (may_preempt(view, runner, now) && Limits::of(view).allow(runner))
             .then(|| victims_for(view, &Need::of(runner), runner.spec.priority, now));
         match victims.flatten() {
             Some(victims) if victims.ready => {

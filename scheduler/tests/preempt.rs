@@ -8,7 +8,7 @@ mod lab;
 use lab::Lab;
 use stratavore_model::command::{
     Assign, ChargeUsage, JoinSession, NotePressure, NotePrograms, NoteSessions, Placement, SessionNote,
-    SetBudget, UseTerminal,
+    SetBudget, SetResourceQuotas, UseTerminal,
 };
 use stratavore_model::parking::{PROTECTED_MS, QUIET_MS};
 use stratavore_model::session::{self, Summary};
@@ -244,4 +244,18 @@ fn a_session_ended_for_memory_waits_for_the_pressure_to_end_and_gives_up_after_f
         farm.place() == [id]
     });
     assert_eq!(goes_on, [true, true, true, false]);
+}
+
+#[test]
+fn nobody_is_parked_for_a_runner_that_a_quota_holds_back() {
+    let mut farm = Farm::new(2);
+    let [_, young] = [(); 2].map(|()| farm.idle(0, 1));
+    farm.launch(5, 1, false);
+    for (runners, expected) in [(2, &[][..]), (3, &[young])] {
+        let (project, cpu_milli, memory_bytes, configured) = Default::default();
+        let quotas =
+            SetResourceQuotas { project, runners: Some(runners), cpu_milli, memory_bytes, configured };
+        farm.lab.user(Command::SetResourceQuotas(quotas)).unwrap();
+        assert_eq!(farm.preempt(), expected);
+    }
 }
