@@ -254,6 +254,7 @@ fn behind_queue<'a>(state: &'a State, project: &ProjectName, spec: &RunnerSpec, 
     for runner in state.queue().take(QUEUE_LOOKED_AT).filter_map(|id| state.runner(id)) {
         if (is_shared || runner.project == *project)
             && runner.backs_off(state.now()).is_none()
+            && !crate::parking::waits_for_budget(state, runner)
             && usage.excess(&runner.project, &runner.spec, 1).is_none()
             && !fits_nowhere(state.hosts(), &Need::of(runner))
         {

@@ -58,6 +58,9 @@ pub(crate) fn explain(error: &serde_saphyr::Error, text: &str) -> (Place, String
     {
         return ((number, 1), "this line is indented with a tab; YAML takes only spaces there".into());
     }
+    if let Some((number, _)) = (1..).zip(text.lines()).find(|(_, text)| text.starts_with("```")) {
+        return ((number, 1), "this line is the fence of a Markdown code block; remove it".into());
+    }
     // Copied from a web page. It looks like a space, and is noticed a line later.
     let has_odd_space =
         |line: &str| line.chars().take_while(|c| *c != '#').any(|c| c.is_whitespace() && !c.is_ascii());

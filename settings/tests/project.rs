@@ -35,7 +35,8 @@ fn encodings_line_ends_letter_case_and_old_names_give_the_same_limits() {
 
 #[test]
 fn what_could_be_a_limit_and_cannot_be_read_is_refused_with_its_cause() {
-    let bad: [(&[u8], _); 10] = [
+    let bad: [(&[u8], _); 11] = [
+        (b"```yaml\n# copied\nquotas: {}\n```", "line 1: this line is the fence"),
         (b"quotas:\n  max_runers: 3", "line 2: quotas has no key \"max_runers\""),
         (b"quotas:\nmax_runners: 3", "indented"),
         (b"quotas:\n  max_runners:3", "space after the colon"),

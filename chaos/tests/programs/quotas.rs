@@ -106,7 +106,7 @@ fn a_global_quota_goes_by_priority_and_fair_share_and_the_configuration_sets_it_
     all(&farm, &["launch web --count 4 -- cat", "wait web-2 --for running", "launch api --count 2 -- cat"]);
     shows(&farm, "explain api-1", "the global quota max-runners is 2");
     all(&farm, &["kill web-1", "wait api-1 --for running", "launch api --name urgent --priority 5 -- cat"]);
-    all(&farm, &["kill web-2", "wait urgent --for running", "quotas set --global max-runners 3"]);
+    all(&farm, &["kill web-2", "wait urgent --for running", "quotas set max-runners 3 --global"]);
     all(&farm, &["wait web-3 --for running", "quotas set --global max-tokens-per-day none"]);
     assert_eq!(farm.runners().iter().filter(|runner| runner["state"] == "pending").count(), 2);
 
@@ -141,6 +141,8 @@ fn the_file_on_a_host_is_read_at_each_launch_and_lowers_but_never_raises() {
     shows(&farm, "projects --verbose", "A shop");
     all(&farm, &["kill web-1 web-3", "wait web-2 --for running"]);
 
+    shows(&farm, "launch web --dry-run -- cat", "max-runners in .stratavore.yaml is 1");
+
     write("quotas: {max_runners: 9}");
     let repeated = format!("launch web --count 3 --request-id {} -- cat", uuid::Uuid::now_v7());
     run(&farm, &repeated).ok().says(&["cannot raise max-runners, which stays at 3"]);
@@ -156,6 +158,16 @@ fn the_file_on_a_host_is_read_at_each_launch_and_lowers_but_never_raises() {
     eventually_true("a schedule to read the file anew", SOON, || {
         run(&farm, "quotas").ok().stdout.contains("70 MiB (.stratavore.yaml)")
     });
+    // An attach scrolls the warning away, so it comes again at the end.
+    write("quotas: {max_memory_mb: 999}");
+    run(&farm, "quotas set web max-runners 9").ok();
+    let mut terminal =
+        farm.terminal(&["launch", "web", "--memory", "50M", "--", "sh", "-c", "echo ready; read x"], 24, 100);
+    terminal.shows("ready");
+    terminal.type_bytes(b"\r");
+    assert!(terminal.wait().success());
+    terminal.shows("max_memory_mb is an old name");
+
     write("quotas:\n  max_memory: much");
     run(&farm, "launch web -- cat").refused(2, &[".stratavore.yaml on host host-0", "line 2", "like 4g"]);
     run(&farm, "launch web --god=urgent -- cat").ok().says(&["line 2"]);

@@ -270,7 +270,8 @@ pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: b
         if !queued.is_empty() {
             view::tell(&format!("{} waits: {queued}; why: stratavore explain {}", runner.name, runner.name));
         }
-        return Box::pin(attach::to_launched(app, runner, !queued.is_empty())).await;
+        let attach = Box::pin(attach::to_launched(app, runner, !queued.is_empty()));
+        return attach.await.inspect(|_| tuning::repeat_warnings());
     }
     view::runner::print(app.output(), &answer.runners, false)?;
     if !queued.is_empty() && app.output() == Output::Table {

@@ -14,6 +14,9 @@ use stratavore_settings::quotas::Quota;
 use crate::errors::{Failure, Result};
 use crate::{filter, view};
 
+/// The notes that this command has printed.
+static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TuningArgs {
     /// The model of Claude Code or Codex.
@@ -102,10 +105,16 @@ pub(super) fn to_proto(file: ProjectFile) -> v1::ProjectFile {
 
 /// Each once, though a file of launches brings it a thousand times.
 pub(super) fn tell(notes: &[String]) {
-    static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
-    notes
-        .iter()
-        .filter(|note| told.insert((*note).clone()))
-        .for_each(|note| view::tell(&filter::one_line(note)));
+    for note in notes.iter().filter(|note| told.insert((*note).clone())) {
+        view::tell(&filter::one_line(note));
+    }
+}
+
+/// After an attach, which has scrolled them away before they could be read.
+pub(super) fn repeat_warnings() {
+    let told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
+    for warning in told.iter().filter(|note| note.starts_with("warning:")) {
+        view::tell(&filter::one_line(warning));
+    }
 }

@@ -79,7 +79,7 @@ pub(crate) fn command_names() -> Vec<String> {
 /// # Errors
 /// clap's own error; `--help` and `--version` come this way too.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocation, clap::Error> {
-    let Cli { globals, command } = Cli::try_parse_from(with_reason(line))?;
+    let Cli { globals, command } = Cli::try_parse_from(global_first(with_reason(line)))?;
     let Command::Smart(rest) = command else {
         return Ok(Invocation { globals, action: Action::Command(command) });
     };
@@ -89,6 +89,17 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocati
     let mut smart = SmartArgs::from_arg_matches(&typed)?;
     smart.new |= !smart.is_bare(&typed) || globals.god.is_some() || later.god.is_some();
     Ok(Invocation { globals: globals.merged(later, &typed), action: Action::Smart(Box::new(smart)) })
+}
+
+/// The `--global` of `quotas set` stands in for the project, wherever it is typed.
+fn global_first(mut line: Vec<OsString>) -> Vec<OsString> {
+    let own = &line[..line.iter().position(|word| word == "--").unwrap_or(line.len())];
+    let first = own.windows(2).position(|words| words[0] == "quotas" && words[1] == "set").map(|at| at + 2);
+    let typed = own.iter().position(|word| word == "--global");
+    if let Some((first, typed)) = first.zip(typed).filter(|(first, typed)| first < typed) {
+        line[first..=typed].rotate_right(1);
+    }
+    line
 }
 
 /// `--god REASON` as one word: clap alone would take the command of `--god kill all` for a reason.

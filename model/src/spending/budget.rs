@@ -282,7 +282,8 @@ pub(crate) fn blocking_budget<'a>(
 ) -> Option<&'a Budget> {
     let session = runner.spec.session.as_ref().filter(|_| request != Cost::default())?;
     let scopes = scopes(runner.project.as_str(), &runner.created_by, session.id);
-    let mut all = scopes.iter().flat_map(|scope| budgets(state, Some(scope)));
+    let file = runner.spec.has_file_budget().then(|| file_scope(runner.project.as_str()));
+    let mut all = scopes.iter().chain(&file).flat_map(|scope| budgets(state, Some(scope)));
     all.find(|budget| budget.action == Action::Park && budget.unit.of(request) > budget.unspent())
 }
 
