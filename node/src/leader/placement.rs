@@ -22,7 +22,7 @@ const TICK: Duration = Duration::from_secs(5);
 /// fits nowhere takes a tenth of a core at most.
 const REST_FACTOR: u32 = 10;
 
-/// The longest rest, also after a proposal that failed.
+/// The longest rest after a short plan, and that after a proposal that failed.
 const REST_MAX: Duration = Duration::from_millis(100);
 
 /// When to plan again.
@@ -157,7 +157,8 @@ impl Placement {
         let changes = self.term.raft.changes();
         let Some(Planned { plan, took, due, at }) = self.plan() else { return Next::NOW };
         if plan.assign.is_empty() {
-            let rest = (took * REST_FACTOR).min(REST_MAX);
+            // Nothing is applied during a plan, so the longest queue, too, leaves apply half of the time.
+            let rest = (took * REST_FACTOR).min(REST_MAX).max(took);
             return Next::OnRelief { rest, changes, latest: due.unwrap_or(TICK).min(TICK) };
         }
         let mut entries = plan.entries().peekable();
