@@ -87,25 +87,32 @@ fn no_runner_and_no_file_of_the_host_has_the_key_and_a_revoked_one_ends_only_the
 fn a_strange_answer_ends_at_most_the_turn_and_the_session_goes_on() {
     let farm = farm(Plan::default(), 1);
     let name = farm.chat(&[]);
+    let turn = |fault: Option<Fault>, words: &str| {
+        farm.stub.set_fault(fault);
+        farm.say(&name, &format!("say: {words}"));
+    };
+    let is_through = |words: &str| {
+        farm.await_session(&name, words, |it| it["last_sentence"] == words && it["state"] == "idle");
+    };
     for (status, header, words) in
         [(307, "location: /login", "a redirect"), (200, "content-type: text/html", "a web page")]
     {
-        let asked = farm.stub.requests().len();
-        farm.stub.set_fault(Some(Fault::Instead { status, header, body: "<p>Please log in" }));
-        let failed = farm.turn(&name, "say: never");
-        assert!(
-            text(&failed, "detail").contains(words) && farm.stub.requests().len() == asked + 1,
-            "{failed}"
-        );
+        turn(Some(Fault::Instead { status, header, body: "<p>Please log in" }), "never");
+        farm.await_session(&name, words, |it| it["state"] == "failed" && text(it, "detail").contains(words));
     }
-    farm.stub.set_fault(Some(Fault::Replace("\"usage\":{", "\"novel\":[1],\"usage\":{\"credits\":7,")));
-    assert_eq!(farm.turn(&name, "say: other fields")["last_sentence"], "other fields");
+    let paths: Vec<_> = farm.stub.requests().into_iter().map(|request| request.path).collect();
+    assert_eq!(paths, ["/v1/messages?beta=true"; 2], "neither is followed or tried again");
+    turn(Some(Fault::Replace("\"usage\":{", "\"novel\":[1],\"usage\":{\"credits\":7,")), "other fields");
+    is_through("other fields");
     assert_eq!(sum(&farm.exact_bill("project"), "estimated_tokens"), 0);
 
-    farm.stub.set_fault(Some(Fault::Replace("\"usage\"", "\"credits\"")));
-    println!("{} {}", farm.turn(&name, "say: no usage"), farm.stub.requests().len());
-    farm.stub.set_fault(None);
-    assert_eq!(farm.turn(&name, "say: still here")["last_sentence"], "still here");
+    turn(Some(Fault::Replace("\"usage\"", "\"credits\"")), "no usage");
+    let ended = farm.await_session(&name, "through or failed", |it| {
+        (it["last_sentence"] == "no usage" && it["state"] == "idle") || it["state"] == "failed"
+    });
+    println!("without usage: {} {}", ended["state"], ended["detail"]);
+    turn(None, "still here");
+    is_through("still here");
     assert!(sum(&run(&farm, "tokens -o json").items("UsageList"), "estimated_tokens") > 0);
 }
 
