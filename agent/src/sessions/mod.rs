@@ -132,6 +132,11 @@ impl Sessions {
         self.idle.store(idle, Ordering::Relaxed);
     }
 
+    /// What lies below them is nobody else's to read through the agent.
+    pub(crate) fn private_dirs(&self) -> [std::path::PathBuf; 2] {
+        [self.config.accounts_dir.clone(), self.registry.dir().root().into()]
+    }
+
     /// None for what runs as the agent's user.
     async fn account(&self, person: &str, asked: bool) -> Result<Option<Account>, Error> {
         if !self.accounts.isolates(asked) {

@@ -24,6 +24,7 @@ use serde_json::Value;
 use super::inside::OWN_PROGRAM;
 use super::{Error, locked, owner};
 use crate::account::{self, Account};
+use crate::host_memory::{COMMAND_SCORE, set_score};
 use crate::runner::search_path;
 
 /// First argument of `stratavore-agent`.
@@ -140,6 +141,8 @@ pub fn main() -> ExitCode {
 
 fn serve() -> io::Result<()> {
     let uid = std::env::args().nth(2).and_then(|uid| uid.parse().ok()).ok_or(io::ErrorKind::InvalidInput)?;
+    // It has inherited the agent's protection, and the account decides what it reads.
+    set_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     account::enter(uid)?;
     // Jobs name the secrets that checkpoints leave out, so the account must not read this process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;

@@ -86,7 +86,7 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Some(Request::Input(input)) => serve_input(input, &mut writer, registry).await,
         Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
         Some(Request::Lend(wish)) => Box::pin(tunnel::lend(wish, &mut writer, sessions)).await,
-        Some(Request::ProjectFile(wish)) => project_file::serve(wish, &mut writer).await,
+        Some(Request::ProjectFile(wish)) => project_file::serve(wish, &mut writer, sessions).await,
         None => Err(StreamFailure::refused("internal", "this agent does not know that kind of stream")),
     };
     if let Err(StreamFailure::Refused(error)) = served {

@@ -1,22 +1,39 @@
 //! Reads `.stratavore.yaml` in a directory of this host, for a launch that is not committed yet.
 
-use std::path::Path;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
 
+use rustix::fs::{Mode, OFlags};
 use stratavore_proto::v1;
 use stratavore_proto::v1::host_stream_reply::Reply;
 use stratavore_settings::project::ProjectFile;
 use stratavore_settings::quotas::Quota;
 
 use super::{StreamFailure, Writer};
+use crate::sessions::Sessions;
 
-pub(super) async fn serve(wish: v1::ProjectFileStream, writer: &mut Writer) -> Result<(), StreamFailure> {
-    let reply = tokio::task::spawn_blocking(move || read(wish.directory.as_ref())).await;
+pub(super) async fn serve(
+    wish: v1::ProjectFileStream,
+    writer: &mut Writer,
+    sessions: &Sessions,
+) -> Result<(), StreamFailure> {
+    let private = sessions.private_dirs();
+    let reply = tokio::task::spawn_blocking(move || read(wish.directory.as_ref(), &private)).await;
     writer.write(Reply::ProjectFile(reply.map_err(|_| StreamFailure::Closed)?)).await
 }
 
-fn read(directory: &Path) -> v1::ProjectFileReply {
+fn read(directory: &Path, private: &[PathBuf]) -> v1::ProjectFileReply {
+    let opened =
+        rustix::fs::open(directory, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
+    let Some(opened) = opened.ok().filter(|_| directory.is_absolute()) else {
+        return v1::ProjectFileReply::default();
+    };
+    // By its descriptor, so that no link can be changed between the check and the reading.
+    let directory = &PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+    let is_private =
+        |real: PathBuf| private.iter().flat_map(|dir| dir.canonicalize()).any(|dir| real.starts_with(dir));
     // One that cannot be entered is for the start to complain about.
-    if !directory.is_absolute() || !directory.join(".").is_dir() {
+    if directory.read_link().map_or(true, is_private) || !directory.join(".").is_dir() {
         return v1::ProjectFileReply::default();
     }
     let reply = v1::ProjectFileReply { has_directory: true, ..Default::default() };

@@ -61,7 +61,7 @@ fn bob_runs(farm: &SessionFarm, flags: &str, script: &str) -> String {
 /// Names the files and processes of its host that hold one of the test's made-up values, which it does not spell itself.
 fn search(farm: &SessionFarm, pattern: &str) -> String {
     let places = format!("{} /run /proc/[0-9]*/environ /proc/[0-9]*/cmdline", farm.root().display());
-    format!("grep -rlsD skip --exclude-dir=bin '{pattern}' {places}; true")
+    format!("grep -rlsD skip --exclude-dir=bin '{pattern}' {places} || true")
 }
 
 #[test]
@@ -148,6 +148,10 @@ fn a_project_requires_it_and_each_person_gets_a_tree_of_their_own() {
     server.accept().unwrap().0.write_all(b"hi").unwrap();
     client.read_exact(&mut heard).unwrap();
     assert_eq!(&heard, b"hi");
+
+    farm.beside("here", "echo 'unknown-to-others: 1' >.stratavore.yaml");
+    let peek = format!("launch web --host host-0 --workdir {} -- true", farm.beside("here", "pwd"));
+    assert!(!bob(&farm, &words(&peek)).ok().stderr.contains("unknown"));
 
     // A colleague who works there leaves none of their secrets with that account.
     farm.laptop("echo bobs-own >../secret");

@@ -307,6 +307,7 @@ fn with_the_shipped_drop_ins_every_runner_has_its_persons_account() {
     }
     machine.boot();
     machine.found_cluster("127.0.0.1");
+    machine.ok("printf '%s: files systemd\n' passwd group >/etc/nsswitch.conf");
     machine.cli("launch demo --name first --workspace scratch -- sleep 100000").expect("a launch");
     let first = machine.runner("first", "it runs", running);
     assert_eq!(first["isolation"], "user");
