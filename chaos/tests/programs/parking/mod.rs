@@ -11,6 +11,8 @@ fn farm(plan: Plan, hosts: usize) -> SessionFarm {
     let farm = SessionFarm::start(plan, hosts);
     farm.repository();
     farm.project("web");
+    // For plain commands.
+    std::fs::create_dir_all(farm.disk(0).join(farm.work().strip_prefix(farm.root()).unwrap())).unwrap();
     farm
 }
 
