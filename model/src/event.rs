@@ -70,9 +70,6 @@ kinds! {
     HostCordoned = "host.cordoned",
     HostUncordoned = "host.uncordoned",
     HostLabeled = "host.labeled",
-    HostTainted = "host.tainted",
-    HostResourcesSet = "host.resources_set",
-    ClusterResourcesSet = "cluster.resources_set",
     HostRemoved = "host.removed",
     TokenCreated = "token.created",
     TokenRedeemed = "token.redeemed",
@@ -143,6 +140,9 @@ kinds! {
     /// It is short of memory, and gets no new runners.
     HostPressureBegan = "host.pressure_began",
     HostPressureEnded = "host.pressure_ended",
+    HostTainted = "host.tainted",
+    HostResourcesSet = "host.resources_set",
+    ClusterResourcesSet = "cluster.resources_set",
 }
 
 impl fmt::Display for EventKind {

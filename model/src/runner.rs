@@ -1,10 +1,13 @@
 //! Runners: one command under one id, started once per epoch.
 
+mod state;
+
 use std::sync::Arc;
 
 use serde::Serialize;
 use uuid::Uuid;
 
+pub use self::state::{RunnerState, ShownState};
 use crate::constraints::Constraints;
 use crate::host::{Fence, Labels};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
@@ -14,149 +17,6 @@ use crate::parking::Parked;
 use crate::restart::{LastStart, Retry};
 use crate::session::SessionSpec;
 use crate::time::Millis;
-
-/// What is known of a runner's present epoch. Lost and stopping-by-wish are overlays: see [`RunnerRecord::shown_state`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub enum RunnerState {
-    /// Queued: waits for quota or for a host.
-    Pending,
-    /// Placed; no report that it runs yet.
-    Starting,
-    Running,
-    Paused,
-    /// The host works on ending it.
-    Stopping,
-    Terminated,
-    Failed,
-}
-
-impl RunnerState {
-    /// Every state, in the order of the table.
-    pub const ALL: [Self; 7] = [
-        Self::Pending,
-        Self::Starting,
-        Self::Running,
-        Self::Paused,
-        Self::Stopping,
-        Self::Terminated,
-        Self::Failed,
-    ];
-
-    /// As it stands in tables and JSON.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Stopping => "stopping",
-            Self::Terminated => "terminated",
-            Self::Failed => "failed",
-        }
-    }
-
-    /// P15: within an epoch the rank never falls; running and paused share one.
-    #[must_use]
-    pub const fn rank(self) -> u8 {
-        match self {
-            Self::Pending => 0,
-            Self::Starting => 1,
-            Self::Running | Self::Paused => 2,
-            Self::Stopping => 3,
-            Self::Terminated | Self::Failed => 4,
-        }
-    }
-
-    /// Terminated or failed.
-    #[must_use]
-    pub const fn is_ended(self) -> bool {
-        matches!(self, Self::Terminated | Self::Failed)
-    }
-
-    /// On a host and not ended.
-    #[must_use]
-    pub const fn is_placed(self) -> bool {
-        matches!(self, Self::Starting | Self::Running | Self::Paused | Self::Stopping)
-    }
-
-    /// The transition table: every way a stored state may change. A restart (ended to pending) begins a new epoch,
-    /// everything else happens within one.
-    #[must_use]
-    pub const fn may_become(self, next: Self) -> bool {
-        match (self, next) {
-            // Placement, kill while queued.
-            (Self::Pending, Self::Starting | Self::Terminated)
-            // A host's first word about it.
-            | (Self::Starting, Self::Running | Self::Paused | Self::Stopping)
-            // Pause and resume share a rank.
-            | (Self::Running, Self::Paused)
-            | (Self::Paused, Self::Running)
-            | (Self::Running | Self::Paused, Self::Stopping)
-            // Every placed epoch can end at any time.
-            | (Self::Starting | Self::Running | Self::Paused | Self::Stopping, Self::Terminated | Self::Failed)
-            // Restart: same runner, new epoch.
-            | (Self::Terminated | Self::Failed, Self::Pending) => true,
-            _ => false,
-        }
-    }
-}
-
-/// A state as people see it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub enum ShownState {
-    Pending,
-    Starting,
-    Running,
-    Paused,
-    Stopping,
-    Terminated,
-    Failed,
-    Lost,
-}
-
-impl ShownState {
-    /// Every shown state.
-    pub const ALL: [Self; 8] = [
-        Self::Pending,
-        Self::Starting,
-        Self::Running,
-        Self::Paused,
-        Self::Stopping,
-        Self::Terminated,
-        Self::Failed,
-        Self::Lost,
-    ];
-
-    /// As it stands in tables and JSON.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Stopping => "stopping",
-            Self::Terminated => "terminated",
-            Self::Failed => "failed",
-            Self::Lost => "lost",
-        }
-    }
-}
-
-impl From<RunnerState> for ShownState {
-    fn from(state: RunnerState) -> Self {
-        match state {
-            RunnerState::Pending => Self::Pending,
-            RunnerState::Starting => Self::Starting,
-            RunnerState::Running => Self::Running,
-            RunnerState::Paused => Self::Paused,
-            RunnerState::Stopping => Self::Stopping,
-            RunnerState::Terminated => Self::Terminated,
-            RunnerState::Failed => Self::Failed,
-        }
-    }
-}
 
 /// What becomes of a runner whose host lost contact (P9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
@@ -450,52 +310,5 @@ impl RunnerRecord {
     #[must_use]
     pub const fn occupies(&self) -> Option<HostId> {
         if self.state.is_placed() || !self.settled { self.host } else { None }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use RunnerState::*;
-
-    #[test]
-    fn the_transition_table_is_exactly_this() {
-        let legal = [
-            (Pending, Starting),
-            (Pending, Terminated),
-            (Starting, Running),
-            (Starting, Paused),
-            (Starting, Stopping),
-            (Starting, Terminated),
-            (Starting, Failed),
-            (Running, Paused),
-            (Running, Stopping),
-            (Running, Terminated),
-            (Running, Failed),
-            (Paused, Running),
-            (Paused, Stopping),
-            (Paused, Terminated),
-            (Paused, Failed),
-            (Stopping, Terminated),
-            (Stopping, Failed),
-            (Terminated, Pending),
-            (Failed, Pending),
-        ];
-        for from in RunnerState::ALL {
-            for to in RunnerState::ALL {
-                assert_eq!(from.may_become(to), legal.contains(&(from, to)), "{from:?} -> {to:?}");
-            }
-        }
-    }
-
-    #[test]
-    fn p15_no_legal_step_within_an_epoch_lowers_the_rank() {
-        for from in RunnerState::ALL {
-            for to in RunnerState::ALL {
-                if from.may_become(to) && to != Pending {
-                    assert!(from.rank() <= to.rank(), "{from:?} -> {to:?}");
-                }
-            }
-        }
     }
 }

@@ -119,6 +119,8 @@ impl Is {
 #[derive(Debug, Clone)]
 struct Farm {
     hosts: Vec<Host>,
+    /// The lower one wins a tie.
+    ids: Vec<HostId>,
     running: Vec<(RunnerId, usize, Wish)>,
 }
 
@@ -214,7 +216,7 @@ impl Farm {
                 crowd,
                 if policy == Policy::Spread { full } else { 1_000_000 - full },
                 self.on(at).count(),
-                at,
+                self.ids[at],
             )
         });
         fitting
@@ -238,8 +240,7 @@ impl Farm {
                 wish.required.retain(|(is, _)| !step.ends_with(&is.text(wish.project)))
             }
             _ if step.starts_with("start a runner of group") => {
-                let group = last.split_once("/g").map(|(_, group)| group.parse().unwrap());
-                let group = group.or_else(|| step.split_once("/g").unwrap().1[..1].parse().ok());
+                let group = step.split_once("/g").unwrap().1[..1].parse().ok();
                 let none = Wish {
                     slots: 0,
                     cores: 0,
@@ -260,7 +261,6 @@ impl Farm {
 /// The product and the model side by side.
 struct Both {
     lab: Lab,
-    ids: Vec<HostId>,
     farm: Farm,
     wishes: Vec<(RunnerId, Wish)>,
     policy: Policy,
@@ -295,11 +295,10 @@ impl Both {
                 id
             })
             .collect();
-        assert!(ids.is_sorted(), "the model breaks ties by the order of the hosts");
         for project in ["p0", "p1"] {
             lab.create_project(project, 1000).unwrap();
         }
-        Self { lab, ids, farm: Farm { hosts, running: Vec::new() }, wishes: Vec::new(), policy }
+        Self { lab, farm: Farm { hosts, ids, running: Vec::new() }, wishes: Vec::new(), policy }
     }
 
     fn command(&mut self, wish: &Wish) -> Command {
@@ -355,7 +354,7 @@ impl Both {
                 let wish = self.wish(*runner).clone();
                 let best = self.farm.ranking(&wish, self.policy).first().copied().unwrap();
                 assert!(
-                    self.ids[best] == *host && wish.licences <= self.farm.licences_free(),
+                    self.farm.ids[best] == *host && wish.licences <= self.farm.licences_free(),
                     "{wish:?} belongs on h{best}"
                 );
                 self.farm.running.push((*runner, best, wish));
@@ -372,7 +371,7 @@ impl Both {
         let epoch = self.lab.state.runner(runner).unwrap().epoch.unwrap();
         let mut ended = self.lab.observed(runner, epoch, 1, RunnerState::Terminated);
         ended.exit = Some(Exit { code: Some(0), ..Exit::default() });
-        self.lab.report(self.ids[at], vec![ended]).unwrap();
+        self.lab.report(self.farm.ids[at], vec![ended]).unwrap();
     }
 
     /// Of everybody who waits; whether one of them could start.
@@ -387,11 +386,11 @@ impl Both {
     }
 
     fn check(&self, wish: &Wish, told: &Explanation) -> bool {
-        let place_of = |id| self.ids.iter().position(|known| *known == id).unwrap();
+        let place_of = |id| self.farm.ids.iter().position(|known| *known == id).unwrap();
         let ranking = self.farm.ranking(wish, self.policy);
         let feasible: Vec<_> =
             told.hosts.iter().filter(|host| host.feasible).map(|host| place_of(host.host)).collect();
-        assert_eq!((feasible, told.hosts.len()), (ranking.clone(), self.ids.len()), "{wish:?} {told:?}");
+        assert_eq!((feasible, told.hosts.len()), (ranking.clone(), self.farm.ids.len()), "{wish:?} {told:?}");
         for verdict in told.hosts.iter().filter(|host| !host.feasible) {
             let mut reasons: Vec<_> = verdict.reasons.iter().flat_map(|reason| reason.split("; ")).collect();
             reasons.sort_unstable();
@@ -406,7 +405,7 @@ impl Both {
                 format!("no_capacity: the cluster has {free} of {LICENCES} licence free")
             }
             0 => "no_".into(),
-            fitting => format!("{fitting} of {} hosts will do", self.ids.len()),
+            fitting => format!("{fitting} of {} hosts will do", self.farm.ids.len()),
         };
         assert!(told.summary.starts_with(&summary), "{told:?} instead of {summary}");
         assert_eq!(told.advice.is_empty(), !ranking.is_empty(), "{told:?}");

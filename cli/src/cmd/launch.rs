@@ -244,16 +244,22 @@ pub(crate) async fn send(
     };
     let answer = Box::pin(app.client()?.mutate(doing, id, call)).await?;
     tuning::tell(&answer.notes);
-    let is_isolated =
-        |spec: &Option<RunnerSpec>| spec.as_ref().is_some_and(|spec| spec.isolation() == v1::Isolation::User);
-    match answer.runners.iter().find(|runner| is_isolated(&request.spec) && !is_isolated(&runner.spec)) {
+    // A node of the first release passes over fields that it does not know.
+    let dropped = |runner: &v1::Runner| {
+        let (asked, got) = (request.spec.as_ref()?, runner.spec.as_ref()?);
+        let isolation = asked.isolation() == v1::Isolation::User && got.isolation() != v1::Isolation::User;
+        let constraints = asked.constraints.is_some() && got.constraints.is_none();
+        [(isolation, "isolation"), (constraints, "its resources and conditions")]
+            .into_iter()
+            .find(|(lacks, _)| *lacks)
+    };
+    match answer.runners.iter().find_map(|runner| Some((&runner.name, dropped(runner)?.1))) {
         None => Ok(answer),
-        Some(runner) => Err(Failure::new(
-            crate::errors::Exit::Generic,
-            format!("{} was launched without isolation", runner.name),
-        )
-        .cause("the node is of a release that does not know --isolation")
-        .next(format!("stratavore kill {}, then update the nodes", runner.name))),
+        Some((name, what)) => {
+            Err(Failure::new(crate::errors::Exit::Generic, format!("{name} was launched without {what}"))
+                .cause("the node is of a release that does not know these options")
+                .next(format!("stratavore kill {name}, then update the nodes")))
+        }
     }
 }
 

@@ -90,7 +90,9 @@ mod tests {
     fn a_state_that_is_read_again_has_one_spec_for_each_launch() {
         let mut lab = Lab::new();
         lab.create_project("web", 9).unwrap();
-        let runners = lab.launch("web", 2);
+        let (launch, request) = (lab.launch_command("web", 2), lab.v7(0));
+        let runners = launch.ids.clone();
+        lab.apply(crate::lab::admin(), Some(request), crate::Command::Launch(launch));
         let decoded = |row: Row| match row {
             Row::Runner(runner) => {
                 RunnerRecord { spec: Arc::new((*runner.spec).clone()), ..(*runner).clone() }.into()

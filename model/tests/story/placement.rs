@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
-use stratavore_model::Command;
 use stratavore_model::command::{SetResources, TaintHost};
 use stratavore_model::constraints::{Constraints, Group};
+use stratavore_model::{Command, Epoch};
 
 use super::Lab;
+use super::ends::connect_seen;
+use super::time::joined;
 
 pub(super) fn placement(lab: &mut Lab) {
-    let host = lab.host("tainted", 9);
+    let host = joined(lab, "tainted");
+    let seen = Epoch { incarnation: lab.state.incarnation(), index: lab.index };
+    connect_seen(lab, host, "boot-tainted", seen, vec![]);
     lab.create_project("placed", 9).unwrap();
     let taint = TaintHost { host: "tainted".into(), add: vec!["gpu".into()], remove: vec![] };
     lab.user(Command::TaintHost(taint)).unwrap();

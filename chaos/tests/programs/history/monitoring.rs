@@ -30,6 +30,7 @@ fn values_of<'a>(key: &'static str) -> impl Iterator<Item = &'a str> {
 #[test]
 fn every_query_parses_and_names_what_a_node_exports() {
     let stage = Stage::start(Plan::default());
+    stage.farm.project("demo");
     stage.launches(1);
     let queries = queries();
     assert!(queries.len() > 20, "{queries:?}");
