@@ -27,6 +27,8 @@ const SUSTAINED: u32 = 4000;
 const BATCH: u32 = 50;
 /// Requests in flight: enough to keep the commit pipeline full.
 const IN_FLIGHT: u32 = 8;
+/// Of a request that a slow machine has not committed in time, under the same id.
+const RETRIES: u32 = 5;
 /// More than are ever live or waiting here.
 const MAX_RUNNERS: &str = "100000";
 
@@ -187,10 +189,14 @@ pub(super) async fn submit(channel: &Channel, total: u32, batch: u32) {
         let (left, mut client) = (left.clone(), RunnerServiceClient::new(channel.clone()));
         workers.spawn(async move {
             while left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1)).is_ok() {
-                client
-                    .launch_runners(request(batch, vec!["/bin/true".to_owned()]))
-                    .await
-                    .expect("launch a batch");
+                let request = request(batch, vec!["/bin/true".to_owned()]);
+                let mut outcome = client.launch_runners(request.clone()).await;
+                for _ in 0..RETRIES {
+                    if outcome.as_ref().is_err_and(|status| status.code() == tonic::Code::Unavailable) {
+                        outcome = client.launch_runners(request.clone()).await;
+                    }
+                }
+                outcome.expect("launch a batch");
             }
         });
     }
