@@ -44,7 +44,7 @@ end() {
 }
 trap end EXIT
 
-# Each project has a path of its own at the stub, by which the stub's count is told apart.
+# Each project has a path of its own at the stub, which makes it an account, and by which the stub's count is told apart.
 agent() {
   quietly stratavore launch "$1" --name "$2" --workspace scratch -e "ANTHROPIC_BASE_URL=$(cat "$own/url")/$1" \
     -e CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC=1 -e "CLAUDE_CODE_TMPDIR=$own" "${@:3}"
@@ -146,7 +146,7 @@ until_so "the provider has told it to wait" is api-claude state throttled
 shown limits
 until_so "the limit has passed" is api-claude last_sentence "The limit has passed."
 [ "$(grep -c '"path":"/api/v1/messages.*"input_tokens":0,' "$own/requests")" = 1 ] || fail "it has asked before its time"
-held "The provider told api to come back in 15 s. The session waited, asked nothing meanwhile, and went on."
+held "The provider told the account of api to come back in 15 s. The session waited, asked nothing meanwhile, and went on."
 
 until_so "the bill has what the stub has counted" is_exact
 shown tokens

@@ -13,9 +13,12 @@ use super::{farm, run};
 
 #[test]
 fn sessions_that_are_throttled_at_once_ask_nothing_early_and_lose_no_turn() {
-    let (farm, (real, light)) = (farm(Plan::default(), 2), either((1, 7), (10, 90)));
+    let (farm, (real, light)) = (farm(Plan::default(), 2), either((1, 7_usize), (10, 90)));
     let names: Vec<_> = (0..real).map(|_| farm.chat(&[])).collect();
-    farm.light(light, 1, &[]);
+    // In groups, and looking seldom: ninety that start and poll at once would take a small machine for themselves.
+    for begun in (0..light).step_by(15) {
+        farm.light((light - begun).min(15), 1, &["-e", either("LOOK=0.3", "LOOK=5")]);
+    }
     // The long one is more than Claude Code would wait by itself.
     farm.stub.set_fault(Some(Fault::LimitFor(Duration::from_secs(either(15, 90)))));
     farm.put("go", "");
