@@ -50,6 +50,7 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
         {
             highest = runner.spec.priority;
         }
+        planner.quotas.pass(planner.view, runner, now);
         // Size overtakes a higher priority only after the wait that this is worth.
         let steps = u64::try_from(highest.saturating_sub(runner.spec.priority)).unwrap_or(0);
         let waits = has_waited(runner)
@@ -78,6 +79,7 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
         }
         queue.done(&next, placed);
     }
+    planner.quotas.rewind();
     preferred
 }
 

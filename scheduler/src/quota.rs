@@ -63,6 +63,19 @@ impl<'a> Ledger<'a> {
         false
     }
 
+    /// Notes what is kept for a runner, on a walk through the queue that is not the plan's own.
+    pub(crate) fn pass(&mut self, view: &View<'_>, runner: &'a RunnerRecord, now: Millis) {
+        let state = self.state;
+        if state.batch_of(runner).next().is_none_or(|first| first.id == runner.id) {
+            self.admits(view, runner, state.batch_of(runner).count().max(1), now);
+        }
+    }
+
+    /// Before another walk: what is kept binds only those behind.
+    pub(crate) fn rewind(&mut self) {
+        self.kept.clear();
+    }
+
     fn excess(&self, runner: &RunnerRecord, count: usize) -> Option<Excess> {
         self.usage.excess(&runner.project, &runner.spec, count)
     }
@@ -88,15 +101,12 @@ pub(crate) fn why<'a>(view: &View<'a>, runner: &'a RunnerRecord, now: Millis) ->
         return None;
     }
     let (mut ledger, mut queue) = (Ledger::of(state), Queue::of(state, now));
-    let size = |runner: &RunnerRecord| state.batch_of(runner).count().max(1);
-    if let Some(excess) = ledger.excess(runner, size(runner)) {
+    if let Some(excess) = ledger.excess(runner, state.batch_of(runner).count().max(1)) {
         return Some(format!("{QUOTA_REACHED}: {excess}"));
     }
     for _ in 0..LOOKED_AT {
         let Some(next) = queue.next().filter(|next| next.runner.id != runner.id) else { break };
-        if next.runner.batch().is_none() || next.runner.ordinal == 0 {
-            ledger.admits(view, next.runner, size(next.runner), now);
-        }
+        ledger.pass(view, next.runner, now);
         queue.done(&next, false);
     }
     let (keeper, excess) = ledger.keeper(runner)?;

@@ -254,9 +254,12 @@ mod tests {
 
     #[test]
     fn what_is_wrong_with_a_value_is_the_cause() {
-        let text = rendered("quotas set demo max-runners 0");
-        assert!(text.starts_with("error: invalid value '0' for '<VALUE>'\ncause: 0 is not in "), "{text}");
-        assert!(text.ends_with("next: stratavore quotas set --help\n"), "{text}");
+        let text = rendered("new demo --max-runners 0");
+        assert!(
+            text.starts_with("error: invalid value '0' for '--max-runners <N>'\ncause: 0 is not in "),
+            "{text}"
+        );
+        assert!(text.ends_with("next: stratavore new --help\n"), "{text}");
     }
 
     #[test]

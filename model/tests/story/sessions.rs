@@ -3,7 +3,7 @@
 use stratavore_model::command::{
     AdoptSession, CreateSchedule, DeleteSession, DropSessions, FireSchedule, JoinSession, Joiner,
     MoveSession, NotePressure, NotePrograms, NoteSessions, OpenStore, Preempt, RemoveProject, RemoveSchedule,
-    RemoveUser, SessionNote, SetRoles, SetSecret, StopOverdue, UpdateProject, UseTerminal,
+    RemoveUser, SessionNote, SetResourceQuotas, SetRoles, SetSecret, StopOverdue, UpdateProject, UseTerminal,
 };
 use stratavore_model::role::UserRole;
 use stratavore_model::session::{Point, Summary};
@@ -80,6 +80,10 @@ fn projects(lab: &mut Lab) {
         isolation: None,
     }))
     .unwrap();
+    for project in [Some("brief".parse().unwrap()), None] {
+        let set = SetResourceQuotas { project, cpu_milli: Some(1_000_000), ..Default::default() };
+        lab.user(Command::SetResourceQuotas(set)).unwrap();
+    }
     people(lab);
     schedules(lab);
     let remove = |name: &str| Command::RemoveProject(RemoveProject { project: name.parse().unwrap() });
