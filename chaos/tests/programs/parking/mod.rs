@@ -32,5 +32,4 @@ fn reasons(farm: &SessionFarm, kind: &str) -> Vec<String> {
 fn shows(farm: &SessionFarm, command: &[&str], words: &[&str]) {
     let ran = farm.cli(command);
     assert!(words.iter().all(|word| ran.stdout.contains(word)), "not all of {words:?}: {ran}");
-    eprintln!("{ran}");
 }
