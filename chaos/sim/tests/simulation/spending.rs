@@ -33,9 +33,23 @@ fn all_are_noticed(is_meant: impl Fn(&Mutant) -> bool) {
     assert!(missed.is_empty(), "nobody notices {missed:?}");
 }
 
+/// Places in `MUTANTS.md`, where the mistakes of a kind follow each other.
+const PERIODS_FROM: usize = Mutant::GrantOutlivesPeriod as usize;
+const WAITING_FROM: usize = Mutant::NoRecall as usize;
+
 #[test]
-fn each_mistake_is_noticed_by_a_seed() {
-    all_are_noticed(|mutant| mutant.is_of_spending() && !mutant.takes_months());
+fn each_mistake_about_ledgers_and_grants_is_noticed() {
+    all_are_noticed(|mutant| mutant.is_of_spending() && (*mutant as usize) < PERIODS_FROM);
+}
+
+#[test]
+fn each_mistake_about_the_end_of_a_grant_is_noticed() {
+    all_are_noticed(|mutant| (PERIODS_FROM..WAITING_FROM).contains(&(*mutant as usize)));
+}
+
+#[test]
+fn each_mistake_about_waiting_and_schedules_is_noticed() {
+    all_are_noticed(|mutant| *mutant as usize >= WAITING_FROM && !mutant.takes_months());
 }
 
 #[test]

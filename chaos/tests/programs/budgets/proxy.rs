@@ -108,10 +108,7 @@ fn a_strange_answer_ends_at_most_the_turn_and_the_session_goes_on() {
     assert_eq!(sum(&farm.exact_bill("project"), "estimated_tokens"), 0);
 
     turn(Some(Fault::Replace("\"usage\"", "\"credits\"")), "no usage");
-    let ended = farm.await_session(&name, "through or failed", |it| {
-        (it["last_sentence"] == "no usage" && it["state"] == "idle") || it["state"] == "failed"
-    });
-    println!("without usage: {} {}", ended["state"], ended["detail"]);
+    is_through("no usage");
     turn(None, "still here");
     is_through("still here");
     assert!(sum(&run(&farm, "tokens -o json").items("UsageList"), "estimated_tokens") > 0);
