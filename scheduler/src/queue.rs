@@ -8,6 +8,7 @@ use stratavore_model::constraints::{Amounts, count};
 use stratavore_model::queue::InOrder;
 use stratavore_model::{HostState, Millis, Need, QueuePlace, REVISED_SINCE, RunnerRecord, State};
 
+use crate::patience::PATIENCE_MS;
 use crate::plan::WAITING_LOOKED_AT;
 
 /// A project that has waited so long without a start has the next one, whatever the priorities and weights are.
@@ -46,6 +47,8 @@ struct Place {
     starved_ms: Reverse<u64>,
     priority: Reverse<i32>,
     share: u128,
+    /// Under a global quota: whom it was kept for must not lose it on a tie, when the others have ended.
+    unserved_ms: Reverse<u64>,
     queued: QueuePlace,
     project: usize,
 }
@@ -123,10 +126,12 @@ impl<'a> Queue<'a> {
             .filter_map(|(name, held)| Some((u128::from(*held), u128::from(*self.named.get(name)?))));
         let uses = entry.placed.into_iter().zip(self.capacity).chain(named);
         let shares = uses.filter_map(|(placed, all)| placed.saturating_mul(WHOLE).checked_div(all));
+        let has_global_quota = self.state.global_quotas() != stratavore_model::Quotas::default();
         self.heap.push(Reverse(Place {
             starved_ms: Reverse(if waited >= STARVED_MS { waited } else { 0 }),
             priority: Reverse(runner.spec.priority),
             share: shares.max().unwrap_or(0) / u128::from(entry.weight),
+            unserved_ms: Reverse(if has_global_quota && waited >= PATIENCE_MS { waited } else { 0 }),
             queued: runner.queued,
             project,
         }));

@@ -1,7 +1,7 @@
 //! Quotas within a plan. The queue's order says who gets what is free of one, and what gets free is kept for whoever has waited
 //! long: else small runners would take it, a little at a time, for ever.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::quota::{self, Excess, Quotas, Scope, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
@@ -19,11 +19,13 @@ pub(crate) struct Ledger<'a> {
     state: &'a State,
     usage: Usage<'a>,
     kept: BTreeMap<(Scope, Option<&'a ProjectName>), (&'a RunnerRecord, Excess)>,
+    /// Quotas of which somebody who was passed needs most of what is free.
+    scarce: BTreeSet<(Scope, Option<&'a ProjectName>)>,
 }
 
 impl<'a> Ledger<'a> {
     pub(crate) fn of(state: &'a State) -> Self {
-        Self { state, usage: Usage::of(state), kept: BTreeMap::new() }
+        Self { state, usage: Usage::of(state), kept: BTreeMap::new(), scarce: BTreeSet::new() }
     }
 
     /// Whether it may be placed now.
@@ -31,9 +33,10 @@ impl<'a> Ledger<'a> {
         self.excess(runner, 1).is_none() && self.keeper(runner).is_none()
     }
 
-    /// Whether it may be placed ahead of its turn. The last of a global quota goes by priority and fair share.
+    /// Whether one that was just passed may be placed ahead of its turn. The last of a global quota goes by priority and fair share.
     pub(crate) fn can_spare(&self, runner: &'a RunnerRecord) -> bool {
-        self.allows(runner) && self.excess(runner, 2).is_none_or(|excess| excess.scope != Scope::Global)
+        let scopes = [Scope::Project, Scope::File, Scope::Global];
+        self.allows(runner) && !scopes.into_iter().any(|scope| self.scarce.contains(&key(scope, runner)))
     }
 
     /// Counts one that is placed.
@@ -66,8 +69,16 @@ impl<'a> Ledger<'a> {
     /// Notes what is kept for a runner, on a walk through the queue that is not the plan's own.
     pub(crate) fn pass(&mut self, view: &View<'_>, runner: &'a RunnerRecord, now: Millis) {
         let state = self.state;
-        if state.batch_of(runner).next().is_none_or(|first| first.id == runner.id) {
-            self.admits(view, runner, state.batch_of(runner).count().max(1), now);
+        if state.batch_of(runner).next().is_some_and(|first| first.id != runner.id) {
+            return;
+        }
+        let size = state.batch_of(runner).count().max(1);
+        if self.admits(view, runner, size, now)
+            && let Some(excess) = self.excess(runner, 2 * size)
+        {
+            // A single runner that is short of its project's quota can go ahead itself.
+            let is_global = excess.scope == Scope::Global;
+            self.scarce.extend((is_global || size > 1).then(|| key(excess.scope, runner)));
         }
     }
 
