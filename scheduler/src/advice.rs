@@ -17,12 +17,21 @@ pub(crate) fn advice(view: &View<'_>, need: &Need<'_>) -> String {
         (misfits.contains(&Misfit::OtherHost), lasting.count(), misfits.len(), lacking(host, load, need))
     });
     let Some((host, load)) = nearest else { return String::new() };
-    let steps: Vec<_> =
-        misfits(host, load, need).into_iter().flat_map(|misfit| steps(misfit, host, load, need)).collect();
+    let mut steps = Vec::new();
+    // The labels that it is told to get count for the conditions.
+    let mut host = (*host).clone();
+    for misfit in Misfit::ALL {
+        if misfit.applies(&host, load, need) {
+            steps.extend(steps_for(misfit, &host, load, need));
+        }
+        if misfit == Misfit::Labels {
+            host.labels.extend(need.labels.clone());
+        }
+    }
     if steps.is_empty() { String::new() } else { format!("for {}: {}", host.name, steps.join("; ")) }
 }
 
-fn steps(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Vec<String> {
+fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Vec<String> {
     let name = &host.name;
     let step = match misfit {
         Misfit::Removed | Misfit::NotReady => "bring its agent back".into(),
@@ -84,7 +93,8 @@ fn steps(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>) ->
 
 fn room(what: &str, option: &str, [all, used, needed]: [u64; 3], show: impl Fn(u64) -> String) -> String {
     if needed > all {
-        return format!("launch with at most {option}{}", show(all));
+        let less = format!("launch with at most {option}{}", show(all));
+        return if used == 0 { less } else { format!("{less}; wait for {} more of its {what}", show(used)) };
     }
     let wait = format!("wait for {} more of its {what}", show(used.saturating_add(needed) - all));
     match all.saturating_sub(used) {
