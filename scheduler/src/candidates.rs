@@ -24,6 +24,8 @@ pub(crate) struct Standing {
     runners: Reverse<u32>,
     /// Its place in the view, which is by id.
     at: Reverse<u32>,
+    /// The host is known to fit, and to be no worse than this says.
+    checked: bool,
 }
 
 impl Standing {
@@ -38,6 +40,8 @@ pub(crate) struct Hosts<'v, 'a> {
     pub(crate) loads: Vec<HostLoad>,
     /// For a runner without preferences.
     plain: Vec<Standing>,
+    /// Where this plan has put the first runner of a group.
+    entered: BTreeMap<Group, Vec<usize>>,
 }
 
 impl<'v, 'a> Hosts<'v, 'a> {
@@ -49,10 +53,12 @@ impl<'v, 'a> Hosts<'v, 'a> {
             score: score(view.policy, host, load),
             runners: Reverse(load.runners),
             at: Reverse(at),
+            checked: false,
         });
         Self {
             view,
             plain: plain.collect(),
+            entered: BTreeMap::new(),
             loads: view.hosts.iter().map(|(_, load)| load.clone()).collect(),
         }
     }
@@ -60,6 +66,12 @@ impl<'v, 'a> Hosts<'v, 'a> {
     pub(crate) fn take(&mut self, at: usize, need: &Need<'_>) {
         let (load, plain) = (&mut self.loads[at], &mut self.plain[at]);
         load.take(need);
+        if let Some(group) = need.constraints.group.as_ref().filter(|group| load.members(group) == 1) {
+            match self.entered.get_mut(group) {
+                Some(entered) => entered.push(at),
+                None => drop(self.entered.insert(group.clone(), vec![at])),
+            }
+        }
         (plain.score, plain.runners) =
             (score(self.view.policy, self.view.hosts[at].0, load), Reverse(load.runners));
     }
@@ -80,6 +92,7 @@ impl<'v, 'a> Hosts<'v, 'a> {
         Standing {
             preferences: met.count().try_into().unwrap_or(u8::MAX),
             crowd: Reverse(spread.map_or(0, |group| load.members(group))),
+            checked: true,
             ..self.plain[at]
         }
     }
@@ -118,8 +131,9 @@ impl Spread {
             hosts.view.hosts.iter().map(|(host, _)| host.labels.get(label).map_or(0, &mut number)).collect()
         });
         let mut crowds = vec![0; domains.iter().max().map_or(0, |last| *last as usize) + 1];
-        for (domain, load) in domains.iter().zip(&hosts.loads) {
-            crowds[*domain as usize] += load.members(group);
+        let before = hosts.view.state.hosts_of(group).filter_map(|host| hosts.view.place_of(host));
+        for at in before.chain(hosts.entered.get(group).into_iter().flatten().copied()) {
+            crowds[domains[at] as usize] += hosts.loads[at].members(group);
         }
         Self { domains: Some(Rc::clone(domains)), crowds }
     }
@@ -135,8 +149,8 @@ impl Spread {
 
 /// A heap of hosts for each domain, and a heap of the domains' best: a placement changes the crowd of a whole domain.
 ///
-/// Entries are brought up to date when they come to the top. That finds the best host as long as standings only fall;
-/// where one rises, [`Self::enter`] is called.
+/// An entry begins as the best that its host could be, and is corrected when it comes to the top, so most hosts are never
+/// looked at. That finds the best one as long as standings only fall; where one rises, [`Self::enter`] is called.
 pub(crate) struct Candidates<'a> {
     need: Need<'a>,
     spread: Spread,
@@ -145,16 +159,17 @@ pub(crate) struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    /// Of hosts that are known to fit.
+    /// Of hosts that would do but for what they run.
     pub(crate) fn new(
         hosts: &Hosts<'_, 'a>,
         need: &Need<'a>,
-        fitting: impl Iterator<Item = usize>,
+        suitable: impl Iterator<Item = usize>,
         domains: &mut Domains<'a>,
     ) -> Self {
         let spread = Spread::of(hosts, need, domains);
         let mut lists = vec![Vec::new(); spread.crowds.len()];
-        fitting.for_each(|at| lists[spread.domain(at)].push(hosts.standing(at, need)));
+        let preferences = need.constraints.preferences().count().try_into().unwrap_or(u8::MAX);
+        suitable.for_each(|at| lists[spread.domain(at)].push(Standing { preferences, ..hosts.plain[at] }));
         let heaps: Vec<_> = lists.into_iter().map(BinaryHeap::from).collect();
         let heads = heaps.iter().filter_map(|heap| Some(spread.with_crowd(*heap.peek()?))).collect();
         Self { need: *need, spread, heaps, heads }
@@ -198,11 +213,13 @@ impl<'a> Candidates<'a> {
 fn best_of(heap: &mut BinaryHeap<Standing>, hosts: &Hosts<'_, '_>, need: &Need<'_>) -> Option<Standing> {
     while let Some(mut top) = heap.peek_mut() {
         let at = top.at();
+        let plain = hosts.plain[at];
         // Whatever changes a host within a plan adds a runner to it.
-        if top.runners == hosts.plain[at].runners {
+        if top.runners != plain.runners {
+            *top = Standing { preferences: top.preferences, crowd: top.crowd, ..plain };
+        } else if top.checked {
             return Some(*top);
-        }
-        if hosts.passes(at, need, Misfit::is_resource) {
+        } else if hosts.passes(at, need, |misfit| misfit.is_resource() || misfit == Misfit::Affinity) {
             *top = hosts.standing(at, need);
         } else {
             PeekMut::pop(top);

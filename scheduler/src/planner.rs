@@ -36,7 +36,7 @@ pub(crate) struct Planner<'v, 'a> {
     open: Vec<Candidates<'a>>,
     /// Those of `open` that are of a group, or name it.
     watchers: BTreeMap<&'a Group, Vec<usize>>,
-    /// By the fingerprint of a need, the hosts that would do but for groups, or why none would.
+    /// By the fingerprint of a need, the hosts that would do but for what they run, or why none would.
     suitable: BTreeMap<u64, Result<Vec<usize>, Arc<[Reason]>>>,
     domains: Domains<'a>,
     /// Needs that were asked about, and whether no host would meet them even if it were empty.
@@ -145,7 +145,7 @@ impl<'v, 'a> Planner<'v, 'a> {
             None => self.open(need)?,
         };
         self.open[open].best(&self.hosts).ok_or_else(|| {
-            let reasons = self.narrow(need).err().unwrap_or_else(|| self.reasons(need));
+            let reasons = self.narrow(need).unwrap_or_else(|| self.reasons(need));
             self.needs.insert(*need, Err(Arc::clone(&reasons)));
             reasons
         })
@@ -156,37 +156,40 @@ impl<'v, 'a> Planner<'v, 'a> {
         reasons(self.view, &self.hosts.loads, need).into()
     }
 
-    /// Brings `suitable` up to date for a need, and gives its key.
-    fn narrow(&mut self, need: &Need<'_>) -> Result<u64, Arc<[Reason]>> {
+    /// Takes the hosts out of `suitable` that have no room left for a need; why, if those are all.
+    fn narrow(&mut self, need: &Need<'_>) -> Option<Arc<[Reason]>> {
         let (hosts, key) = (&self.hosts, need.fingerprint());
-        let suitable = self.suitable.entry(key).or_insert_with(|| {
-            self.effort += hosts.loads.len();
-            let lasting = |misfit: Misfit| !misfit.is_resource() && !is_about_groups(misfit);
-            Ok((0..hosts.loads.len()).filter(|at| hosts.passes(*at, need, lasting)).collect())
-        });
-        let suitable = suitable.as_mut().map_err(|reasons| Arc::clone(reasons))?;
+        let suitable = match self.suitable.get_mut(&key)? {
+            Ok(suitable) => suitable,
+            Err(reasons) => return Some(Arc::clone(reasons)),
+        };
         self.effort += suitable.len();
         suitable
             .retain(|at| hosts.passes(*at, need, |misfit| misfit.is_resource() && !is_about_groups(misfit)));
         if !suitable.is_empty() {
-            return Ok(key);
+            return None;
         }
         let reasons = self.reasons(need);
         self.suitable.insert(key, Err(Arc::clone(&reasons)));
-        Err(reasons)
+        Some(reasons)
     }
 
     fn open(&mut self, need: &Need<'a>) -> Result<usize, Arc<[Reason]>> {
-        let key = self.narrow(need)?;
+        let hosts = &self.hosts;
+        let suitable = self.suitable.entry(need.fingerprint()).or_insert_with(|| {
+            self.effort += hosts.loads.len();
+            let lasting = |misfit: Misfit| !misfit.is_resource() && !is_about_groups(misfit);
+            Ok((0..hosts.loads.len()).filter(|at| hosts.passes(*at, need, lasting)).collect())
+        });
+        let suitable = suitable.as_ref().map_err(Arc::clone)?;
+        self.effort += suitable.len();
         if self.open.len() == OPEN_MAX {
             self.open.clear();
             self.watchers.clear();
             self.needs.retain(|_, known| known.is_err());
         }
-        let suitable = self.suitable[&key].iter().flatten().copied();
-        let fitting = suitable.filter(|at| self.hosts.passes(*at, need, is_about_groups));
         let (open, constraints) = (self.open.len(), need.constraints);
-        self.open.push(Candidates::new(&self.hosts, need, fitting, &mut self.domains));
+        self.open.push(Candidates::new(&self.hosts, need, suitable.iter().copied(), &mut self.domains));
         self.needs.insert(*need, Ok(open));
         let sought = constraints.require.iter().chain(&constraints.prefer).filter_map(Condition::group);
         for group in sought.chain(&constraints.group) {

@@ -13,6 +13,8 @@ pub struct View<'a> {
     pub(crate) hosts: Vec<(&'a HostRecord, HostLoad)>,
     /// Those for whom sessions are being parked; their room counts as taken.
     pub(crate) nominees: Nominees,
+    /// Theirs, side by side for a quick search.
+    ids: Vec<HostId>,
     pub(crate) policy: Policy,
     /// P26: there is no room for what a start would bring.
     pub(crate) history_is_full: bool,
@@ -26,9 +28,9 @@ impl<'a> View<'a> {
     pub fn of(state: &'a State) -> Self {
         let hosts = state.hosts().filter(|host| host.state != HostState::Removed);
         let nominees = Nominees::of(state);
-        let hosts = hosts.map(|host| (host, nominees.load(state, host.id))).collect();
+        let (ids, hosts) = hosts.map(|host| (host.id, (host, nominees.load(state, host.id)))).unzip();
         let history_is_full = state.backlog().is_full();
-        Self { state, hosts, nominees, policy: Policy::default(), history_is_full, expects_hosts: false }
+        Self { state, hosts, ids, nominees, policy: Policy::default(), history_is_full, expects_hosts: false }
     }
 
     /// The same view under another policy.
@@ -47,7 +49,7 @@ impl<'a> View<'a> {
 
     /// Where a host is in `hosts`.
     pub(crate) fn place_of(&self, id: HostId) -> Option<usize> {
-        self.hosts.binary_search_by_key(&id, |(host, _)| host.id).ok()
+        self.ids.binary_search(&id).ok()
     }
 
     /// Whether a runner waits for a host and for nothing else.

@@ -26,6 +26,8 @@ pub(super) struct Index {
     pub(super) loads: BTreeMap<HostId, HostLoad>,
     /// What those on hosts hold of the shared resources.
     pub(super) shared: Amounts,
+    /// By the key of a group, the hosts that have runners of it.
+    pub(super) group_hosts: BTreeMap<u64, BTreeSet<HostId>>,
     pub(super) queue: BTreeSet<(QueuePlace, RunnerId)>,
     pub(super) queued_slots: u64,
     /// What all placed runners count as in quotas.
@@ -106,6 +108,9 @@ impl Index {
             if let Some(constraints) = &runner.spec.constraints {
                 load.count_named(constraints, true);
                 count(&mut self.shared, &constraints.shared, true);
+                if let Some(group) = &constraints.group {
+                    set_in(&mut self.group_hosts, &group.key, host, true);
+                }
             }
         }
     }
@@ -127,6 +132,9 @@ impl Index {
             if let Some(constraints) = &runner.spec.constraints {
                 load.count_named(constraints, false);
                 count(&mut self.shared, &constraints.shared, false);
+                if let Some(group) = &constraints.group {
+                    set_in(&mut self.group_hosts, &group.key, host, load.members(group) > 0);
+                }
             }
             if load.runners == 0 {
                 self.loads.remove(&host);

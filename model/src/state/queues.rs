@@ -1,8 +1,8 @@
 //! Reads of what waits: for a host, for quota, for a time.
 
 use super::State;
-use crate::constraints::{Amounts, NOTHING};
-use crate::id::{ProjectName, RunnerId};
+use crate::constraints::{Amounts, Group, NOTHING};
+use crate::id::{HostId, ProjectName, RunnerId};
 use crate::queue::InOrder;
 use crate::runner::RunnerRecord;
 use crate::schedule::ScheduleRecord;
@@ -19,6 +19,11 @@ impl State {
     #[must_use]
     pub fn resources_held(&self, project: &ProjectName) -> &Amounts {
         self.index.projects.get(project).map_or(&NOTHING, |uses| &uses.named)
+    }
+
+    /// The hosts that have runners of a group, by id.
+    pub fn hosts_of(&self, group: &Group) -> impl Iterator<Item = HostId> {
+        self.index.group_hosts.get(&group.key).into_iter().flatten().copied()
     }
 
     /// What is held of the shared resources.
