@@ -202,22 +202,6 @@ pub fn never_fits(state: &State, runner: &RunnerRecord) -> bool {
     Usage::of(state).excess(&runner.project, &runner.spec, 1).is_some_and(|excess| excess.is_permanent())
 }
 
-/// Which quota would hold a launch of `count` such runners back now, and what would make it fit.
-#[must_use]
-pub fn holds_back(state: &State, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Option<String> {
-    let (max, admitted) = (state.project(project)?.max_runners, state.admitted(project));
-    if !spec.god.is_empty() {
-        return None;
-    }
-    let excess = behind_queue(state, project, spec, count).excess(project, spec, count);
-    let is_full = count > max.saturating_sub(admitted) as usize;
-    match excess {
-        Some(excess) if excess.is_permanent() || !is_full => Some(excess.to_string()),
-        _ if is_full => Some(no_place(state, project)),
-        _ => spent_tokens(state, project, spec),
-    }
-}
-
 /// Why a runner of the project is not admitted.
 #[must_use]
 pub fn no_place(state: &State, project: &ProjectName) -> String {
@@ -226,15 +210,6 @@ pub fn no_place(state: &State, project: &ProjectName) -> String {
         "project {project} has {} of {max} runners (raise it with `stratavore quotas set {project} max-runners N`)",
         state.admitted(project)
     )
-}
-
-fn spent_tokens(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Option<String> {
-    let file = spec.has_file_budget().then(|| file_scope(project.as_str()));
-    let scopes = [format!("project:{project}"), spending::GLOBAL.into()].into_iter().chain(file);
-    let spent = scopes
-        .filter_map(|scope| tokens_per_day(state, &scope))
-        .find(|budget| spec.has_agent() && budget.is_exhausted() && budget.window.until > state.now())?;
-    Some(format!("{spent} is spent (raise it with `stratavore budget set --scope {} daily N`)", spent.scope))
 }
 
 /// The budget that is the scope's quota of tokens a day. One that only warns is no quota.

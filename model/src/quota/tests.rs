@@ -84,12 +84,11 @@ fn what_can_never_fit_is_refused_and_the_queue_counts_for_what_must_not_wait() {
     assert_eq!(large.message, "the quota max-memory of project web is 100 MiB, and this needs 101 MiB");
     let batch = launch(&mut lab, 3, |spec| (spec.memory_bytes, spec.together) = (40 * MIB, true));
     assert_eq!(batch.unwrap_err().code, Code::QuotaReached);
-    let spec = RunnerSpec { memory_bytes: 40 * MIB, ..Default::default() };
-    let why = |lab: &Lab, count| holds_back(&lab.state, &lab.project("web").name, &spec, count);
-    assert!(why(&lab, 2).is_none() && why(&lab, 3).is_some());
-    assert!(why(&lab, 10).unwrap().contains("max-runners"));
     let runners = launch(&mut lab, 3, |spec| spec.memory_bytes = 40 * MIB).unwrap();
     let reasons: Vec<_> = runners.iter().map(|id| lab.state.runner(*id).unwrap().reason.as_str()).collect();
     assert_eq!(reasons, ["", "", QUOTA_REACHED]);
-    assert!(why(&lab, 1).unwrap().contains("80 MiB in use and 40 MiB more needed"));
+    let mut impatient = lab.launch_command("web", 1);
+    (impatient.spec.memory_bytes, impatient.no_queue) = (40 * MIB, true);
+    let refused = lab.user(crate::Command::Launch(impatient)).unwrap_err();
+    assert!(refused.message.contains("80 MiB in use and 40 MiB more needed"), "{refused:?}");
 }
