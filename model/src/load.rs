@@ -15,6 +15,11 @@ pub struct HostLoad {
     pub memory_bytes: u64,
     /// None while it is empty.
     named: Option<Arc<Named>>,
+    /// A Bloom filter of the keys of groups. Most questions are about a group that is not there, and end here without a cache miss.
+    filter: [u64; 8],
+    /// Keys that [`Self::take`] has added, so that a clone need not copy `named` for its first few runners.
+    recent: [u64; 4],
+    recent_len: u8,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -39,12 +44,18 @@ impl HostLoad {
         self.slots = self.slots.saturating_add(need.slots);
         self.cpu_milli = self.cpu_milli.saturating_add(need.cpu_milli);
         self.memory_bytes = self.memory_bytes.saturating_add(need.memory_bytes);
-        self.count_named(need.constraints, true);
+        let end = usize::from(self.recent_len) + keys(need.constraints).count();
+        if end > self.recent.len() || !need.constraints.resources.is_empty() {
+            return self.count_named(need.constraints, true);
+        }
+        for key in keys(need.constraints) {
+            self.recent[usize::from(self.recent_len)] = key;
+            self.recent_len += 1;
+        }
     }
 
     pub(crate) fn count_named(&mut self, constraints: &Constraints, enter: bool) {
-        let forbidden = constraints.forbid.iter().filter_map(Condition::group).map(|group| !group.key);
-        let mut keys = constraints.group.iter().map(|group| group.key).chain(forbidden).peekable();
+        let mut keys = keys(constraints).peekable();
         if keys.peek().is_none() && constraints.resources.is_empty() {
             return;
         }
@@ -58,6 +69,12 @@ impl HostLoad {
                 Err(at) if enter => groups.insert(at, (key, 1)),
                 Err(_) => {}
             }
+        }
+        if enter {
+            self::keys(constraints).for_each(|key| self.filter[word(key)] |= bit(key));
+        } else {
+            self.filter = [0; 8];
+            groups.iter().for_each(|(key, _)| self.filter[word(*key)] |= bit(*key));
         }
         if resources.is_empty() && groups.is_empty() {
             self.named = None;
@@ -82,9 +99,25 @@ impl HostLoad {
     }
 
     fn under(&self, key: u64) -> u32 {
-        let groups = self.named.as_ref().map_or(&[][..], |named| &named.groups);
-        groups.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |at| groups[at].1)
+        let recent =
+            self.recent[..usize::from(self.recent_len)].iter().map(|it| u32::from(*it == key)).sum::<u32>();
+        let named = self.named.as_ref().filter(|_| self.filter[word(key)] & bit(key) != 0);
+        let groups = named.map_or(&[][..], |named| &named.groups);
+        recent + groups.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |at| groups[at].1)
     }
+}
+
+fn keys(constraints: &Constraints) -> impl Iterator<Item = u64> {
+    let forbidden = constraints.forbid.iter().filter_map(Condition::group).map(|group| !group.key);
+    constraints.group.iter().map(|group| group.key).chain(forbidden)
+}
+
+const fn word(key: u64) -> usize {
+    (key >> 6 & 7) as usize
+}
+
+const fn bit(key: u64) -> u64 {
+    1 << (key & 63)
 }
 
 impl fmt::Display for HostLoad {

@@ -119,6 +119,9 @@ fn give(planner: &Planner<'_, '_>, runner: &RunnerRecord, need: &Need<'_>) -> Op
         let (host, load) = &view.hosts[at];
         taken(host, load) < size(host, need) * u64::from(load.runners.max(1))
     };
+    if !(0..view.hosts.len()).any(may_be_largest) {
+        return None;
+    }
     let (mut has_room, mut suitable) = (false, Vec::new());
     for (at, ((host, _), load)) in view.hosts.iter().zip(&planner.hosts.loads).enumerate() {
         if would_do(host) {

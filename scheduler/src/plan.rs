@@ -14,7 +14,7 @@ use crate::queue::Queue;
 use crate::view::View;
 
 /// Entries that the leader fills from one plan. Each plan looks at all hosts anew, and who is launched meanwhile waits for the next.
-pub const ENTRIES_MAX: usize = 16;
+pub const ENTRIES_MAX: usize = 32;
 
 /// A plan that places somebody ends when it has looked at so many hosts, since apply waits for it.
 const EFFORT_MAX: usize = 2_000_000;

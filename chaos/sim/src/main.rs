@@ -39,7 +39,11 @@ enum Command {
     /// Measure how fast placement decides; one line `name value unit` per figure.
     Decisions,
     /// Measures the planner with a million waiting runners on ten thousand hosts.
-    Million,
+    Million {
+        /// A thousand groups instead of twenty.
+        #[arg(long)]
+        group_per_launch: bool,
+    },
     /// Change the path of every project in the state database of a stopped node, so that it differs from the others'.
     AlterRow {
         /// Data directory of the node.
@@ -63,8 +67,8 @@ fn main() -> ExitCode {
             decisions::run();
             Ok(true)
         }
-        Some(Command::Million) => {
-            million::run();
+        Some(Command::Million { group_per_launch }) => {
+            million::run(group_per_launch);
             Ok(true)
         }
         Some(Command::AlterRow { data_dir, fit_digest }) => alter_row(&data_dir, fit_digest),

@@ -15,12 +15,12 @@ const PROJECTS: usize = 20;
 const LAUNCHES: usize = 1_000;
 const PER_LAUNCH: usize = 1_000;
 
-/// Prints lines of "name value unit".
-pub fn run() {
+/// Prints lines of "name value unit". Each project is one group, or with `group_per_launch` each of the launches.
+pub fn run(group_per_launch: bool) {
     let mut lab = farm();
     for at in 0..LAUNCHES {
         let mut launch = lab.launch_command(&format!("p{}", at % PROJECTS), PER_LAUNCH);
-        constrain(&mut launch.spec, at);
+        constrain(&mut launch.spec, at, group_per_launch);
         lab.user(Command::Launch(launch)).expect("a launch");
         forget(&mut lab);
     }
@@ -40,9 +40,10 @@ pub fn run() {
         }
     }
     assert_eq!(placed, LAUNCHES * PER_LAUNCH, "apply took every placement");
-    println!("scheduler_million {:.3} s", took.as_secs_f64());
-    println!("scheduler_million_longest_plan {:.3} ms", longest.as_secs_f64() * 1e3);
-    println!("scheduler_million_memory {:.0} MiB", peak_kib() / 1024.0);
+    let name = if group_per_launch { "scheduler_thousand_groups" } else { "scheduler_million" };
+    println!("{name} {:.3} s", took.as_secs_f64());
+    println!("{name}_longest_plan {:.3} ms", longest.as_secs_f64() * 1e3);
+    println!("{name}_memory {:.0} MiB", peak_kib() / 1024.0);
 }
 
 /// Hosts of three sizes in five zones and 250 racks, of four kinds; every tenth is a spot instance.
@@ -63,18 +64,21 @@ fn farm() -> Lab {
     lab
 }
 
-/// Every launch is a group of its own on one kind of host, and is spread. Each has an affinity, too: against its own group,
-/// for the launch before it in its project, or against spot instances.
-fn constrain(spec: &mut RunnerSpec, at: usize) {
+/// Every launch needs one kind of host, and is spread. Each has an affinity, too: against its own group, for a group, or
+/// against spot instances.
+fn constrain(spec: &mut RunnerSpec, at: usize, group_per_launch: bool) {
     let one = |text: String| vec![text.parse().expect("a condition")];
+    let (group, variant) = if group_per_launch { (at, at) } else { (0, at % PROJECTS) };
     let mut constraints = Constraints {
-        group: Some(Group::named(format!("g{at}"))),
-        spread: ["zone", "rack", "host"][at / PROJECTS % 3].into(),
+        group: Some(Group::named(format!("g{group}"))),
+        spread: ["zone", "rack", "host"][variant / 3 % 3].into(),
         ..Constraints::default()
     };
-    match at % 3 {
-        0 => constraints.forbid = one(format!("group:g{at}")),
-        1 => constraints.prefer = one(format!("group:g{}", at.saturating_sub(PROJECTS))),
+    match variant % 3 {
+        0 if group_per_launch => constraints.forbid = one(format!("group:g{group}")),
+        // A project has more runners than there are hosts.
+        0 => constraints.avoid = one(format!("group:g{group}")),
+        1 => constraints.prefer = one(format!("group:g{}", group.saturating_sub(PROJECTS))),
         _ => constraints.avoid = one("spot=1".into()),
     }
     spec.labels.insert("kind".into(), (at % 4).to_string());

@@ -7,7 +7,7 @@ use crate::binaries::Binaries;
 use crate::ran::run;
 
 /// Name, unit and aim of what is printed.
-const FIGURES: [(&str, &str, &str); 7] = [
+const FIGURES: [(&str, &str, &str); 9] = [
     ("scheduler_decisions", "1/s", ">= 100,000/s"),
     ("scheduler_single_p99", "ms", "<= 1 ms"),
     ("scheduler_full_cluster_plan", "ms", "<= 1 ms"),
@@ -15,13 +15,15 @@ const FIGURES: [(&str, &str, &str); 7] = [
     ("scheduler_million", "s", "< 5 s"),
     ("scheduler_million_longest_plan", "ms", ""),
     ("scheduler_million_memory", "MiB", "< 2,048 MiB"),
+    ("scheduler_thousand_groups", "s", "< 5 s"),
+    ("scheduler_thousand_groups_memory", "MiB", "< 2,048 MiB"),
 ];
 
 /// Decisions a second over a long queue, and how long one decision takes alone.
 #[must_use]
 pub fn decisions() -> Vec<Figure> {
-    let printed = ["decisions", "million"]
-        .map(|what| run(Command::new(Binaries::locate().sim()).arg(what)).ok().stdout)
+    let printed = ["decisions", "million", "million --group-per-launch"]
+        .map(|what| run(Command::new(Binaries::locate().sim()).args(what.split(' '))).ok().stdout)
         .concat();
     let figure = |(name, unit, aim)| {
         let value =

@@ -89,6 +89,6 @@ fn what_can_never_fit_is_refused_and_the_queue_counts_for_what_must_not_wait() {
     assert_eq!(reasons, ["", "", QUOTA_REACHED]);
     let mut impatient = lab.launch_command("web", 1);
     (impatient.spec.memory_bytes, impatient.no_queue) = (40 * MIB, true);
-    let refused = lab.user(crate::Command::Launch(impatient)).unwrap_err();
+    let refused = lab.user(Command::Launch(impatient)).unwrap_err();
     assert!(refused.message.contains("80 MiB in use and 40 MiB more needed"), "{refused:?}");
 }
