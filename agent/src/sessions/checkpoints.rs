@@ -121,7 +121,9 @@ impl Sessions {
         let trees = Trees { scope: &wish.session, project: &wish.project };
         let stored = self.store(&gateway, (&place, trees), subject).await;
         blocking(move || {
-            place.owner.remove(place.work()).and(place::remove(&place.root).map_err(Error::from))
+            let removed = place.owner.remove(place.work());
+            place::remove(&place.root)?;
+            removed
         })
         .await?;
         Ok(serde_json::to_vec(&stored?)?)

@@ -36,7 +36,7 @@ impl Stay {
             .collect();
         let client =
             Client { session: self.place.session.clone(), account, env, secrets, ..Client::default() };
-        let (env, route) = self.sessions.point_exec_at_proxy(client).await?;
+        let (env, route) = self.sessions.point_exec_at_proxy(client).await;
         let mut command = Command::new(inside::OWN_PROGRAM);
         // Before the exec, since the environment can choose what the loader runs.
         match uid {

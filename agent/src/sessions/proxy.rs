@@ -141,12 +141,13 @@ impl Sessions {
     pub(super) async fn point_exec_at_proxy(
         self: &Arc<Self>,
         client: Client,
-    ) -> Result<(Vec<v1::EnvVar>, Option<File>), Error> {
+    ) -> (Vec<v1::EnvVar>, Option<File>) {
         if !self.needs_route(&client) {
-            return Ok((client.env, None));
+            return (client.env, None);
         }
         let (own, name) = (Arc::clone(self), format!("{EXEC}{}", uuid::Uuid::new_v4().simple()));
-        blocking(move || {
+        let keyless = client.env.iter().filter(|var| !is_login(&var.name)).cloned().collect();
+        let routed = blocking(move || {
             let path = own.meter.dir.of(&name);
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
             let held = File::open(&path)?;
@@ -156,8 +157,12 @@ impl Sessions {
                 fs::remove_dir_all(path).ok();
             }
             Ok((routed?.0, Some(held)))
+        });
+        // On a full disk `exec` is how people make room.
+        routed.await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "an exec cannot be given a route to the model proxy, and runs without logins");
+            (keyless, None)
         })
-        .await
     }
 
     /// An account never has a real key, whatever the host's setting.
