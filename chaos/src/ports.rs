@@ -14,6 +14,8 @@ use rustix::fs::{FlockOperation, flock};
 const FIRST: u16 = 20_000;
 /// End of the range (exclusive).
 const END: u16 = 32_000;
+/// Where `up` looks for the ports of its own Postgres and RabbitMQ, knowing nothing of the locks here.
+const OF_LOCAL_SERVERS: std::ops::Range<u16> = 25_400..26_300;
 /// Ports of one node, taken as one block.
 const BLOCK: u16 = 10;
 /// Random blocks tried before giving up; with a handful of farms at work the first one is nearly always free.
@@ -52,6 +54,9 @@ impl Ports {
         for _ in 0..ATTEMPTS {
             let block = u16::try_from(uuid::Uuid::new_v4().as_u128() % blocks).unwrap_or(0);
             let base = FIRST + block * BLOCK;
+            if OF_LOCAL_SERVERS.contains(&base) {
+                continue;
+            }
             let Some(lock) = lock(base) else { continue };
             if (base..base + BLOCK).all(is_free) {
                 HELD.lock().unwrap_or_else(PoisonError::into_inner).push(lock);

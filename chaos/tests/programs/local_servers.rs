@@ -1,6 +1,7 @@
 //! The Postgres and the RabbitMQ of a local cluster are nobody else's: each of their ports is on loopback.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};
@@ -25,10 +26,27 @@ fn is_loopback(socket: &str) -> bool {
     socket.starts_with("0100007F:") || socket.starts_with("00000000000000000000000001000000:")
 }
 
+/// Puts an `epmd` on the farm's PATH that, the first time, is a server of another kind: as if that had taken the port first.
+fn lose_the_first_port_of_epmd(farm: &mut LocalFarm) {
+    let path = std::env::var("PATH").expect("PATH");
+    let script = farm.path("bin/epmd");
+    let other = "import socket, sys\nport = socket.create_server(('127.0.0.1', int(sys.argv[1])))\n\
+                 while True: port.accept()[0].close()";
+    let text = format!(
+        "#!/bin/sh\nPATH='{path}'\nmkdir \"$0.once\" 2>/dev/null && exec /usr/bin/python3 -c \"{other}\" \"$4\"\nexec epmd \"$@\"\n"
+    );
+    std::fs::create_dir(farm.path("bin")).expect("a directory");
+    std::fs::write(&script, text).expect("write the script");
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).expect("make it a program");
+    farm.environment.push(("PATH".into(), format!("{}:{path}", farm.path("bin").display()).into()));
+}
+
 #[test]
 fn servers_of_the_history_listen_on_loopback_only() {
-    let farm = LocalFarm::empty();
+    let mut farm = LocalFarm::empty();
+    lose_the_first_port_of_epmd(&mut farm);
     let up = farm.up(&["--with-postgres", "--with-rabbitmq"]).ok();
+    assert!(up.stderr.contains("trying again with other ports"), "{}", up.stderr);
     let psql = up.stderr.lines().find_map(|line| line.strip_prefix("Postgres: ")).expect("a line for psql");
     stratavore_chaos::ran::run(farm.command("sh".as_ref()).args(["-c", &format!("{psql} -w -c 'SELECT 1'")]))
         .ok();

@@ -33,6 +33,8 @@ const FIRST_PORT: u16 = 25_400;
 /// RabbitMQ takes some seconds, on a busy machine many.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
+const RABBITMQ_STARTS_MAX: u16 = 3;
+
 /// The init of some containers looks for dead children every few seconds only.
 const BURIED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -148,20 +150,37 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
         }
         run_postgres(layout, server)?;
     }
-    if let Some(server) = servers.rabbitmq.as_mut().filter(|server| server.alive().is_none()) {
-        // The name server of a broker that was killed is still there.
-        if let Some(names) = server.names.take() {
-            names.stop(STOP_GRACE).await.map_err(|error| failed("cannot stop the old epmd", &error))?;
-        }
-        run_rabbitmq(layout, server)?;
-    }
     servers.save(layout)?;
-    for (name, server) in [("postgres", &servers.postgres), ("rabbitmq", &servers.rabbitmq)] {
-        if let Some(server) = server {
-            until_it_listens(layout, name, server).await?;
-        }
+    start_rabbitmq(layout, &mut servers).await?;
+    if let Some(server) = &servers.postgres {
+        until_it_listens(layout, "postgres", server).await?;
     }
     say_where(layout, &servers)
+}
+
+/// Erlang uses its two ports seconds after they were found free, and the broker ends if another process has taken one by then.
+/// So one that ends while it starts gets new ones.
+async fn start_rabbitmq(layout: &Layout, servers: &mut Servers) -> Result<()> {
+    let mut starts = 0;
+    while let Some(server) = &mut servers.rabbitmq {
+        if server.alive().is_none() {
+            // The name server of a broker that was killed is still there.
+            if let Some(names) = server.names.take() {
+                names.stop(STOP_GRACE).await.map_err(|error| failed("cannot stop the old epmd", &error))?;
+            }
+            run_rabbitmq(layout, server, starts)?;
+            starts += 1;
+        }
+        let server = server.clone();
+        servers.save(layout)?;
+        match until_it_listens(layout, "rabbitmq", &server).await {
+            Err(_) if server.alive().is_none() && starts < RABBITMQ_STARTS_MAX => {
+                view::tell("RabbitMQ ended while it started; trying again with other ports");
+            }
+            outcome => return outcome,
+        }
+    }
+    Ok(())
 }
 
 /// How a person reaches them. Passwords stay in files, off the screen.
@@ -314,11 +333,11 @@ fn make_rabbitmq(layout: &Layout) -> Result<Server> {
     Ok(Server { directory, port, password, process: None, names: None })
 }
 
-fn run_rabbitmq(layout: &Layout, server: &mut Server) -> Result<()> {
+fn run_rabbitmq(layout: &Layout, server: &mut Server, earlier_starts: u16) -> Result<()> {
     let node = ErlangNode {
         name: "stratavore-local".to_owned(),
-        distribution_port: free_port(FIRST_PORT + 400)?,
-        epmd_port: free_port(FIRST_PORT + 600)?,
+        distribution_port: free_port(FIRST_PORT + 400 + 10 * earlier_starts)?,
+        epmd_port: free_port(FIRST_PORT + 600 + 10 * earlier_starts)?,
     };
     let command = Rabbitmq::find()?.server(&server.directory, &node);
     server.names = Some(detached(layout, "epmd", node.epmd(&server.directory))?);
