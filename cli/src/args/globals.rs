@@ -9,7 +9,7 @@ use clap::{ArgMatches, Args, ValueEnum};
 
 use super::value;
 
-/// How results are printed.
+/// What a command makes of its result. [`crate::view::format`] makes the other formats of these two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
     Table,
@@ -20,7 +20,10 @@ pub(crate) enum Output {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     Table,
+    Wide,
     Json,
+    Yaml,
+    Name,
     Csv,
 }
 
@@ -35,7 +38,7 @@ pub(crate) struct Globals {
     /// A context by name, or a context file (when it holds a `/` or ends in .yaml or .yml).
     #[arg(long, global = true, env = value::variable("STRATAVORE_CONTEXT"), value_name = "NAME|FILE", hide_env_values = true)]
     pub(crate) context: Option<String>,
-    /// For people, or as one JSON value (events: one object per line); csv is for `tokens`.
+    /// For people (wide: every column, uncut), for programs, only the names, or for a spreadsheet.
     #[arg(short = 'o', long, global = true, env = value::variable("STRATAVORE_OUTPUT"), value_enum, ignore_case = true, hide_env_values = true)]
     pub(crate) output: Option<Format>,
     /// Give up after this long, with exit code 8.
@@ -60,7 +63,10 @@ pub(crate) struct Globals {
 impl Globals {
     /// The output format, by default for people.
     pub(crate) fn output(&self) -> Output {
-        if self.output == Some(Format::Json) { Output::Json } else { Output::Table }
+        match self.output {
+            None | Some(Format::Table | Format::Wide) => Output::Table,
+            Some(Format::Json | Format::Yaml | Format::Name | Format::Csv) => Output::Json,
+        }
     }
 
     pub(crate) fn wants_csv(&self) -> bool {

@@ -6,6 +6,6 @@ mod local;
 mod state;
 pub(crate) mod value;
 
-pub(crate) use globals::{Globals, Output};
+pub(crate) use globals::{Format, Globals, Output};
 pub(crate) use local::{DownArgs, PortArgs, SuperviseArgs, UpArgs};
 pub(crate) use state::State;

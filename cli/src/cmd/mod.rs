@@ -205,11 +205,7 @@ pub(crate) enum Action {
 /// # Errors
 /// The command's failure.
 pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
-    if app.globals.wants_csv() && !matches!(action, Action::Command(Command::Tokens(_))) {
-        return Err(Failure::usage("this command has no -o csv")
-            .cause("only `tokens` has")
-            .next("use -o json"));
-    }
+    crate::view::format::choose(app.globals.output.unwrap_or(crate::args::Format::Table));
     let result = match action {
         Action::Smart(smart) => Box::pin(smart::run(app, *smart)).await,
         Action::Command(command) => one(app, command).await,

@@ -248,8 +248,8 @@ mod tests {
 
     #[test]
     fn a_wrong_value_names_the_possible_ones() {
-        let text = rendered("runners -o yaml");
-        assert!(text.contains("cause: possible values: table, json, csv\n"), "{text}");
+        let text = rendered("runners -o xml");
+        assert!(text.contains("cause: possible values: table, wide, json, yaml, name, csv\n"), "{text}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ const ROOM_MIN: usize = 10;
 
 /// Breaks at spaces, and within a word only if no line could hold it. The first line has room for `first` cells, the others
 /// for `rest`.
-pub(super) fn fold(text: &str, first: usize, rest: usize) -> Vec<String> {
+pub(crate) fn fold(text: &str, first: usize, rest: usize) -> Vec<String> {
     let rest = rest.max(ROOM_MIN);
     let (mut lines, mut line, mut room) = (Vec::new(), String::new(), first);
     for word in filter::one_line(text).split_inclusive(' ') {

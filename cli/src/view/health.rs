@@ -50,7 +50,7 @@ const fn word(health: Health) -> &'static str {
 /// When stdout is closed.
 pub(crate) fn print(output: Output, parts: &[ComponentHealth], verbose: bool) -> Result<()> {
     super::list(output, "HealthList", parts.iter().map(HealthJson::from).collect(), || {
-        table(parts, verbose, stdout_columns())
+        table(parts, verbose || super::format::is_wide(), stdout_columns())
     })
 }
 

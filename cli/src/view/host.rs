@@ -104,6 +104,7 @@ pub(crate) fn print(output: Output, hosts: &[v1::Host], verbose: bool) -> Result
 
 /// The table of hosts.
 pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
+    let verbose = verbose || super::format::is_wide();
     let mut heads = vec!["HOST", "ID", "STATE", "SLOTS", "RUNNERS", "LEASE", "GATEWAY"];
     if verbose {
         heads.extend(["MEMORY", "AGE", "AGENT", "FEATURES"]);

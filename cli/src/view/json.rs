@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::print as print_text;
+use super::{format, print as print_text};
 use crate::errors::{Exit, Failure, Result};
 
 /// Version of the shapes; a field may be added to it, none may change or vanish.
@@ -41,20 +41,20 @@ impl<T: Serialize> Object<T> {
     }
 }
 
-/// Prints one JSON value on lines of its own.
+/// Prints a whole answer: as JSON on lines of its own, or in the format that is made of that.
 ///
 /// # Errors
 /// When stdout is closed.
 pub(crate) fn print<T: Serialize>(value: &T) -> Result<()> {
-    print_text(&(serde_json::to_string_pretty(value).map_err(not_json)? + "\n"))
+    print_text(&serde_json::to_string_pretty(value).and_then(|json| format::answer(&json)).map_err(not_json)?)
 }
 
-/// Prints one JSON value on one line.
+/// Prints one record of a stream: as JSON on one line, or in the format that is made of that.
 ///
 /// # Errors
 /// When stdout is closed.
 pub(crate) fn print_line<T: Serialize>(value: &T) -> Result<()> {
-    print_text(&(serde_json::to_string(value).map_err(not_json)? + "\n"))
+    print_text(&serde_json::to_string(value).and_then(|json| format::record(&json)).map_err(not_json)?)
 }
 
 fn not_json(error: serde_json::Error) -> Failure {

@@ -3,7 +3,8 @@
 pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod event;
-mod fold;
+pub(crate) mod fold;
+pub(crate) mod format;
 pub(crate) mod health;
 pub(crate) mod host;
 pub(crate) mod json;

@@ -59,6 +59,7 @@ pub(crate) fn print(output: Output, projects: &[v1::Project], verbose: bool) -> 
 }
 
 fn table(projects: &[v1::Project], verbose: bool) -> Table {
+    let verbose = verbose || super::format::is_wide();
     let mut heads = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
     if verbose {
         heads.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION"]);

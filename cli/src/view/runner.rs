@@ -130,6 +130,7 @@ pub(crate) fn print(output: Output, runners: &[v1::Runner], verbose: bool) -> Re
 
 /// The table of runners.
 pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
+    let verbose = verbose || super::format::is_wide();
     let mut heads = vec!["NAME", "ID", "PROJECT", "STATE", "HOST", "AGE"];
     if verbose {
         heads.extend(["EPOCH", "PID", "RESTARTS", "BY"]);

@@ -41,7 +41,9 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
             }
         };
     super::list(output, "ScheduleList", schedules.iter().cloned().map(json).collect(), || {
-        let mut table = Table::new(&["SCHEDULE", "PROJECT", "WHEN", "NEXT IN", "SKIPPED", "COMMAND"]);
+        let mut table =
+            Table::new(&["SCHEDULE", "PROJECT", "WHEN", "NEXT IN", "SKIPPED", "COUNT", "BY", "COMMAND"])
+                .wide(&["COUNT", "BY"]);
         for one in schedules {
             let when =
                 if one.cron.is_empty() { "once".into() } else { format!("{} {}", one.cron, one.time_zone) };
@@ -49,9 +51,18 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
                 if one.next_at_unix_ms == 0 { "never".into() } else { time::until(one.next_at_unix_ms) };
             let skipped = known(&one.skipped).unwrap_or_else(|| "-".into());
             table.row(
-                [&one.id, &one.project, &when, &next, &skipped, &command_line(&one.command)]
-                    .map(Into::into)
-                    .into(),
+                [
+                    &one.id,
+                    &one.project,
+                    &when,
+                    &next,
+                    &skipped,
+                    &one.count.to_string(),
+                    &one.created_by,
+                    &command_line(&one.command),
+                ]
+                .map(Into::into)
+                .into(),
             );
         }
         table

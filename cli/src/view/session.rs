@@ -46,8 +46,11 @@ pub(crate) fn to_json(session: &Session) -> Value {
 
 pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
     super::list(output, "SessionList", sessions.iter().map(to_json).collect(), || {
-        let mut table =
-            Table::new(&["NAME", "ID", "STATE", "HOST", "ACTIVE", "TURNS", "FILES", "TOKENS", "LAST"]);
+        let mut table = Table::new(&[
+            "NAME", "ID", "STATE", "HOST", "ACTIVE", "TURNS", "FILES", "TOKENS", "PROJECT", "AGENT", "MODEL",
+            "BY", "LAST",
+        ])
+        .wide(&["PROJECT", "AGENT", "MODEL", "BY"]);
         for session in sessions {
             let told = summary(session);
             let tokens =
@@ -61,6 +64,10 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
                 told.turns.to_string().into(),
                 told.files_changed.to_string().into(),
                 count(tokens).into(),
+                session.project.as_str().into(),
+                spec(session).agent.into(),
+                known(&told.model).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
+                session.created_by.as_str().into(),
                 last(session).into(),
             ]);
         }

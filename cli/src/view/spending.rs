@@ -170,16 +170,13 @@ pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<
 pub(crate) fn csv(by: &[String], lines: &[BillLine]) -> String {
     let head = format!("{},billing,{},usd\r\n", by.join(","), FIGURES[..8].join(","));
     let row = |line: &BillLine| {
-        cells(line.group.iter().map(|text| csv_text(text)).collect(), line.subscription, figures(line))
+        cells(
+            line.group.iter().map(|text| super::format::csv::text(text)).collect(),
+            line.subscription,
+            figures(line),
+        )
     };
     lines.iter().fold(head, |text, line| text + &row(line).join(",") + "\r\n")
-}
-
-/// Programs and providers name the models, and a spreadsheet would run a name that looks like a formula.
-fn csv_text(text: &str) -> String {
-    let text = text.replace(char::is_control, " ");
-    let guard = if text.trim_start().starts_with(['=', '+', '-', '@']) { "'" } else { "" };
-    format!("\"{guard}{}\"", text.replace('"', "\"\""))
 }
 
 pub(crate) fn prices(output: Output, list: &PriceList) -> Result<()> {
@@ -249,6 +246,6 @@ mod tests {
     fn a_name_in_csv_is_one_cell_and_no_formula() {
         let line = BillLine { group: vec![" =A1,\"x\"\n".into()], subscription: true, ..BillLine::default() };
         let text = csv(&["model".into()], &[line]);
-        assert_eq!(text.lines().nth(1), Some(r#""' =A1,""x"" ",subscription,0,0,0,0,0,0,0,0,0.00"#));
+        assert_eq!(text.lines().nth(1), Some(r#""' =A1,""x""",subscription,0,0,0,0,0,0,0,0,0.00"#));
     }
 }

@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use anstyle::Style;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
+use super::format;
 use super::style::{HEAD, PLAIN, paint};
 use crate::filter;
 use crate::term::raw;
@@ -38,6 +39,7 @@ pub(crate) struct Table {
     heads: Vec<&'static str>,
     rows: Vec<Vec<Cell>>,
     dispensable: &'static [&'static str],
+    wide: &'static [&'static str],
     wraps: bool,
     is_complete: bool,
 }
@@ -51,6 +53,15 @@ impl Table {
     /// Columns that a narrow terminal goes without, in this order.
     pub(crate) fn dispensable(self, dispensable: &'static [&'static str]) -> Self {
         Self { dispensable, ..self }
+    }
+
+    /// Columns that only `-o wide` shows.
+    pub(crate) fn wide(self, wide: &'static [&'static str]) -> Self {
+        Self { wide, ..self }
+    }
+
+    fn is_shown(&self, head: &str) -> bool {
+        format::is_wide() || !self.wide.contains(&head)
     }
 
     /// The last column goes on in further lines instead of being cut.
@@ -74,8 +85,10 @@ impl Table {
         let heads: Vec<Cell> = self.heads.iter().map(|head| Cell::styled(HEAD, head)).collect();
         let lines = || std::iter::once(&heads).chain(&self.rows);
         let widest = |column: usize| lines().map(|line| width(&line[column].text)).max().unwrap_or(0);
-        let mut shown: Vec<(usize, usize)> =
-            (0..heads.len()).map(|column| (column, widest(column))).collect();
+        let mut shown: Vec<(usize, usize)> = (0..heads.len())
+            .filter(|column| self.is_shown(self.heads[*column]))
+            .map(|column| (column, widest(column)))
+            .collect();
         match columns.filter(|columns| total(&shown) > *columns) {
             Some(_) if self.is_complete => return self.blocks(),
             Some(columns) => self.narrow(&mut shown, columns),
@@ -121,7 +134,15 @@ impl Table {
 
     fn blocks(&self) -> String {
         let block = |row: &Vec<Cell>| {
-            fields(&self.heads.iter().copied().zip(row.iter().cloned()).collect::<Vec<_>>())
+            fields(
+                &self
+                    .heads
+                    .iter()
+                    .copied()
+                    .zip(row.iter().cloned())
+                    .filter(|(head, _)| self.is_shown(head))
+                    .collect::<Vec<_>>(),
+            )
         };
         self.rows.iter().map(block).collect::<Vec<_>>().join("\n")
     }
@@ -156,9 +177,9 @@ pub(crate) fn fields(rows: &[(&str, Cell)]) -> String {
     out
 }
 
-/// Columns of the terminal at stdout; `None` when it is none, and nothing is cut.
+/// Columns of the terminal at stdout; `None` when it is none or with `-o wide`, and nothing is cut.
 pub(crate) fn stdout_columns() -> Option<usize> {
-    if !std::io::stdout().is_terminal() {
+    if format::is_wide() || !std::io::stdout().is_terminal() {
         return None;
     }
     raw::window_size().map(|size| size.cols as usize)

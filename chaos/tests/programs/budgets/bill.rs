@@ -65,7 +65,6 @@ fn what_cannot_be_a_budget_or_a_price_list_is_refused_with_its_cause() {
         ("budget explain nobody", 3, "nobody"),
         ("budget reset", 3, "no such budget"),
         ("tokens --since 1d --until 3d", 2, "before it begins"),
-        ("budget -o csv", 2, "tokens"),
         ("prices set missing", 2, "missing"),
     ] {
         run(&farm, line).refused(code, &[words]);

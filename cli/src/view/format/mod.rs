@@ -1,0 +1,94 @@
+//! The formats of `-o`. A command knows only two, a table and JSON; YAML, CSV and names are made of its JSON here, and
+//! `wide` is a table with all its columns. So every command has all formats without a line of its own.
+
+pub(super) mod csv;
+mod tree;
+mod yaml;
+
+use std::sync::OnceLock;
+
+use self::tree::Tree;
+use crate::args::Format;
+use crate::filter;
+
+/// Fields that name an item, the best first.
+const NAMING: [&str; 11] =
+    ["item", "name", "id", "scope", "source", "project", "person", "model", "host", "account", "day"];
+
+static CHOSEN: OnceLock<Format> = OnceLock::new();
+
+/// The columns of a stream in CSV: those of its first record.
+static STREAM_COLUMNS: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Sets the format for the rest of the process.
+pub(crate) fn choose(format: Format) {
+    CHOSEN.get_or_init(|| format);
+}
+
+fn chosen() -> Format {
+    CHOSEN.get().copied().unwrap_or(Format::Table)
+}
+
+/// Whether tables have all their columns, uncut.
+pub(crate) fn is_wide() -> bool {
+    chosen() == Format::Wide
+}
+
+/// A whole answer, given as JSON, in the chosen format.
+pub(super) fn answer(json: &str) -> serde_json::Result<String> {
+    let tree = || serde_json::from_str::<Tree>(json);
+    Ok(match chosen() {
+        Format::Table | Format::Wide | Format::Json => escaped(json) + "\n",
+        Format::Yaml => yaml::document(&tree()?),
+        Format::Name => names(tree()?.items()),
+        Format::Csv => {
+            let tree = tree()?;
+            let columns = csv::columns(tree.items());
+            let rows = tree.items().iter().map(|item| csv::row(&columns, item));
+            std::iter::once(csv::head(&columns)).chain(rows).collect()
+        }
+    })
+}
+
+/// One record of a stream, given as JSON, in the chosen format.
+pub(super) fn record(json: &str) -> serde_json::Result<String> {
+    let tree = || serde_json::from_str::<Tree>(json);
+    Ok(match chosen() {
+        Format::Table | Format::Wide | Format::Json => escaped(json) + "\n",
+        Format::Yaml => format!("---\n{}", yaml::document(&tree()?)),
+        Format::Name => names(&[tree()?]),
+        Format::Csv => {
+            let (tree, is_first) = (tree()?, STREAM_COLUMNS.get().is_none());
+            let columns = STREAM_COLUMNS.get_or_init(|| csv::columns(std::slice::from_ref(&tree)));
+            let head = if is_first { csv::head(columns) } else { String::new() };
+            head + &csv::row(columns, &tree)
+        }
+    })
+}
+
+fn names(items: &[Tree]) -> String {
+    let name = |item: &Tree| {
+        NAMING.iter().find_map(|field| match item.get(field)? {
+            Tree::Text(text) if !text.is_empty() => Some(filter::one_line(text) + "\n"),
+            Tree::Literal(number) => Some(format!("{number}\n")),
+            _ => None,
+        })
+    };
+    let names: String = items.iter().filter_map(name).collect();
+    if names.is_empty() && !items.is_empty() {
+        super::tell("this answer has no names; -o yaml shows what it has");
+    }
+    names
+}
+
+/// The same JSON, with escapes for what JSON allows in a string but a terminal or a YAML parser would act on.
+fn escaped(json: &str) -> String {
+    let is_active = |c: char| {
+        matches!(c, '\u{7f}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+            || matches!(c, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+    };
+    if !json.contains(is_active) {
+        return json.to_owned();
+    }
+    json.chars().map(|c| if is_active(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
+}

@@ -1,0 +1,43 @@
+//! YAML that parsers of both 1.1 and 1.2 read as the same value as the JSON.
+
+use super::tree::{Tree, quoted};
+
+/// What some parser takes for something other than text.
+const KEYWORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
+
+pub(super) fn document(tree: &Tree) -> String {
+    let mut out = String::new();
+    write(tree, 0, &mut out);
+    out
+}
+
+/// The first line goes on where `out` ends; further ones are indented.
+fn write(tree: &Tree, indent: usize, out: &mut String) {
+    let margin = |at: usize| " ".repeat(if at == 0 { 0 } else { indent });
+    match tree {
+        Tree::List(items) if !items.is_empty() => {
+            for (at, item) in items.iter().enumerate() {
+                out.extend([&margin(at), "- "]);
+                write(item, indent + 2, out);
+            }
+        }
+        Tree::Object(fields) if !fields.is_empty() => {
+            for (at, (name, value)) in fields.iter().enumerate() {
+                let is_block =
+                    !value.fields().is_empty() || matches!(value, Tree::List(all) if !all.is_empty());
+                let gap = if is_block { format!("\n{}", " ".repeat(indent + 2)) } else { " ".into() };
+                out.extend([&margin(at), &text(name), ":", &gap]);
+                write(value, indent + 2, out);
+            }
+        }
+        Tree::Text(value) => out.extend([&text(value), "\n"]),
+        other => out.extend([&other.json(), "\n"]),
+    }
+}
+
+fn text(text: &str) -> String {
+    let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./".contains(c))
+        && !KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(text));
+    if is_plain { text.to_owned() } else { quoted(text) }
+}
