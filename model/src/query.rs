@@ -287,7 +287,8 @@ impl ResolvedFilter {
 }
 
 /// Its state is `terminated`, as scripts of the first release expect, but it is what people look for among the failed.
-fn ended_with_error(runner: &RunnerRecord) -> bool {
+#[must_use]
+pub fn ended_with_error(runner: &RunnerRecord) -> bool {
     let exit = runner.exit.as_ref().filter(|_| !runner.is_live());
     exit.is_some_and(|exit| matches!(exit.reason.as_str(), "exited" | "signaled") && exit.code != Some(0))
         || (!runner.is_live() && runner.marks.overdue)

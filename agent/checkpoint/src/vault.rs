@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -172,6 +173,18 @@ impl Vault {
         self.load(from, Need::Files)?;
         let git = self.load(to, Need::Files)?.0.git("diff-tree -r -M --no-ext-diff --no-textconv");
         git.args([if stat_only { "--stat" } else { "--patch" }, &from.tree, &to.tree]).run()
+    }
+
+    /// The first `most` bytes of the patch, and whether it has more.
+    pub fn diff_up_to(&self, from: &Checkpoint, to: &Checkpoint, most: usize) -> Result<(Vec<u8>, bool)> {
+        let _lock = self.lock()?;
+        self.load(from, Need::Files)?;
+        let git = self.load(to, Need::Files)?.0.git("diff-tree -r -M --no-ext-diff --no-textconv --patch");
+        git.args([&from.tree, &to.tree]).stream(b"", |output| {
+            let mut patch = Vec::new();
+            Read::take(&mut *output, most as u64).read_to_end(&mut patch).at(&self.dir)?;
+            Ok((patch, io::copy(output, &mut io::sink()).at(&self.dir)? > 0))
+        })
     }
 
     /// The files that differ between the work trees.

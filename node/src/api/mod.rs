@@ -14,6 +14,7 @@ mod export;
 mod hand_over;
 mod history;
 mod hosts;
+pub(crate) mod page;
 mod preview;
 mod projects;
 mod quotas;
@@ -89,6 +90,8 @@ pub(crate) struct Api {
     pub(crate) history: History,
     pub(crate) sessions: Sessions,
     pub(crate) project_files: ProjectFiles,
+    pub(crate) overview: page::Overview,
+    pub(crate) diff_dir: page::DiffDir,
     pub(crate) issuer: Issuer,
     /// P24: reads are refused while this node's state is not what it should be.
     pub(crate) quarantine: Quarantine,

@@ -255,6 +255,8 @@ impl Parts {
 
     pub(super) async fn start_grpc(&self, groups: &Groups, listener: TcpListener, data_dir: &Path) {
         let api = Api {
+            overview: crate::api::page::Overview::default(),
+            diff_dir: crate::api::page::DiffDir::new(data_dir),
             project_files: self.project_files(),
             sessions: self.sessions.clone(),
             node: self.node,

@@ -35,6 +35,7 @@ pub struct AppliedBatch {
     pub index: u64,
     pub runners: Vec<RunnerId>,
     pub hosts: Vec<HostId>,
+    pub sessions: Vec<uuid::Uuid>,
     pub events: Vec<Arc<RecordedEvent>>,
     /// The state was replaced by a snapshot: the lists say nothing, read everything (P16).
     pub jumped: bool,

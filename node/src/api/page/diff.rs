@@ -1,0 +1,162 @@
+//! `GetDiff`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use stratavore_journal::compare::Comparison;
+use stratavore_journal::conversation::{self, Records, is_of_turn};
+use stratavore_journal::trees::Trees;
+use stratavore_journal::{Mark, Record, progress};
+use stratavore_model::{Code, Millis, Rejected};
+use stratavore_proto::v1::{
+    self, ChangedFile, GetDiffRequest, GetDiffResponse, Session, attach_response, tunnel_open, tunnel_request,
+};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::api::Api;
+use crate::api::caller::{Authorized, Operate};
+use crate::api::error::ApiError;
+use crate::convert::id;
+
+const PATCH_BYTES_MAX: usize = 1 << 20;
+const FILES_MAX: usize = 2000;
+const PATH_BYTES_MAX: usize = 512;
+/// Of both checkpoints with their history. More is work for a machine that has a clone.
+const PACK_BYTES_MAX: u64 = 512_000_000;
+const HOST_PATIENCE: Duration = Duration::from_secs(5);
+const QUEUE_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Where a node compares checkpoints, one pair at a time: git must not take the processor and the disk from raft.
+#[derive(Debug)]
+pub(crate) struct DiffDir(Arc<Mutex<PathBuf>>);
+
+impl DiffDir {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        let dir = data_dir.join("diff");
+        // What a killed node has left may be of a session that is deleted by now.
+        std::fs::remove_dir_all(&dir).ok();
+        Self(Arc::new(Mutex::new(dir)))
+    }
+
+    async fn take(&self) -> Result<Taken, ApiError> {
+        let taken = tokio::time::timeout(QUEUE_PATIENCE, Arc::clone(&self.0).lock_owned()).await;
+        taken.map(Taken).map_err(|_| ApiError::Deadline("this node is busy with other diffs".into()))
+    }
+}
+
+struct Taken(OwnedMutexGuard<PathBuf>);
+
+impl AsRef<Path> for Taken {
+    fn as_ref(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Taken {
+    fn drop(&mut self) {
+        std::fs::remove_dir_all(&*self.0).ok();
+    }
+}
+
+impl Api {
+    pub(crate) async fn get_diff(
+        &self,
+        who: Authorized<Operate>,
+        request: GetDiffRequest,
+    ) -> Result<GetDiffResponse, ApiError> {
+        let session = self.readable_session(&who, request.session).await?;
+        let summary = session.summary.clone().unwrap_or_default();
+        let mut response = GetDiffResponse::default();
+        if request.fresh && session.live && !session.host.is_empty() {
+            let stored =
+                tokio::time::timeout(HOST_PATIENCE, Box::pin(self.store_files(who, &session.id))).await;
+            if stored != Ok(true) {
+                response
+                    .notes
+                    .push("Its host did not store the present files, so these may be older.".into());
+            }
+        }
+        response.notes.extend(Some(summary.problem).filter(|problem| !problem.is_empty()));
+        let Some(comparison) = Box::pin(self.checkpoints(&session.id, request.turn)).await? else {
+            response.notes.push("No files are stored for this yet.".into());
+            return Ok(response);
+        };
+        let Comparison(_, to) = &comparison;
+        if request.turn > 0 && to.turn > request.turn {
+            response
+                .notes
+                .push(format!("This turn was stored together with the ones up to turn {}.", to.turn));
+        }
+        if !to.checkpoint.left_out.is_empty() {
+            response.notes.push(format!("Left out: {}", to.checkpoint.left_out.join(", ")));
+        }
+        response.stored_at_unix_ms = id::millis(Millis(to.at_ms));
+        if !comparison.is_empty() {
+            Box::pin(self.compare(&session, comparison, &mut response)).await?;
+        }
+        Ok(response)
+    }
+
+    /// Whether the session's host has taken a checkpoint.
+    async fn store_files(&self, who: Authorized<Operate>, session: &str) -> bool {
+        let purpose = Some(tunnel_open::Purpose::Checkpoint(true));
+        let open = tunnel_request::Message::Open(v1::TunnelOpen { session_id: session.into(), purpose });
+        // The end of the requests would tell the host that the caller has gone.
+        let requests = stream::iter([v1::TunnelRequest { message: Some(open) }]).chain(stream::pending());
+        let Ok(mut answers) = Box::pin(self.tunnel(who, requests)).await else { return false };
+        while let Some(Ok(answer)) = answers.next().await {
+            if matches!(answer.message, Some(attach_response::Message::Exit(_))) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Those before and after a turn. For 0, and for the turn that has not ended, the second is the newest.
+    async fn checkpoints(&self, session: &str, turn: u32) -> Result<Option<Comparison>, ApiError> {
+        let end = conversation::ends(&self.sessions, session).await?.pop();
+        let mut records = Records::until(&self.sessions, session, end).await?;
+        let (mut from, mut to) = (None::<Mark>, None);
+        while let Some(record) = records.next(&self.sessions).await? {
+            let Record::Checkpoint(mark) = record else { continue };
+            if from.is_none() && is_of_turn(&mark, turn.saturating_sub(1)) {
+                from = Some((*mark).clone());
+            }
+            let is_last = turn > 0 && is_of_turn(&mark, turn);
+            to = Some(*mark);
+            if is_last {
+                break;
+            }
+        }
+        Ok(from.zip(to).map(|(from, to)| Comparison(from, to)))
+    }
+
+    async fn compare(
+        &self,
+        session: &Session,
+        comparison: Comparison,
+        response: &mut GetDiffResponse,
+    ) -> Result<(), ApiError> {
+        if comparison.bytes() > PACK_BYTES_MAX {
+            let (size, most) = (progress::bytes(comparison.bytes()), progress::bytes(PACK_BYTES_MAX));
+            let message =
+                format!("its files and their history take {size}, and a node compares at most {most}");
+            let next =
+                format!("run `stratavore sessions diff {}` in a clone of the repository", session.name);
+            return Err(Rejected::new(Code::TooMany, message, next).into());
+        }
+        let (trees, dir) =
+            (Trees { scope: &session.id, project: &session.project }, self.diff_dir.take().await?);
+        let difference = Box::pin(comparison.run(&self.sessions, trees, dir, PATCH_BYTES_MAX)).await?;
+        response.patch = String::from_utf8_lossy(&difference.patch).into_owned();
+        response.truncated = difference.is_truncated;
+        response.files_changed = u32::try_from(difference.files.len()).unwrap_or(u32::MAX);
+        for mut change in difference.files.into_iter().take(FILES_MAX) {
+            change.path.truncate(change.path.floor_char_boundary(PATH_BYTES_MAX));
+            response.files.push(ChangedFile { path: change.path, kind: change.kind });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,101 @@
+//! Sessions and plain runners as rows of the overview.
+
+use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
+use stratavore_proto::v1::OverviewRow;
+use uuid::Uuid;
+
+use super::table::Entry;
+use crate::convert::id;
+
+const TEXT_BYTES_MAX: usize = 200;
+
+/// What a row is of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    Session(Uuid),
+    Runner(RunnerId),
+}
+
+impl Key {
+    /// A runner of a session is shown as that session.
+    pub(super) fn of(runner: &RunnerRecord) -> Self {
+        runner.spec.session.as_ref().map_or(Self::Runner(runner.id), |session| Self::Session(session.id))
+    }
+
+    /// None if it is gone.
+    pub(super) fn entry(self, state: &State) -> Option<Entry> {
+        match self {
+            Self::Session(id) => state.session(id).filter(|row| !row.deleted).map(|row| session(row, state)),
+            Self::Runner(id) => state.runner(id).map(|row| runner(row, state)),
+        }
+    }
+}
+
+fn session(record: &SessionRecord, state: &State) -> Entry {
+    let (owner, summary) = (record.owner(state), &record.summary);
+    let host = owner.map_or_else(|| record.joint.map(|joint| joint.host), |owner| owner.host);
+    let failure =
+        record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
+    let detail = record.detail(state);
+    let details = [detail.as_str(), failure.unwrap_or_default(), summary.last_sentence.as_str()];
+    let command = command(&record.spec);
+    let row = OverviewRow {
+        id: record.id.to_string(),
+        session: true,
+        runner: record.runner.map(|id| id.to_string()).unwrap_or_default(),
+        name: record.name.to_string(),
+        project: record.project.to_string(),
+        state: record.shown_state(state).into(),
+        host: host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
+        title: if summary.title.is_empty() { command.clone() } else { short(&summary.title) },
+        detail: details.into_iter().find(|text| !text.is_empty()).map(short).unwrap_or_default(),
+        created_by: record.created_by.to_string(),
+        active_at_unix_ms: id::millis(record.active_at),
+        live: owner.is_some(),
+        priority: record.spec.priority,
+        turns: summary.turns,
+        files_changed: summary.files_changed,
+        tokens: summary.tokens(),
+    };
+    Entry { project: record.project.clone(), row, title_for_viewers: Some(command) }
+}
+
+fn runner(record: &RunnerRecord, state: &State) -> Entry {
+    let exit = record.exit.as_deref().filter(|_| !record.is_live());
+    let detail = match exit {
+        Some(exit) if !exit.detail.is_empty() => short(&exit.detail),
+        Some(exit) if exit.reason == "exited" => {
+            format!("exited with code {}", exit.code.unwrap_or_default())
+        }
+        _ => short(&record.reason).replace('_', " "),
+    };
+    let row = OverviewRow {
+        id: record.id.to_string(),
+        runner: record.id.to_string(),
+        name: record.name.to_string(),
+        project: record.project.to_string(),
+        state: if stratavore_model::query::ended_with_error(record) {
+            "failed"
+        } else {
+            record.shown_state().as_str()
+        }
+        .into(),
+        host: record.host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
+        title: command(&record.spec),
+        detail,
+        created_by: record.created_by.to_string(),
+        active_at_unix_ms: id::millis(record.ended_at.or(record.started_at).unwrap_or(record.created_at)),
+        live: record.is_live(),
+        priority: record.spec.priority,
+        ..OverviewRow::default()
+    };
+    Entry { project: record.project.clone(), row, title_for_viewers: None }
+}
+
+fn command(spec: &RunnerSpec) -> String {
+    short(&spec.command.iter().take(20).map(|word| short(word)).collect::<Vec<_>>().join(" "))
+}
+
+fn short(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}

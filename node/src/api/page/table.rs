@@ -1,0 +1,159 @@
+//! The rows of the overview in the order of their last change, so that any reader's news is a range.
+
+use std::collections::BTreeMap;
+
+use stratavore_model::ProjectName;
+use stratavore_model::role::{Roles, UserRole};
+use stratavore_proto::v1::{GetOverviewResponse, OverviewRow};
+
+use super::rows::Key;
+
+const PAGE_MAX: usize = 2000;
+/// Removed rows that are remembered. A reader who has missed older ones starts again.
+const REMOVED_MAX: usize = 10_000;
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Entry {
+    pub(super) project: ProjectName,
+    pub(super) row: OverviewRow,
+    /// Set where title and detail come from a conversation, which viewers may not read.
+    pub(super) title_for_viewers: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    /// Counts changes.
+    revision: u64,
+    revisions: BTreeMap<Key, u64>,
+    entries: BTreeMap<u64, Entry>,
+    removed: BTreeMap<u64, (ProjectName, String)>,
+    /// The newest removal that is forgotten.
+    forgotten: u64,
+    topics: BTreeMap<&'static str, u64>,
+    pub(super) is_filled: bool,
+}
+
+impl Table {
+    pub(super) const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = Key> + '_ {
+        self.revisions.keys().copied()
+    }
+
+    pub(super) fn set(&mut self, key: Key, entry: Option<Entry>) {
+        if self.revisions.get(&key).and_then(|revision| self.entries.get(revision)) == entry.as_ref() {
+            return;
+        }
+        self.revision += 1;
+        let old = self.revisions.remove(&key).and_then(|revision| self.entries.remove(&revision));
+        if let Some(entry) = entry {
+            self.revisions.insert(key, self.revision);
+            self.entries.insert(self.revision, entry);
+        } else if let Some(old) = old {
+            self.removed.insert(self.revision, (old.project, old.row.id));
+            if self.removed.len() > REMOVED_MAX {
+                self.forgotten = self.removed.pop_first().map_or(0, |(revision, _)| revision);
+            }
+        }
+    }
+
+    pub(super) fn mention(&mut self, topic: &'static str) {
+        self.revision += 1;
+        self.topics.insert(topic, self.revision);
+    }
+
+    /// What a reader lacks who has come as far as `position`, and how far that brings them.
+    pub(super) fn since(&self, position: Option<Position>, roles: &Roles) -> (GetOverviewResponse, Position) {
+        let known =
+            position.filter(|it| it.removals >= self.forgotten && it.rows.max(it.removals) <= self.revision);
+        let from = known.unwrap_or(Position { rows: 0, removals: self.revision });
+        let mut response = GetOverviewResponse { reset: known.is_none(), ..Default::default() };
+        let mut to = Position { rows: self.revision, removals: self.revision };
+        let sees = |project: &ProjectName| roles.has(UserRole::Viewer, Some(project));
+        for (revision, entry) in self.entries.range(from.rows + 1..).filter(|(_, entry)| sees(&entry.project))
+        {
+            if response.rows.len() == PAGE_MAX {
+                (response.more, to.rows) = (true, revision - 1);
+                break;
+            }
+            let mut row = entry.row.clone();
+            if let Some(title) = &entry.title_for_viewers
+                && !roles.has(UserRole::Developer, Some(&entry.project))
+            {
+                (row.title, row.detail) = (title.clone(), String::new());
+            }
+            response.rows.push(row);
+        }
+        let removed = self.removed.range(from.removals + 1..).filter(|(_, (project, _))| sees(project));
+        response.removed = removed.map(|(_, (_, id))| id.clone()).collect();
+        let topics = self.topics.iter().filter(|(_, revision)| **revision > from.removals);
+        response.topics = topics.map(|(topic, _)| (*topic).to_owned()).collect();
+        (response, to)
+    }
+}
+
+/// Rows come in pages; removals and topics always come whole, so a reader may be further with those.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Position {
+    pub(super) rows: u64,
+    pub(super) removals: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    const ADMIN: Roles = Roles::everywhere(UserRole::Admin);
+
+    fn key(number: usize) -> Key {
+        Key::Session(Uuid::from_u128(number as u128))
+    }
+
+    fn entry(number: usize, project: &str) -> Option<Entry> {
+        let row = OverviewRow {
+            id: number.to_string(),
+            title: "said".into(),
+            detail: "said".into(),
+            ..Default::default()
+        };
+        Some(Entry { project: project.parse().unwrap(), row, title_for_viewers: Some("claude".into()) })
+    }
+
+    #[test]
+    fn a_reader_gets_every_row_in_pages_and_then_only_changes() {
+        let mut table = Table::default();
+        (0..=PAGE_MAX).for_each(|number| table.set(key(number), entry(number, "web")));
+        let (first, position) = table.since(None, &ADMIN);
+        assert_eq!((first.reset, first.more, first.rows.len()), (true, true, PAGE_MAX));
+        table.set(key(0), None);
+        table.set(key(1), entry(1, "web"));
+        table.mention("host");
+        let (second, position) = table.since(Some(position), &ADMIN);
+        assert_eq!((second.reset, second.more, second.rows.len()), (false, false, 1));
+        assert_eq!((second.removed, second.topics), (vec!["0".to_owned()], vec!["host".to_owned()]));
+        assert_eq!(table.since(Some(position), &ADMIN).0, GetOverviewResponse::default());
+    }
+
+    #[test]
+    fn who_has_missed_forgotten_removals_starts_again() {
+        let mut table = Table::default();
+        (0..=REMOVED_MAX).for_each(|number| table.set(key(number), entry(number, "web")));
+        let (_, position) = table.since(None, &ADMIN);
+        (0..=REMOVED_MAX).for_each(|number| table.set(key(number), None));
+        assert!(table.since(Some(position), &ADMIN).0.reset);
+    }
+
+    #[test]
+    fn a_viewer_sees_only_their_project_and_nothing_that_was_said() {
+        let mut table = Table::default();
+        table.set(key(0), entry(0, "web"));
+        table.set(key(1), entry(1, "other"));
+        let roles = Roles { global: None, projects: [("web".parse().unwrap(), UserRole::Viewer)].into() };
+        let shown = OverviewRow { id: "0".into(), title: "claude".into(), ..Default::default() };
+        assert_eq!(table.since(None, &roles).0.rows, [shown]);
+    }
+}

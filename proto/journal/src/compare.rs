@@ -1,0 +1,66 @@
+//! Two checkpoints compared from the store alone, for a machine that has no clone of their repository.
+
+use std::path::Path;
+
+use stratavore_checkpoint::{Change, Pack, Vault};
+
+use crate::record::Mark;
+use crate::remote::{Remote, Trouble};
+use crate::trees::Trees;
+
+/// What differs.
+#[derive(Debug)]
+pub struct Difference {
+    pub patch: Vec<u8>,
+    pub is_truncated: bool,
+    pub files: Vec<Change>,
+}
+
+/// The older and the newer checkpoint.
+#[derive(Debug)]
+pub struct Comparison(pub Mark, pub Mark);
+
+impl Comparison {
+    fn packs(&self) -> Vec<Pack> {
+        let mut packs: Vec<_> =
+            [&self.0, &self.1].iter().flat_map(|mark| mark.checkpoint.packs.clone()).collect();
+        packs.sort_by(|one, other| one.name.cmp(&other.name));
+        packs.dedup_by(|one, other| one.name == other.name);
+        packs
+    }
+
+    /// Whether both have the same files, which needs no fetching.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.checkpoint.tree == self.1.checkpoint.tree
+    }
+
+    /// How much [`Self::run`] fetches.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.packs().iter().fold(0, |sum, pack| sum.saturating_add(pack.bytes))
+    }
+
+    /// Works in the empty directory `dir`, which is dropped only when git has ended, also if the caller has gone.
+    pub async fn run<R: Remote>(
+        self,
+        remote: &R,
+        trees: Trees<'_>,
+        dir: impl AsRef<Path> + Send + 'static,
+        patch_bytes_max: usize,
+    ) -> Result<Difference, R::Error> {
+        let vault = Vault::open(dir.as_ref()).map_err(trouble)?;
+        trees.fetch(remote, &vault, &self.packs()).await?;
+        let compare = move || -> stratavore_checkpoint::Result<Difference> {
+            let _dir = dir;
+            let (from, to) = (&self.0.checkpoint, &self.1.checkpoint);
+            let (patch, is_truncated) = vault.diff_up_to(from, to, patch_bytes_max)?;
+            Ok(Difference { patch, is_truncated, files: vault.changes(from, to)? })
+        };
+        Ok(tokio::task::spawn_blocking(compare).await.map_err(trouble)?.map_err(trouble)?)
+    }
+}
+
+fn trouble(error: impl std::fmt::Display) -> Trouble {
+    Trouble(error.to_string())
+}
