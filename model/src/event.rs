@@ -143,6 +143,14 @@ kinds! {
     HostTainted = "host.tainted",
     HostResourcesSet = "host.resources_set",
     ClusterResourcesSet = "cluster.resources_set",
+    /// The reason of every event of a question begins with its id, and has nothing of its text.
+    QuestionOpened = "question.opened",
+    /// Its first answer.
+    QuestionAnswered = "question.answered",
+    /// The end of every question, with an answer or without.
+    QuestionClosed = "question.closed",
+    PolicyAdded = "policy.added",
+    PolicyRemoved = "policy.removed",
 }
 
 impl fmt::Display for EventKind {

@@ -38,6 +38,8 @@ pub fn check(state: &State) -> Vec<Violation> {
     host_rows_make_sense(state, &mut found);
     covered_epochs_are_over(state, &mut found);
     members_apply_what_the_cluster_does(state, &mut found);
+    let outlived = state.pending_questions().filter(|question| !question.has_its_epoch(state));
+    found.extend(outlived.map(|question| Violation(format!("question {} outlives its epoch", question.id))));
     found
 }
 

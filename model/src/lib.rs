@@ -29,6 +29,7 @@ pub mod history;
 pub mod host;
 mod id;
 pub mod identity;
+pub mod inbox;
 pub mod invariant;
 pub mod isolation;
 mod lease;

@@ -296,7 +296,7 @@ pub fn ended_with_error(runner: &RunnerRecord) -> bool {
 
 /// # Errors
 /// `project_not_found`.
-pub(crate) fn known_project<'a>(
+pub fn known_project<'a>(
     state: &'a State,
     project: &ProjectName,
 ) -> Result<&'a crate::ProjectRecord, Rejected> {

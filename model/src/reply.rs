@@ -96,6 +96,10 @@ codes! {
     UserNotFound = "user_not_found",
     LastAdmin = "last_admin",
     ScheduleNotFound = "schedule_not_found",
+    QuestionNotFound = "question_not_found",
+    QuestionAnswered = "question_answered",
+    QuestionClosed = "question_closed",
+    PolicyNotFound = "policy_not_found",
 }
 
 impl fmt::Display for Code {

@@ -153,6 +153,13 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RemoveSchedule(wish) => {
             state.schedule(&wish.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
+        Command::AnswerQuestion(answer) => {
+            state.question(&answer.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
+        }
+        Command::AddPolicy(_) => roles.require(Developer, command.project()),
+        Command::RemovePolicy(wish) => {
+            state.policy(&wish.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
+        }
         // It is taken from the other projects.
         Command::UpdateProject(update) if update.weight.is_some() => roles.require(Operator, None),
         Command::CreateProject(_) | Command::SetSecret(_) => roles.require(Developer, command.project()),

@@ -12,6 +12,7 @@ use crate::history::HistoryRecord;
 use crate::host::HostRecord;
 use crate::id::{EventId, HostId, NodeId, ProjectName, RunnerId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
+use crate::inbox::{PolicyRecord, QuestionRecord};
 use crate::project::ProjectRecord;
 use crate::runner::RunnerRecord;
 use crate::schedule::ScheduleRecord;
@@ -40,11 +41,13 @@ pub enum Table {
     Secret = 14,
     Schedule = 15,
     Spending = 16,
+    Question = 100,
+    Policy = 101,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -61,6 +64,8 @@ impl Table {
         Self::Secret,
         Self::Schedule,
         Self::Spending,
+        Self::Question,
+        Self::Policy,
     ];
 
     /// The stored number.
@@ -97,6 +102,8 @@ pub enum RowKey {
     Secret(String, String),
     Schedule(String),
     Spending(String),
+    Question(String),
+    Policy(String),
 }
 
 impl RowKey {
@@ -120,6 +127,8 @@ impl RowKey {
             Self::Secret(..) => Table::Secret,
             Self::Schedule(_) => Table::Schedule,
             Self::Spending(_) => Table::Spending,
+            Self::Question(_) => Table::Question,
+            Self::Policy(_) => Table::Policy,
         }
     }
 
@@ -132,7 +141,7 @@ impl RowKey {
             Self::User(name) => name.as_str().as_bytes().to_vec(),
             Self::Host(id) => id.as_str().as_bytes().to_vec(),
             Self::Session(id) => id.as_bytes().to_vec(),
-            Self::Schedule(id) => id.clone().into_bytes(),
+            Self::Schedule(id) | Self::Question(id) | Self::Policy(id) => id.clone().into_bytes(),
             Self::Secret(holder, name) => format!("{holder}\0{name}").into_bytes(),
             Self::Spending(key) => key.as_bytes().to_vec(),
             Self::Key(spki) => spki.to_vec(),
@@ -171,6 +180,8 @@ pub enum Row {
     Secret(Arc<SecretRecord>),
     Schedule(Arc<ScheduleRecord>),
     Spending(Arc<Spending>),
+    Question(Arc<QuestionRecord>),
+    Policy(Arc<PolicyRecord>),
 }
 
 impl Row {
@@ -194,6 +205,8 @@ impl Row {
             Self::Schedule(row) => RowKey::Schedule(row.id.clone()),
             Self::Secret(secret) => RowKey::Secret(secret.holder.clone(), secret.name.clone()),
             Self::Spending(row) => RowKey::Spending(row.key()),
+            Self::Question(row) => RowKey::Question(row.id.clone()),
+            Self::Policy(row) => RowKey::Policy(row.id.clone()),
         }
     }
 
@@ -226,4 +239,6 @@ shared! {
     Session SessionRecord,
     Secret SecretRecord,
     Schedule ScheduleRecord,
+    Question QuestionRecord,
+    Policy PolicyRecord,
 }

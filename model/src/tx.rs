@@ -17,6 +17,7 @@ use crate::history::EVENT_BYTES_MAX;
 use crate::host::HostRecord;
 use crate::id::{Epoch, EventId, HostId, ProjectName};
 use crate::identity::Actor;
+use crate::inbox::QuestionRecord;
 use crate::limits::bounded;
 use crate::row::{Row, RowKey};
 use crate::runner::{QueuePlace, RunnerRecord};
@@ -149,6 +150,8 @@ impl<'a> Tx<'a> {
     }
 
     pub(crate) fn put_runner(&mut self, runner: RunnerRecord) {
+        // Here, since an epoch has many ways to end.
+        crate::inbox::close_with_epoch(self, &runner);
         self.put(runner.into());
     }
 
@@ -204,6 +207,23 @@ impl<'a> Tx<'a> {
                 .runner
                 .filter(|_| !matches!(kind, EventKind::SessionDeleted | EventKind::SessionAdopted));
         });
+    }
+
+    /// The reason is the question's id, followed by `detail`.
+    pub(crate) fn question_event(&mut self, kind: EventKind, question: &QuestionRecord, detail: &str) {
+        self.push(kind, &format!("{} {detail}", question.id), |event| {
+            event.project = Some(question.project.clone());
+            event.runner = Some(question.runner);
+            event.epoch = Some(question.epoch);
+        });
+    }
+
+    /// Enters the last event into the audit log as a command that a standing rule has given for a person.
+    pub(crate) fn audit_for(&mut self, person: &Actor, command: &Command) {
+        if let Some(event) = self.events.last_mut().map(Arc::make_mut) {
+            event.actor = person.clone();
+            event.audit = Some(Box::new(AuditRecord::of(command, audit::DONE, true)));
+        }
     }
 
     fn push(&mut self, kind: EventKind, reason: &str, subject: impl FnOnce(&mut RecordedEvent)) {

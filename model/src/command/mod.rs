@@ -2,8 +2,10 @@
 //! Its form in the log is a line in `raft/src/record/commands.rs`.
 
 // Not declared by `commands!`: rustfmt does not follow a macro into files.
+mod add_policy;
 mod adopt_runner;
 mod adopt_session;
+mod answer_question;
 mod assign;
 mod change_ca;
 mod charge_usage;
@@ -39,6 +41,7 @@ mod note_node;
 mod note_pressure;
 mod note_programs;
 mod note_sessions;
+mod open_question;
 mod open_store;
 mod preempt;
 mod raise_incarnation;
@@ -46,6 +49,7 @@ mod redeem_token;
 mod register_key;
 mod remove_host;
 mod remove_node;
+mod remove_policy;
 mod remove_project;
 mod remove_schedule;
 mod remove_user;
@@ -65,6 +69,7 @@ mod set_resource_quotas;
 mod set_resources;
 mod set_roles;
 mod set_secret;
+mod settle_question;
 mod stop_overdue;
 mod taint_host;
 mod trim;
@@ -259,6 +264,11 @@ commands! {
     fire_schedule::FireSchedule,
     remove_schedule::RemoveSchedule,
     stop_overdue::StopOverdue,
+    open_question::OpenQuestion in Box,
+    answer_question::AnswerQuestion,
+    settle_question::SettleQuestion,
+    add_policy::AddPolicy,
+    remove_policy::RemovePolicy,
     launch::Launch,
     assign::Assign,
     report::Report,

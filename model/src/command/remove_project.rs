@@ -52,6 +52,7 @@ impl Body for RemoveProject {
             .chain(budgets.map(|budget| RowKey::Spending(budget.key())))
             .collect();
         rows.into_iter().for_each(|row| tx.remove(row));
+        crate::inbox::forget_project(tx, project);
         tx.remove(RowKey::Project(project.clone()));
         tx.project_event(EventKind::ProjectRemoved, project, "");
         super::set_roles::forget_project(tx, project)?;

@@ -45,6 +45,7 @@ impl Body for RemoveUser {
         let secrets: Vec<_> =
             secrets.map(|secret| RowKey::Secret(secret.holder.clone(), secret.name.clone())).collect();
         secrets.into_iter().for_each(|secret| tx.remove(secret));
+        crate::inbox::forget_person(tx, &actor);
         Ok(Success::done(Reply::Done))
     }
 }

@@ -2,6 +2,7 @@
 
 mod digest;
 mod event_log;
+mod inbox;
 mod index;
 mod names;
 mod queues;
@@ -55,6 +56,8 @@ pub struct State {
     secrets: BTreeMap<(String, String), Arc<SecretRecord>>,
     schedules: BTreeMap<String, Arc<ScheduleRecord>>,
     spending: BTreeMap<String, Arc<Spending>>,
+    questions: inbox::Questions,
+    policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
     index: Index,
     following: Following,
 }
@@ -98,6 +101,8 @@ impl State {
             .chain(self.secrets.values().map(|row| Row::Secret(row.clone())))
             .chain(self.schedules.values().map(|row| Row::Schedule(row.clone())))
             .chain(self.spending.values().map(|row| Row::Spending(row.clone())))
+            .chain(self.questions.rows.values().map(|row| Row::Question(row.clone())))
+            .chain(self.policies.values().map(|row| Row::Policy(row.clone())))
     }
 
     /// P24: a set hash over all rows, kept up to date with every entry. Equal states have equal digests.

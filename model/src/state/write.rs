@@ -20,6 +20,8 @@ impl State {
             Row::Key(row) => self.keys.insert(row.spki, row).map(Row::Key),
             Row::Token(row) => self.tokens.insert(row.id, row).map(Row::Token),
             Row::Schedule(row) => self.schedules.insert(row.id.clone(), row).map(Row::Schedule),
+            Row::Question(row) => self.questions.insert(row).map(Row::Question),
+            Row::Policy(row) => self.policies.insert(row.id.clone(), row).map(Row::Policy),
             Row::Project(row) => self.projects.insert(row.name.clone(), row).map(Row::Project),
             Row::Runner(row) => {
                 let old = self.runners.insert(row.id, Arc::clone(&row));
@@ -53,6 +55,8 @@ impl State {
             RowKey::Key(spki) => self.keys.remove(spki).map(Row::Key),
             RowKey::Token(id) => self.tokens.remove(id).map(Row::Token),
             RowKey::Schedule(id) => self.schedules.remove(id).map(Row::Schedule),
+            RowKey::Question(id) => self.questions.remove(id).map(Row::Question),
+            RowKey::Policy(id) => self.policies.remove(id).map(Row::Policy),
             RowKey::Project(name) => self.projects.remove(name).map(Row::Project),
             RowKey::Runner(id) => {
                 let old = self.runners.remove(id);
@@ -84,6 +88,8 @@ impl State {
             RowKey::Key(spki) => self.keys.get(spki).cloned().map(Row::Key),
             RowKey::Token(id) => self.tokens.get(id).cloned().map(Row::Token),
             RowKey::Schedule(id) => self.schedules.get(id).cloned().map(Row::Schedule),
+            RowKey::Question(id) => self.questions.rows.get(id).cloned().map(Row::Question),
+            RowKey::Policy(id) => self.policies.get(id).cloned().map(Row::Policy),
             RowKey::Project(name) => self.projects.get(name).cloned().map(Row::Project),
             RowKey::Runner(id) => self.runners.get(id).cloned().map(Row::Runner),
             RowKey::Dedup(id, actor) => self.dedup.get(&(*id, actor.clone())).cloned().map(Row::Dedup),
@@ -131,6 +137,8 @@ impl State {
             | Row::Host(_)
             | Row::Token(_)
             | Row::Schedule(_)
+            | Row::Question(_)
+            | Row::Policy(_)
             | Row::Project(_)
             | Row::Session(_)
             | Row::Secret(_)

@@ -4,6 +4,7 @@
 #![allow(dead_code, reason = "the log that is written once is that of the newest version")]
 
 mod ends;
+mod inbox;
 mod placement;
 mod rest;
 mod sessions;

@@ -51,6 +51,7 @@ pub(super) fn life(lab: &mut Lab) {
     .unwrap();
     lab.user(Command::UseTerminal(UseTerminal { runner, how: "send".into() })).unwrap();
     super::spending::life(lab, host, session, epoch);
+    super::inbox::life(lab, host, session, epoch);
     projects(lab);
     let waiting = lab.launch("talks", 1)[0];
     let preempt = |victims| Command::Preempt(Preempt { runner: waiting, host, victims });

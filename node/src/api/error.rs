@@ -242,6 +242,8 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::NodeNotFound
         | Reason::UserNotFound
         | Reason::ScheduleNotFound
+        | Reason::QuestionNotFound
+        | Reason::PolicyNotFound
         | Reason::SessionNotFound
         | Reason::SecretNotFound
         | Reason::BudgetNotFound
@@ -249,6 +251,7 @@ const fn kind_of(reason: Reason) -> Kind {
         Reason::ProjectExists | Reason::NameTaken | Reason::IdTaken | Reason::AlreadyInitialized => {
             Kind::AlreadyExists
         }
+        Reason::QuestionAnswered => Kind::AlreadyExists,
         Reason::BadName | Reason::BadArgument | Reason::NotSupportedYet | Reason::LoopbackAddress => {
             Kind::InvalidArgument
         }
@@ -288,6 +291,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::VersionTooOld
         | Reason::VersionNotSupported
         | Reason::SessionOwned
+        | Reason::QuestionClosed
         | Reason::HostRefused
         | Reason::NotFinalized => Kind::FailedPrecondition,
         Reason::RequestIdConflict | Reason::StaleTerm => Kind::Aborted,

@@ -133,6 +133,8 @@ const fn name(table: Table) -> &'static str {
         Table::Secret => "secrets",
         Table::Schedule => "schedules",
         Table::Spending => "spending",
+        Table::Question => "questions",
+        Table::Policy => "policies",
     }
 }
 

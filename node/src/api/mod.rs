@@ -14,6 +14,7 @@ mod export;
 mod hand_over;
 mod history;
 mod hosts;
+mod inbox;
 pub(crate) mod page;
 mod preview;
 mod projects;

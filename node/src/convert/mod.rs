@@ -9,6 +9,7 @@ pub(crate) mod explain;
 pub(crate) mod host;
 pub(crate) mod id;
 pub(crate) mod identity;
+pub(crate) mod inbox;
 pub(crate) mod isolation;
 pub(crate) mod project;
 pub(crate) mod runner;

@@ -231,10 +231,12 @@ fn state_families(state: &State) -> Vec<MetricFamily> {
     let tokens = crate::spending::bill::counters(state).into_iter();
     let tokens = tokens.map(|((scope, name), n)| (labels(&[("name", name), ("scope", scope)]), float(n)));
     let events = state.event_totals();
+    let open_questions = state.pending_questions().filter(|question| question.is_open()).count();
     vec![
         gauge("stratavore_runners", "Runners by state.", by_state),
         gauge("stratavore_runners_by_project", "Live runners by project.", by_project),
         gauge("stratavore_sessions", "Sessions by state.", sessions),
+        one("stratavore_questions_open", "Questions that wait for an answer.", count(open_questions)),
         total("stratavore_tokens_used_total", "Tokens that sessions were charged.", tokens),
         gauge("stratavore_host_up", "1 while the host is ready.", up),
         gauge(

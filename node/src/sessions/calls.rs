@@ -71,7 +71,12 @@ impl Sessions {
 
     async fn one(&self, host: HostId, mut send: quinn::SendStream, recv: quinn::RecvStream) {
         let Ok(Some(call)) = FrameReader::new(recv).next::<HostCall>().await else { return };
-        let answer = Box::pin(self.answer(host, call)).await.unwrap_or_else(|error| {
+        let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_)));
+        let answer = tokio::select! {
+            answer = Box::pin(self.answer(host, call)) => answer,
+            _ = send.stopped(), if only_waits => return,
+        };
+        let answer = answer.unwrap_or_else(|error| {
             let deleted = matches!(error, ApiError::Store(Error::Deleted));
             let Refusal { kind, message, next, .. } = error.into();
             let (code, message) = match kind {
@@ -136,6 +141,11 @@ impl Sessions {
                         .await?;
                 }
             }
+            Some(Call::Question(asked)) => {
+                answer.words = vec![Box::pin(self.open_question(stay, asked)).await?]
+            }
+            Some(Call::Receipt(receipt)) => Box::pin(self.settle_question(stay, receipt)).await?,
+            Some(Call::AwaitAnswers(ids)) => answer.questions = self.await_answers(host, &ids.words).await,
             Some(Call::Held(v1::Words { words })) => {
                 answer.words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();
             }

@@ -5,6 +5,7 @@ mod copy;
 pub(crate) mod found;
 mod joint;
 mod members;
+pub(crate) mod questions;
 mod upkeep;
 mod usage;
 

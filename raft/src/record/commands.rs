@@ -33,6 +33,11 @@ commands! {
     FireSchedule { id, due_at: due_at_ms, next_at: next_at_ms, runners, file }
     RemoveSchedule { id }
     StopOverdue {}
+    OpenQuestion { host, session, epoch, id, asked, subject }
+    AnswerQuestion { id, choice, text, through }
+    SettleQuestion { host, id, outcome, choice, text }
+    AddPolicy { id, project, tool, pattern, allows }
+    RemovePolicy { id }
     Launch { project, ids, name, spec, no_queue }
     Assign { placements }
     Report { host, host_epoch, connection, observations }

@@ -1,5 +1,6 @@
 //! Tests: every command, row and event comes back as it was stored.
 
+mod inbox;
 mod people;
 mod placement;
 mod quotas;
@@ -428,6 +429,7 @@ fn every_row_comes_back() {
     let mut rows = small_rows();
     rows.extend(session::rows());
     rows.extend(people::rows());
+    rows.extend(inbox::rows());
     rows.extend(spending::rows());
     rows.push(Row::from(host_row()));
     rows.push(Row::from(runner::full_row()));

@@ -12,7 +12,7 @@ choice!(
     "table",
     [
         Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session,
-        Secret, Schedule, Spending
+        Secret, Schedule, Spending, Question, Policy
     ]
 );
 
@@ -42,6 +42,15 @@ message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed
 message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed });
 message!(model::schedule::ScheduleRecord as ScheduleRow {
     id, project, count, name, spec, no_queue, created_by, cron, time_zone, next_at: next_at_ms, runners, skipped
+});
+message!(model::inbox::QuestionRecord as QuestionRow {
+    id, session, session_name, runner, epoch, host, project, started_by, asked, asked_at: asked_at_ms, answer, closed
+});
+message!(model::inbox::Asked as Asked { kind, tool, text, truncated, choices, hidden });
+message!(model::inbox::Answer as QuestionAnswer { choice, text, by, through, at: at_ms });
+message!(model::inbox::Closed as QuestionClosed { because, at: at_ms });
+message!(model::inbox::PolicyRecord as PolicyRow {
+    id, project, tool, pattern, allows, created_by, created_at: created_at_ms
 });
 message!(model::ProjectRecord as ProjectRow {
     name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms,

@@ -1,0 +1,82 @@
+//! `stratavore inbox policy add`.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::id::ProjectName;
+use crate::inbox::{ALLOW, DENY, POLICIES_MAX, PolicyRecord};
+use crate::query::known_project;
+use crate::reply::{Code, Rejected, Reply};
+use crate::tx::Tx;
+
+const TOOL_BYTES_MAX: usize = 200;
+const PATTERN_BYTES_MAX: usize = 512;
+
+/// It answers questions that are asked from now on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct AddPolicy {
+    /// The same for each attempt of one request.
+    pub id: String,
+    pub project: Option<ProjectName>,
+    pub tool: String,
+    pub pattern: String,
+    pub allows: bool,
+}
+
+impl Body for AddPolicy {
+    const NAME: &'static str = "add_policy";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+    const GROWTH: Growth = Growth::Wish;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn project(&self) -> Option<&ProjectName> {
+        self.project.as_ref()
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.words("policy", [&self.id]);
+        audit.add("choice", if self.allows { ALLOW } else { DENY });
+        audit.words("tool", [&self.tool]);
+        audit.words("pattern", Some(&self.pattern).filter(|pattern| !pattern.is_empty()));
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let Self { id, project, tool, pattern, allows } = self.clone();
+        let is_name = tool.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte));
+        if tool.is_empty() || tool.len() > TOOL_BYTES_MAX || !is_name {
+            let next = "name one as `stratavore inbox` shows it, for example Bash";
+            return Err(Rejected::bad_argument("tool", "that is no name of a tool", next));
+        }
+        if pattern.len() > PATTERN_BYTES_MAX || pattern.contains(char::is_control) {
+            let message = format!("a pattern is one line of at most {PATTERN_BYTES_MAX} bytes");
+            return Err(Rejected::bad_argument("pattern", message, "for example 'git status*'"));
+        }
+        if tx.state().policies().len() >= POLICIES_MAX {
+            let message = format!("there are {POLICIES_MAX} policies, the most that a cluster holds");
+            return Err(Rejected::new(
+                Code::TooMany,
+                message,
+                "remove some; `stratavore inbox policy list` shows them",
+            ));
+        }
+        if tx.state().policy(&id).is_some() {
+            return Err(Rejected::new(Code::IdTaken, format!("policy {id} exists"), "use a new request id"));
+        }
+        match &project {
+            Some(project) => {
+                known_project(tx.state(), project)?;
+                tx.project_event(EventKind::PolicyAdded, project, &id);
+            }
+            None => tx.event(EventKind::PolicyAdded, &id),
+        }
+        let (created_by, created_at) = (tx.actor.clone(), tx.now());
+        tx.put(PolicyRecord { id, project, tool, pattern, allows, created_by, created_at }.into());
+        Ok(Success::done(Reply::Done))
+    }
+}

@@ -1,0 +1,99 @@
+//! `stratavore inbox answer`, and every other way to answer but the terminal.
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::inbox::{ALLOW, ALWAYS, Answer, Asked, DENY, OPTIONS, QUESTION_BYTES_MAX, cut, not_found};
+use crate::reply::{Code, Rejected, Reply};
+use crate::tx::Tx;
+
+const WAYS: [&str; 6] = ["api", "cli", "web", "message", "mcp", "acp"];
+
+/// The first one wins (S7).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct AnswerQuestion {
+    pub id: String,
+    /// One of the question's choices in any letter case, or its number from 1; may be empty with a text.
+    pub choice: String,
+    pub text: String,
+    pub through: String,
+}
+
+impl Body for AnswerQuestion {
+    const NAME: &'static str = "answer_question";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    /// Viewers read the audit log, so labels of options and free text stay out of it.
+    fn tell(&self, audit: &mut Arguments) {
+        audit.words("question", [&self.id]);
+        let choice = self.choice.to_lowercase();
+        let is_neutral = [ALLOW, DENY, ALWAYS].contains(&choice.as_str()) || choice.parse::<u8>().is_ok();
+        audit.words("choice", is_neutral.then_some(&choice));
+        audit.words("through", [&self.through]);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let mut question = tx.state().question(&self.id).ok_or_else(|| not_found(&self.id))?.clone();
+        if !question.is_open() {
+            let code =
+                if question.state() == "closed" { Code::QuestionClosed } else { Code::QuestionAnswered };
+            let message =
+                format!("this answer does not count, since question {} {}", self.id, question.outcome());
+            return Err(Rejected::new(code, message, "`stratavore inbox` lists the open ones"));
+        }
+        if !WAYS.contains(&self.through.as_str()) {
+            let next = format!("use one of {}", WAYS.join(", "));
+            return Err(Rejected::bad_argument("through", "that is no way to answer", next));
+        }
+        let choice = self.choice_among(&question.asked)?;
+        tx.question_event(EventKind::QuestionAnswered, &question, &format!("through {}", self.through));
+        question.answer = Some(Answer {
+            choice,
+            text: self.text.clone(),
+            by: Some(tx.actor.clone()),
+            through: self.through.clone(),
+            at: tx.now(),
+        });
+        tx.put(question.into());
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+impl AnswerQuestion {
+    fn choice_among(&self, asked: &Asked) -> Result<String, Rejected> {
+        if self.text.len() > QUESTION_BYTES_MAX || self.text.contains('\0') {
+            let message = format!("the text has over {QUESTION_BYTES_MAX} bytes, or a zero byte");
+            return Err(Rejected::bad_argument(
+                "text",
+                message,
+                "answer briefly, and send the rest as a message",
+            ));
+        }
+        let (choices, has_text) = (&asked.choices, !self.text.trim().is_empty());
+        if self.choice.is_empty() && has_text {
+            return Ok(if asked.kind == OPTIONS { String::new() } else { DENY.into() });
+        }
+        let wanted = self.choice.to_lowercase();
+        let found = (choices.iter().find(|label| **label == self.choice))
+            .or_else(|| choices.iter().find(|label| label.to_lowercase() == wanted))
+            .or_else(|| choices.get(wanted.parse::<usize>().ok()?.checked_sub(1)?))
+            .filter(|_| !wanted.is_empty());
+        let Some(choice) = found else {
+            let message = format!("{:?} is no answer to question {}", cut(&self.choice, 80), self.id);
+            let next = format!("give a text, or one of: {}", choices.join(", "));
+            return Err(Rejected::bad_argument("choice", message, next));
+        };
+        if has_text && (asked.kind == OPTIONS || choice != DENY) {
+            let message = "the agent would not get the text, which goes alone or with deny";
+            return Err(Rejected::bad_argument("text", message, "leave out the text or the choice"));
+        }
+        Ok(choice.clone())
+    }
+}

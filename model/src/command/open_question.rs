@@ -1,0 +1,90 @@
+//! A host says that a program asks something.
+
+use uuid::Uuid;
+
+use crate::command::{AnswerQuestion, Body, Command, REVISED_SINCE, Success, Verdict, Who};
+use crate::event::EventKind;
+use crate::id::{Epoch, HostId};
+use crate::identity::Actor;
+use crate::inbox::{
+    ALLOW, Answer, Asked, DENY, PENDING_MAX, PENDING_OF_SESSION_MAX, POLICY, QUESTION_BYTES_MAX,
+    QuestionRecord, deciding,
+};
+use crate::reply::{Code, Rejected, Reply};
+use crate::session::known;
+use crate::tx::Tx;
+
+/// To open a known one again changes nothing (S7).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenQuestion {
+    pub host: HostId,
+    pub session: Uuid,
+    pub epoch: Epoch,
+    pub id: String,
+    pub asked: Asked,
+    /// The command, path or URL. One of [`QUESTION_BYTES_MAX`] or more counts as cut off.
+    pub subject: String,
+}
+
+impl Body for OpenQuestion {
+    const NAME: &'static str = "open_question";
+    const WHO: Who = Who::ByContent;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn may(&self, actor: &Actor) -> bool {
+        *actor == Actor::Host(self.host)
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let state = tx.state();
+        if let Some(row) = state.question(&self.id) {
+            if (row.session, row.epoch, row.host) != (self.session, self.epoch, self.host) {
+                return Err(Rejected::new(Code::IdTaken, "another question has this id", ""));
+            }
+            return Ok(Success::done(Reply::Done));
+        }
+        let session = known(state, self.session)?;
+        let runner = session
+            .owner(state)
+            .filter(|it| it.is_live() && (it.epoch, it.host) == (Some(self.epoch), Some(self.host)))
+            .ok_or_else(|| Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""))?;
+        if state.questions_of(runner.id).count() >= PENDING_OF_SESSION_MAX
+            || state.pending_question_count() >= PENDING_MAX
+        {
+            return Err(Rejected::new(Code::TooMany, "too many questions are open", "answer some of them"));
+        }
+        let mut question = QuestionRecord {
+            id: self.id.clone(),
+            session: session.id,
+            session_name: session.name.clone(),
+            runner: runner.id,
+            epoch: self.epoch,
+            host: self.host,
+            project: session.project.clone(),
+            started_by: runner.created_by.clone(),
+            asked: self.asked.bounded(),
+            asked_at: tx.now(),
+            answer: None,
+            closed: None,
+        };
+        let is_whole = self.subject.len() < QUESTION_BYTES_MAX;
+        let rule = deciding(state, &question, &self.subject, is_whole).cloned();
+        tx.question_event(EventKind::QuestionOpened, &question, &question.asked.kind);
+        if let Some(rule) = rule {
+            let (choice, through) = (if rule.allows { ALLOW } else { DENY }, format!("{POLICY}:{}", rule.id));
+            tx.question_event(EventKind::QuestionAnswered, &question, &format!("through {through}"));
+            let answer =
+                AnswerQuestion { id: self.id.clone(), choice: choice.into(), text: String::new(), through };
+            tx.audit_for(&rule.created_by, &Command::AnswerQuestion(answer));
+            question.answer = Some(Answer {
+                choice: choice.into(),
+                text: if rule.allows { String::new() } else { format!("policy {} forbids this", rule.id) },
+                by: Some(rule.created_by),
+                through: POLICY.into(),
+                at: tx.now(),
+            });
+        }
+        tx.put(question.into());
+        Ok(Success::done(Reply::Done))
+    }
+}

@@ -1,0 +1,71 @@
+//! A host says how a question has ended in the program.
+
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::event::EventKind;
+use crate::id::HostId;
+use crate::identity::Actor;
+use crate::inbox::{Answer, Closed, EPOCH_OVER, QUESTION_BYTES_MAX, TERMINAL, WITHDRAWN, close, cut};
+use crate::reply::Reply;
+use crate::tx::Tx;
+
+/// The receipt of S7. One for an unknown or settled question changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SettleQuestion {
+    pub host: HostId,
+    pub id: String,
+    /// `taken`: the cluster's answer counted. `terminal`: one that was typed did. Anything else: none did.
+    pub outcome: String,
+    /// Of an answer at the terminal, where they are known.
+    pub choice: String,
+    pub text: String,
+}
+
+impl Body for SettleQuestion {
+    const NAME: &'static str = "settle_question";
+    const WHO: Who = Who::ByContent;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn may(&self, actor: &Actor) -> bool {
+        *actor == Actor::Host(self.host)
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        self.settle(tx);
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+impl SettleQuestion {
+    fn settle(&self, tx: &mut Tx<'_>) {
+        let row = tx.state().question(&self.id).filter(|row| row.host == self.host);
+        let awaited = row.filter(|row| row.closed.as_ref().is_none_or(|closed| closed.because == EPOCH_OVER));
+        let Some(mut question) = awaited.cloned() else { return };
+        let counted = match self.outcome.as_str() {
+            "taken" => question.answer.is_some(),
+            TERMINAL => {
+                if question.is_open() {
+                    tx.question_event(EventKind::QuestionAnswered, &question, "through terminal");
+                }
+                let choice = question.asked.choices.iter().find(|label| **label == self.choice);
+                question.answer = Some(Answer {
+                    choice: choice.cloned().unwrap_or_default(),
+                    text: cut(&self.text, QUESTION_BYTES_MAX),
+                    by: None,
+                    through: TERMINAL.into(),
+                    at: tx.now(),
+                });
+                true
+            }
+            _ => false,
+        };
+        match question.closed.as_ref().map(|closed| closed.at) {
+            None => close(tx, question, if counted { "" } else { WITHDRAWN }),
+            // The end of a short task overtakes its receipt.
+            Some(at) if counted => {
+                question.closed = Some(Closed { because: String::new(), at });
+                tx.put(question.into());
+            }
+            Some(_) => {}
+        }
+    }
+}

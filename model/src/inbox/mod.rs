@@ -1,0 +1,232 @@
+//! Questions that agents ask of people, and the rules that answer some of them (S7). A row has the beginning of the text;
+//! the whole input stays on the host.
+
+mod policy;
+
+use std::fmt::Write;
+
+use serde::Serialize;
+use uuid::Uuid;
+
+pub use policy::{POLICIES_MAX, PolicyRecord};
+pub(crate) use policy::{deciding, forget_person};
+
+use crate::canonical;
+use crate::event::EventKind;
+use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
+use crate::identity::Actor;
+use crate::limits::bounded;
+use crate::reply::{Code, Rejected};
+use crate::row::RowKey;
+use crate::runner::RunnerRecord;
+use crate::state::State;
+use crate::time::Millis;
+use crate::tx::Tx;
+
+/// Of a question in its row, and of an answer.
+pub const QUESTION_BYTES_MAX: usize = 4096;
+/// Questions that are not closed: of one session, and of the cluster.
+pub const PENDING_OF_SESSION_MAX: usize = 32;
+pub const PENDING_MAX: usize = 10_000;
+/// Closed ones stay to tell a late answer what happened.
+pub const CLOSED_KEPT: usize = 1000;
+const CHOICES_MAX: usize = 16;
+const LABEL_BYTES_MAX: usize = 200;
+
+pub const ALLOW: &str = "allow";
+pub const DENY: &str = "deny";
+pub const ALWAYS: &str = "always";
+/// Kinds of questions.
+pub const TOOL: &str = "tool";
+pub const OPTIONS: &str = "options";
+pub const PLAN: &str = "plan";
+/// Ways of an answer that no caller can claim.
+pub const TERMINAL: &str = "terminal";
+pub const POLICY: &str = "policy";
+pub(crate) const WITHDRAWN: &str = "the program took it back, or it was dismissed at the terminal";
+pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
+
+/// What a program asks.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Asked {
+    pub kind: String,
+    pub tool: String,
+    pub text: String,
+    /// The host has more of the text.
+    pub truncated: bool,
+    pub choices: Vec<String>,
+    /// The program's own screen does not show it.
+    pub hidden: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Answer {
+    /// One of the question's choices; empty with free text for options, and where a terminal does not tell.
+    pub choice: String,
+    pub text: String,
+    /// None at the terminal.
+    pub by: Option<Actor>,
+    pub through: String,
+    pub at: Millis,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Closed {
+    /// Empty when the program has confirmed the answer.
+    pub because: String,
+    pub at: Millis,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct QuestionRecord {
+    pub id: String,
+    pub session: Uuid,
+    pub session_name: RunnerName,
+    pub runner: RunnerId,
+    pub epoch: Epoch,
+    pub host: HostId,
+    pub project: ProjectName,
+    /// Who started the runner.
+    pub started_by: Actor,
+    pub asked: Asked,
+    pub asked_at: Millis,
+    pub answer: Option<Answer>,
+    pub closed: Option<Closed>,
+}
+
+impl Asked {
+    /// Within the bounds of a row and safe to print, whatever a host says.
+    #[must_use]
+    pub fn bounded(&self) -> Self {
+        let text = visible(&self.text);
+        let kind = [TOOL, PLAN].into_iter().find(|kind| *kind == self.kind).unwrap_or(OPTIONS);
+        let label = |text: &String| cut(&visible(text).replace(['\n', '\t'], " "), LABEL_BYTES_MAX);
+        Self {
+            kind: kind.into(),
+            tool: label(&self.tool),
+            truncated: self.truncated || text.len() > QUESTION_BYTES_MAX,
+            text: cut(&text, QUESTION_BYTES_MAX),
+            choices: self.choices.iter().take(CHOICES_MAX).map(label).collect(),
+            hidden: self.hidden,
+        }
+    }
+}
+
+impl QuestionRecord {
+    /// Whether it can be answered.
+    #[must_use]
+    pub const fn is_open(&self) -> bool {
+        self.answer.is_none() && self.closed.is_none()
+    }
+
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        match (&self.closed, &self.answer) {
+            (None, None) => "open",
+            (None, Some(_)) => "sent",
+            (Some(closed), _) if closed.because.is_empty() => "answered",
+            (Some(_), _) => "closed",
+        }
+    }
+
+    /// What became of it, as the end of a sentence that begins with "it".
+    #[must_use]
+    pub fn outcome(&self) -> String {
+        match (&self.closed, &self.answer) {
+            (Some(Closed { because, .. }), _) if !because.is_empty() => format!("is closed: {because}"),
+            (_, None) => "is open".into(),
+            (_, Some(Answer { choice, by, through, .. })) => {
+                let who = by.as_ref().map_or("at the terminal".into(), |by| format!("by {by} ({through})"));
+                let what = if choice.is_empty() { String::new() } else { format!(": {choice}") };
+                format!("was answered {who}{what}")
+            }
+        }
+    }
+
+    pub(crate) fn has_its_epoch(&self, state: &State) -> bool {
+        state.runner(self.runner).is_some_and(|runner| self.is_of(runner))
+    }
+
+    fn is_of(&self, runner: &RunnerRecord) -> bool {
+        runner.is_live() && runner.epoch == Some(self.epoch)
+    }
+}
+
+/// The same for every attempt to open one question. `key` is the host's name for it.
+#[must_use]
+pub fn question_id(session: Uuid, epoch: Epoch, key: &str) -> String {
+    canonical::hash(&(session, epoch, key))[..5].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Spells out what a terminal would obey or what turns text around: people must see all that they allow.
+#[must_use]
+pub fn visible(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\n' | '\t' => shown.push(c),
+            _ if c.is_control() => drop(write!(shown, "\\x{:02x}", u32::from(c))),
+            '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                shown.extend(c.escape_unicode());
+            }
+            _ => shown.push(c),
+        }
+    }
+    shown
+}
+
+pub(crate) fn cut(text: &str, bytes: usize) -> String {
+    text[..text.floor_char_boundary(bytes)].to_owned()
+}
+
+/// By id, or by a beginning that only one has.
+///
+/// # Errors
+/// None or several are meant.
+pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a QuestionRecord, Rejected> {
+    let text = text.to_ascii_lowercase();
+    let mut begun =
+        state.questions_from(&text).take_while(|row| !text.is_empty() && row.id.starts_with(&text));
+    match (begun.next(), begun.next()) {
+        (Some(only), None) => Ok(only),
+        (Some(_), Some(_)) => {
+            let message = format!("several questions begin with {text}");
+            Err(Rejected::bad_argument("question", message, "type more of the id"))
+        }
+        (None, _) => Err(not_found(&text)),
+    }
+}
+
+pub(crate) fn not_found(id: &str) -> Rejected {
+    let message = format!("there is no question {:?}, or it was closed long ago", bounded(id));
+    Rejected::new(Code::QuestionNotFound, message, "`stratavore inbox` lists the open ones")
+}
+
+/// `because` is empty if its answer counted.
+pub(crate) fn close(tx: &mut Tx<'_>, question: QuestionRecord, because: &str) {
+    let through = question.answer.as_ref().map_or("", |answer| &answer.through);
+    let detail = if because.is_empty() { format!("answered through {through}") } else { because.to_owned() };
+    tx.question_event(EventKind::QuestionClosed, &question, &detail);
+    let closed = Some(Closed { because: because.into(), at: tx.now() });
+    tx.put(QuestionRecord { closed, ..question }.into());
+    if let Some(oldest) = tx.state().surplus_question().map(str::to_owned) {
+        tx.remove(RowKey::Question(oldest));
+    }
+}
+
+/// Closes what an earlier epoch of this runner has asked, or the one that has just ended.
+pub(crate) fn close_with_epoch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
+    let over: Vec<_> = tx.state().questions_of(runner.id).filter(|row| !row.is_of(runner)).cloned().collect();
+    over.into_iter().for_each(|question| close(tx, question, EPOCH_OVER));
+}
+
+/// A later project of that name must not inherit them.
+pub(crate) fn forget_project(tx: &mut Tx<'_>, project: &ProjectName) {
+    let questions = tx.state().questions().filter(|row| row.project == *project);
+    let policies = tx.state().policies().filter(|row| row.project.as_ref() == Some(project));
+    let rows: Vec<_> = questions
+        .map(|row| RowKey::Question(row.id.clone()))
+        .chain(policies.map(|row| RowKey::Policy(row.id.clone())))
+        .collect();
+    rows.into_iter().for_each(|row| tx.remove(row));
+}

@@ -1,0 +1,130 @@
+//! Rules that answer requests for permission by themselves.
+
+use serde::Serialize;
+
+use super::{QuestionRecord, TOOL};
+use crate::id::ProjectName;
+use crate::identity::Actor;
+use crate::role::{Roles, UserRole};
+use crate::row::RowKey;
+use crate::state::State;
+use crate::time::Millis;
+use crate::tx::Tx;
+
+/// Every request for permission is compared with all of them.
+pub const POLICIES_MAX: usize = 1000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PolicyRecord {
+    pub id: String,
+    /// None: every project in which its author may answer.
+    pub project: Option<ProjectName>,
+    pub tool: String,
+    /// Empty: every call of the tool.
+    pub pattern: String,
+    pub allows: bool,
+    pub created_by: Actor,
+    pub created_at: Millis,
+}
+
+impl PolicyRecord {
+    /// Whether its author may answer there now; without a project, everywhere.
+    #[must_use]
+    pub fn has_authority(&self, state: &State, project: Option<&ProjectName>) -> bool {
+        Roles::of(state, &self.created_by).has(UserRole::Developer, project)
+    }
+
+    fn covers(&self, subject: &str) -> bool {
+        self.pattern.is_empty()
+            || if self.allows { allows(&self.pattern, subject) } else { denies(&self.pattern, subject) }
+    }
+}
+
+/// The rule that answers a question: one that denies goes first. `is_whole`: nothing of the subject was cut off.
+pub(crate) fn deciding<'a>(
+    state: &'a State,
+    question: &QuestionRecord,
+    subject: &str,
+    is_whole: bool,
+) -> Option<&'a PolicyRecord> {
+    let applies = |rule: &&PolicyRecord| {
+        question.asked.kind == TOOL
+            && rule.project.as_ref().is_none_or(|project| *project == question.project)
+            && rule.tool.eq_ignore_ascii_case(&question.asked.tool)
+            && (is_whole || !rule.allows)
+            && rule.has_authority(state, Some(&question.project))
+            && rule.covers(subject)
+    };
+    state.policies().filter(applies).min_by_key(|rule| (rule.allows, rule.created_at))
+}
+
+pub(crate) fn forget_person(tx: &mut Tx<'_>, person: &Actor) {
+    let theirs = tx.state().policies().filter(|rule| rule.created_by == *person);
+    let theirs: Vec<_> = theirs.map(|rule| RowKey::Policy(rule.id.clone())).collect();
+    theirs.into_iter().for_each(|rule| tx.remove(rule));
+}
+
+/// With these a shell begins another command, redirects or expands.
+fn is_operator(c: char) -> bool {
+    c.is_control() || ";&|<>$`(){}".contains(c)
+}
+
+/// Operators have to be spelled out in the pattern, and so has a way up in a path.
+fn allows(pattern: &str, subject: &str) -> bool {
+    let operators = |text: &str| text.chars().filter(|c| is_operator(*c)).count();
+    let ways_up = |text: &str| {
+        let plain = text.replace(['\'', '"', '\\'], "");
+        plain.split(['/', ' ', '=']).filter(|part| *part == "..").count()
+    };
+    operators(pattern) == operators(subject)
+        && ways_up(pattern) >= ways_up(subject)
+        && matches(pattern, subject)
+}
+
+/// The whole, or any of the commands that it is made of.
+fn denies(pattern: &str, subject: &str) -> bool {
+    matches(pattern, subject) || subject.split(is_operator).any(|part| matches(pattern, part.trim()))
+}
+
+/// `*` stands for any text.
+fn matches(pattern: &str, text: &str) -> bool {
+    let mut pieces = pattern.split('*');
+    let Some(rest) = text.strip_prefix(pieces.next().unwrap_or("")) else { return false };
+    let Some(last) = pieces.next_back() else { return rest.is_empty() };
+    let rest = pieces.try_fold(rest, |rest, piece| Some(rest.split_once(piece)?.1));
+    rest.is_some_and(|rest| rest.ends_with(last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_allows_arguments_and_no_further_command() {
+        for fine in ["git status", "git status -s", "git status 'a b'"] {
+            assert!(allows("git status*", fine), "{fine}");
+        }
+        for more in
+            ["; rm -rf x", " && rm x", " | sh", "\nrm x", " $(rm x)", " `rm x`", " >x", " & rm x", " <(rm x)"]
+        {
+            assert!(!allows("git status*", &format!("git status{more}")), "{more}");
+        }
+        assert!(!allows("git status*", "X=1 git status") && !allows("git status", "git status -s"));
+        assert!(
+            allows("make * | tail", "make test | tail") && !allows("make * | tail", "make a | sh | tail")
+        );
+        assert!(!allows("ab*ba", "aba"));
+    }
+
+    #[test]
+    fn a_star_does_not_lead_out_of_a_directory() {
+        assert!(allows("/srv/docs/*", "/srv/docs/a/b..md"));
+        assert!(!allows("/srv/docs/*", "/srv/docs/../key") && !allows("cat docs/*", "cat docs/.'.'/key"));
+    }
+
+    #[test]
+    fn a_denial_finds_its_command_among_others() {
+        assert!(denies("git push*", "make && git push -f") && denies("git push*", "echo $(git push)"));
+        assert!(!denies("git push*", "git pull"));
+    }
+}

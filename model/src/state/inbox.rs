@@ -1,0 +1,87 @@
+//! The table of questions with its two orders, and reads of questions and policies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::State;
+use crate::id::RunnerId;
+use crate::inbox::{CLOSED_KEPT, PolicyRecord, QuestionRecord};
+use crate::time::Millis;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Questions {
+    pub(super) rows: BTreeMap<String, Arc<QuestionRecord>>,
+    pending: BTreeSet<(RunnerId, String)>,
+    closed: BTreeSet<(Millis, String)>,
+}
+
+impl Questions {
+    pub(super) fn insert(&mut self, row: Arc<QuestionRecord>) -> Option<Arc<QuestionRecord>> {
+        let old = self.remove(&row.id);
+        match &row.closed {
+            Some(closed) => self.closed.insert((closed.at, row.id.clone())),
+            None => self.pending.insert((row.runner, row.id.clone())),
+        };
+        self.rows.insert(row.id.clone(), row);
+        old
+    }
+
+    pub(super) fn remove(&mut self, id: &str) -> Option<Arc<QuestionRecord>> {
+        let (id, row) = self.rows.remove_entry(id)?;
+        match &row.closed {
+            Some(closed) => self.closed.remove(&(closed.at, id)),
+            None => self.pending.remove(&(row.runner, id)),
+        };
+        Some(row)
+    }
+}
+
+impl State {
+    #[must_use]
+    pub fn question(&self, id: &str) -> Option<&QuestionRecord> {
+        self.questions.rows.get(id).map(Arc::as_ref)
+    }
+
+    /// By id, closed ones included.
+    pub fn questions(&self) -> impl Iterator<Item = &QuestionRecord> {
+        self.questions.rows.values().map(Arc::as_ref)
+    }
+
+    pub(crate) fn questions_from<'a>(
+        &'a self,
+        id: &str,
+    ) -> impl Iterator<Item = &'a QuestionRecord> + use<'a> {
+        self.questions.rows.range::<str, _>((Bound::Included(id), Bound::Unbounded)).map(|(_, row)| &**row)
+    }
+
+    /// Those that are open, or whose answer the program has not confirmed.
+    pub fn pending_questions(&self) -> impl Iterator<Item = &QuestionRecord> {
+        self.questions.pending.iter().filter_map(|(_, id)| self.question(id))
+    }
+
+    pub(crate) fn pending_question_count(&self) -> usize {
+        self.questions.pending.len()
+    }
+
+    /// The pending ones of a runner.
+    pub fn questions_of(&self, runner: RunnerId) -> impl Iterator<Item = &QuestionRecord> {
+        let from = self.questions.pending.range((runner, String::new())..);
+        from.take_while(move |(of, _)| *of == runner).filter_map(|(_, id)| self.question(id))
+    }
+
+    /// The one that was closed first, if too many are kept.
+    pub(crate) fn surplus_question(&self) -> Option<&str> {
+        let closed = &self.questions.closed;
+        closed.first().filter(|_| closed.len() > CLOSED_KEPT).map(|(_, id)| id.as_str())
+    }
+
+    pub fn policies(&self) -> impl ExactSizeIterator<Item = &PolicyRecord> {
+        self.policies.values().map(Arc::as_ref)
+    }
+
+    #[must_use]
+    pub fn policy(&self, id: &str) -> Option<&PolicyRecord> {
+        self.policies.get(id).map(Arc::as_ref)
+    }
+}

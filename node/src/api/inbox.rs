@@ -1,0 +1,232 @@
+//! `InboxService`. Questions are part of a conversation, so they are not for viewers.
+
+use std::time::Duration;
+
+use stratavore_model::command::{AddPolicy, AnswerQuestion, RemovePolicy};
+use stratavore_model::inbox::{ALLOW, DENY, QUESTION_BYTES_MAX, QuestionRecord, resolve, visible};
+use stratavore_model::query::known_project;
+use stratavore_model::{Command, ProjectName, Rejected, State, canonical, session};
+use stratavore_proto::v1::{self, host_stream_reply, stream_header};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use uuid::Uuid;
+
+use crate::api::caller::{Authorized, Operate};
+use crate::api::error::ApiError;
+use crate::api::{Answers, Api};
+use crate::convert::{id, inbox};
+use crate::link::relay::RelayError;
+use crate::peer::terminal::Way;
+use crate::server::tasks::TaskKind;
+use crate::sessions::questions::changed;
+
+/// Questions of one answer, which has to fit a message.
+const LISTED_MAX: usize = 500;
+const HOST_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Which questions a caller sees.
+struct Filter {
+    who: Authorized<Operate>,
+    project: Option<ProjectName>,
+    session: Option<Uuid>,
+}
+
+impl Filter {
+    fn new(state: &State, who: Authorized<Operate>, project: &str, name: &str) -> Result<Self, Rejected> {
+        let project: Option<ProjectName> = id::parse_optional("project", project)?;
+        if let Some(project) = &project {
+            who.require(state, Some(project))?;
+            known_project(state, project)?;
+        }
+        let session = (!name.is_empty()).then(|| session::resolve(state, name)).transpose()?;
+        session.map_or(Ok(()), |session| who.require(state, Some(&session.project)))?;
+        Ok(Self { who, project, session: session.map(|session| session.id) })
+    }
+
+    /// With how many are left out.
+    fn list(&self, state: &State, all: bool) -> (Vec<v1::Question>, u32) {
+        let fits = |row: &&QuestionRecord| {
+            self.project.as_ref().is_none_or(|project| *project == row.project)
+                && self.session.is_none_or(|session| session == row.session)
+                && self.who.may(state, Some(&row.project))
+        };
+        let mut rows: Vec<_> = state.pending_questions().filter(fits).collect();
+        rows.sort_by_key(|row| row.asked_at);
+        if all {
+            let mut closed: Vec<_> =
+                state.questions().filter(|row| row.closed.is_some()).filter(fits).collect();
+            closed.sort_by_key(|row| std::cmp::Reverse(row.asked_at));
+            rows.extend(closed);
+        }
+        let more = u32::try_from(rows.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX);
+        rows.truncate(LISTED_MAX);
+        rows.sort_by_key(|row| row.asked_at);
+        (rows.into_iter().map(inbox::question).collect(), more)
+    }
+}
+
+/// Keeps what is too long anyway out of the log.
+fn check_length(field: &str, text: &str) -> Result<(), Rejected> {
+    if text.len() <= QUESTION_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("{field} has {} bytes, and at most {QUESTION_BYTES_MAX} are possible", text.len());
+    Err(Rejected::bad_argument(field, message, "shorten it"))
+}
+
+impl Api {
+    pub(crate) async fn list_questions(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::ListQuestionsRequest,
+    ) -> Result<v1::ListQuestionsResponse, ApiError> {
+        self.fresh(None).await?;
+        self.raft.read(|state| {
+            let (questions, more) =
+                Filter::new(state, who, &request.project, &request.session)?.list(state, request.all);
+            Ok(v1::ListQuestionsResponse { questions, more })
+        })
+    }
+
+    pub(crate) async fn watch_questions(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::WatchQuestionsRequest,
+    ) -> Result<Answers<v1::WatchQuestionsResponse>, ApiError> {
+        self.fresh(None).await?;
+        let filter = self.raft.read(|state| Filter::new(state, who, &request.project, &request.session))?;
+        // Each message replaces the last, so a slow reader needs no queue.
+        let (out, stream) = mpsc::channel(1);
+        let (raft, mut changes) = (self.raft.clone(), self.raft.changes());
+        self.fill(TaskKind::Subscription, out.clone(), async move {
+            let mut shown = None;
+            while let Ok(room) = out.reserve().await {
+                let (questions, more) = raft.read(|state| filter.list(state, false));
+                let states: Vec<_> = questions.iter().map(|it| (it.id.clone(), it.state == "open")).collect();
+                let now = Some((states, more));
+                if shown != now {
+                    shown = now;
+                    room.send(Ok(v1::WatchQuestionsResponse { questions, more }));
+                }
+                if !changed(&mut changes).await {
+                    return;
+                }
+            }
+        });
+        Ok(ReceiverStream::new(stream))
+    }
+
+    pub(crate) async fn get_question(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::GetQuestionRequest,
+    ) -> Result<v1::GetQuestionResponse, ApiError> {
+        self.fresh(None).await?;
+        let row = self.raft.read(|state| {
+            let row = resolve(state, &request.question)?;
+            who.require(state, Some(&row.project)).map(|()| row.clone())
+        })?;
+        let fetched = match row.closed {
+            Some(_) => Err("its host keeps a question only while it waits".to_owned()),
+            None => match tokio::time::timeout(HOST_PATIENCE, Box::pin(self.fetch(&who, &row))).await {
+                Ok(fetched) => fetched.map_err(|error| error.to_string()),
+                Err(_) => Err("its host does not answer".to_owned()),
+            },
+        };
+        let (full_text, input_json, problem) = match fetched {
+            Ok(reply) => (visible(&reply.text), reply.input_json, String::new()),
+            Err(problem) => (String::new(), String::new(), problem),
+        };
+        Ok(v1::GetQuestionResponse { question: Some(inbox::question(&row)), full_text, input_json, problem })
+    }
+
+    async fn fetch(
+        &self,
+        who: &Authorized<Operate>,
+        row: &QuestionRecord,
+    ) -> Result<v1::QuestionReply, ApiError> {
+        let way =
+            self.raft.read(|state| Way::to(state.host(row.host)?, self.node, &self.hub, &self.channels));
+        let away = || ApiError::HostUnavailable { message: "its host is not connected to any node".into() };
+        let wish = stream_header::Request::Question(v1::QuestionStream { id: row.id.clone() });
+        let (up, down) = way.ok_or_else(away)?.0.open(row.host, who.actor(), wish).await?;
+        up.finish();
+        match down.one().await? {
+            host_stream_reply::Reply::Question(reply) => Ok(reply),
+            _ => Err(RelayError::Confused.into()),
+        }
+    }
+
+    pub(crate) async fn answer_question(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::AnswerQuestionRequest,
+    ) -> Result<v1::AnswerQuestionResponse, ApiError> {
+        let v1::AnswerQuestionRequest { request_id, question, choice, text, through } = request;
+        [("text", &text), ("choice", &choice), ("through", &through)]
+            .into_iter()
+            .try_for_each(|(field, text)| check_length(field, text))?;
+        // A whole id needs no fresh state to mean the right question.
+        if self.raft.read(|state| state.question(&question).is_none()) {
+            self.fresh(None).await?;
+        }
+        let id = self.raft.read(|state| resolve(state, &question).map(|row| row.id.clone()))?;
+        let through = if through.is_empty() { "api".into() } else { through };
+        let command = Command::AnswerQuestion(AnswerQuestion { id: id.clone(), choice, text, through });
+        let show = |state: &State, _: &_| {
+            Some(v1::AnswerQuestionResponse { question: state.question(&id).map(inbox::question) })
+        };
+        self.mutate(&who, &request_id, Ok(command), show).await
+    }
+
+    pub(crate) async fn add_policy(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::AddPolicyRequest,
+    ) -> Result<v1::AddPolicyResponse, ApiError> {
+        let v1::AddPolicyRequest { request_id, project, tool, pattern, choice } = request;
+        self.require_named(&who, &project)?;
+        check_length("tool", &tool).and_then(|()| check_length("pattern", &pattern))?;
+        if ![ALLOW, DENY].contains(&choice.as_str()) {
+            return Err(
+                Rejected::bad_argument("choice", "a policy allows or denies", "use allow or deny").into()
+            );
+        }
+        let id = data_encoding::HEXLOWER
+            .encode(&canonical::hash(&(who.actor(), id::request_id(&request_id)?))[..5]);
+        let project = id::parse_optional("project", &project)?;
+        let command =
+            Command::AddPolicy(AddPolicy { id: id.clone(), project, tool, pattern, allows: choice == ALLOW });
+        let show = |state: &State, _: &_| {
+            Some(v1::AddPolicyResponse { policy: state.policy(&id).map(|row| inbox::policy(row, state)) })
+        };
+        self.mutate(&who, &request_id, Ok(command), show).await
+    }
+
+    pub(crate) async fn list_policies(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::ListPoliciesRequest,
+    ) -> Result<v1::ListPoliciesResponse, ApiError> {
+        self.fresh(None).await?;
+        self.raft.read(|state| {
+            let Filter { who, project: wanted, .. } = Filter::new(state, who, &request.project, "")?;
+            let is_shown =
+                |of: &ProjectName| who.may(state, Some(of)) && wanted.as_ref().is_none_or(|it| it == of);
+            let rows = state.policies().filter(|row| row.project.as_ref().is_none_or(is_shown));
+            let mut policies: Vec<_> = rows.map(|row| inbox::policy(row, state)).collect();
+            policies.sort_by_key(|policy| policy.created_at_unix_ms);
+            Ok(v1::ListPoliciesResponse { policies })
+        })
+    }
+
+    pub(crate) async fn remove_policy(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::RemovePolicyRequest,
+    ) -> Result<v1::RemovePolicyResponse, ApiError> {
+        check_length("policy", &request.policy)?;
+        let command = Command::RemovePolicy(RemovePolicy { id: request.policy });
+        self.mutate(&who, &request.request_id, Ok(command), |_, _| Some(v1::RemovePolicyResponse {})).await
+    }
+}

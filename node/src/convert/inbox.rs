@@ -1,0 +1,47 @@
+//! Questions and policies as the API shows them.
+
+use stratavore_model::State;
+use stratavore_model::inbox::{ALLOW, DENY, PolicyRecord, QuestionRecord};
+use stratavore_proto::v1;
+
+use crate::convert::id;
+
+pub(crate) fn question(row: &QuestionRecord) -> v1::Question {
+    let (asked, answer) = (row.asked.clone(), row.answer.as_ref());
+    v1::Question {
+        id: row.id.clone(),
+        session: row.session.to_string(),
+        session_name: row.session_name.to_string(),
+        runner: row.runner.to_string(),
+        project: row.project.to_string(),
+        kind: asked.kind,
+        tool: asked.tool,
+        text: asked.text,
+        truncated: asked.truncated,
+        choices: asked.choices,
+        takes_text: true,
+        state: row.state().into(),
+        choice: answer.map(|it| it.choice.clone()).unwrap_or_default(),
+        answer_text: answer.map(|it| it.text.clone()).unwrap_or_default(),
+        answered_by: answer.and_then(|it| it.by.as_ref()).map(ToString::to_string).unwrap_or_default(),
+        answered_through: answer.map(|it| it.through.clone()).unwrap_or_default(),
+        closed_because: row.closed.as_ref().map(|it| it.because.clone()).unwrap_or_default(),
+        asked_at_unix_ms: id::millis_or_zero(Some(row.asked_at)),
+        answered_at_unix_ms: id::millis_or_zero(answer.map(|it| it.at)),
+        started_by: row.started_by.to_string(),
+        hidden: asked.hidden,
+    }
+}
+
+pub(crate) fn policy(row: &PolicyRecord, state: &State) -> v1::Policy {
+    v1::Policy {
+        id: row.id.clone(),
+        project: row.project.as_ref().map(ToString::to_string).unwrap_or_default(),
+        tool: row.tool.clone(),
+        pattern: row.pattern.clone(),
+        choice: if row.allows { ALLOW } else { DENY }.into(),
+        created_by: row.created_by.to_string(),
+        created_at_unix_ms: id::millis_or_zero(Some(row.created_at)),
+        active: row.has_authority(state, row.project.as_ref()),
+    }
+}

@@ -1,0 +1,79 @@
+//! What hosts say of questions, and how they hear of answers (S7).
+
+use std::time::Duration;
+
+use stratavore_model::command::{OpenQuestion, SettleQuestion};
+use stratavore_model::inbox::{Asked, QUESTION_BYTES_MAX, question_id};
+use stratavore_model::{Actor, Command, EventKind, HostId, State};
+use stratavore_proto::v1::{HostQuestion, QuestionNews, QuestionReceipt};
+use stratavore_raft::AppliedBatch;
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::RecvError;
+
+use super::Sessions;
+use super::calls::Stay;
+use crate::api::error::ApiError;
+
+/// After so long without an answer the host asks again.
+const WAIT: Duration = Duration::from_secs(30);
+
+/// Returns when a question may have changed; false when the node stops.
+pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>) -> bool {
+    const KINDS: [EventKind; 3] =
+        [EventKind::QuestionOpened, EventKind::QuestionAnswered, EventKind::QuestionClosed];
+    loop {
+        match changes.recv().await {
+            Ok(batch) if !batch.jumped && !batch.events.iter().any(|event| KINDS.contains(&event.kind)) => {}
+            Ok(_) | Err(RecvError::Lagged(_)) => return true,
+            Err(RecvError::Closed) => return false,
+        }
+    }
+}
+
+impl Sessions {
+    /// Gives its id.
+    pub(super) async fn open_question(&self, stay: Stay, asked: HostQuestion) -> Result<String, ApiError> {
+        let HostQuestion { key, kind, tool, text, mut subject, choices, hidden } = asked;
+        let (Stay { host, session, epoch }, id) = (stay, question_id(stay.session, stay.epoch, &key));
+        let asked = Asked { kind, tool, text, truncated: false, choices, hidden }.bounded();
+        subject.truncate(subject.ceil_char_boundary(QUESTION_BYTES_MAX.min(subject.len())));
+        let open = OpenQuestion { host, session, epoch, id: id.clone(), asked, subject };
+        self.propose(Actor::Host(host), Command::OpenQuestion(Box::new(open))).await?;
+        Ok(id)
+    }
+
+    pub(super) async fn settle_question(&self, stay: Stay, receipt: QuestionReceipt) -> Result<(), ApiError> {
+        let QuestionReceipt { key, outcome, choice, text } = receipt;
+        let id = question_id(stay.session, stay.epoch, &key);
+        let settle = SettleQuestion { host: stay.host, id, outcome, choice, text };
+        self.propose(Actor::Host(stay.host), Command::SettleQuestion(settle)).await
+    }
+
+    /// Those of `ids` that are no longer open, as soon as there is one.
+    pub(super) async fn await_answers(&self, host: HostId, ids: &[String]) -> Vec<QuestionNews> {
+        let mut changes = self.raft.changes();
+        let first = async {
+            loop {
+                let news: Vec<_> =
+                    self.raft.read(|state| ids.iter().filter_map(|id| news(state, host, id)).collect());
+                if !news.is_empty() || !changed(&mut changes).await {
+                    return news;
+                }
+            }
+        };
+        tokio::time::timeout(WAIT, first).await.unwrap_or_default()
+    }
+}
+
+fn news(state: &State, host: HostId, id: &str) -> Option<QuestionNews> {
+    let unknown = QuestionNews { id: id.into(), ..QuestionNews::default() };
+    let Some(row) = state.question(id).filter(|row| row.host == host) else { return Some(unknown) };
+    let answer = row.answer.as_ref();
+    let is_chosen = |label: &String| answer.is_some_and(|it| !it.choice.is_empty() && it.choice == *label);
+    (!row.is_open()).then(|| QuestionNews {
+        state: row.state().into(),
+        choice: (0..).zip(&row.asked.choices).find(|(_, label)| is_chosen(label)).map(|(at, _)| at),
+        text: answer.map(|it| it.text.clone()).unwrap_or_default(),
+        ..unknown
+    })
+}

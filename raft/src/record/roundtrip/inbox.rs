@@ -1,0 +1,45 @@
+//! A question with all its parts, and a policy.
+
+use stratavore_model::inbox::{Answer, Asked, Closed, PolicyRecord, QuestionRecord};
+use stratavore_model::{Actor, Epoch, HostId, Millis, Row};
+
+pub(super) fn rows() -> [Row; 2] {
+    let person = Actor::User("u".parse().unwrap());
+    let question = QuestionRecord {
+        id: "q".into(),
+        session: uuid::Uuid::max(),
+        session_name: "n".parse().unwrap(),
+        runner: super::runner(),
+        epoch: Epoch { incarnation: 1, index: 2 },
+        host: HostId::from_random([1; 10]),
+        project: "p".parse().unwrap(),
+        started_by: person.clone(),
+        asked: Asked {
+            kind: "tool".into(),
+            tool: "Bash".into(),
+            text: "make".into(),
+            truncated: true,
+            choices: vec!["deny".into()],
+            hidden: true,
+        },
+        asked_at: Millis(3),
+        answer: Some(Answer {
+            choice: "deny".into(),
+            text: "why".into(),
+            by: Some(person.clone()),
+            through: "cli".into(),
+            at: Millis(4),
+        }),
+        closed: Some(Closed { because: "over".into(), at: Millis(5) }),
+    };
+    let policy = PolicyRecord {
+        id: "r".into(),
+        project: Some(question.project.clone()),
+        tool: "Bash".into(),
+        pattern: "make*".into(),
+        allows: true,
+        created_by: person,
+        created_at: Millis(6),
+    };
+    [question.into(), policy.into()]
+}
