@@ -136,6 +136,7 @@ async fn supervise(
         Failure::of(Code::Generic, &error, format!("check {} and the disk it is on", dir.root().display()))
     };
     let accounts = Accounts::new(&config.agent, membership, dir.root())?;
+    let voucher = sessions::Voucher::open(dir, &membership.host_id).map_err(unusable)?;
     let ledger = Ledger::open(dir.clone()).map_err(unusable)?;
     let mut launcher = launcher(membership, sockets);
     if let Some(socket) = &config.agent.runners_socket {
@@ -165,7 +166,14 @@ async fn supervise(
     };
     Ok(shell::Parts {
         open: adopted.open,
-        sessions: Sessions::start(Arc::clone(&registry), config.agent.clone(), accounts, features, gauge),
+        sessions: Sessions::start(
+            Arc::clone(&registry),
+            config.agent.clone(),
+            accounts,
+            features,
+            gauge,
+            voucher,
+        ),
         core: Core::new(identity, adopted.inventory),
         ledger,
         launcher,

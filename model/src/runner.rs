@@ -103,6 +103,9 @@ pub struct RunnerSpec {
     pub file: Option<Box<crate::ProjectFile>>,
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub isolation: Isolation,
+    /// Set by the node, when a runner has asked for the launch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent: Option<Box<crate::Parent>>,
 }
 
 /// How the command of an epoch ended. At most one of `code` and `signal` is set.

@@ -14,6 +14,7 @@ pub mod raft {
     tonic::include_proto!("stratavore.raft.v1");
 }
 
+pub mod access;
 pub mod frame;
 pub mod gather;
 pub mod typed;

@@ -18,6 +18,11 @@ pub(crate) trait Dialogue {
         Vec::new()
     }
 
+    /// Asks the program to end the running turn. [`Effect::Ready`] follows as usual.
+    fn interrupt(&mut self) -> Vec<Effect> {
+        Vec::new()
+    }
+
     /// About twice a second during a turn.
     fn tick(&mut self) -> Vec<Effect> {
         Vec::new()

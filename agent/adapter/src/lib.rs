@@ -14,6 +14,7 @@ mod drive;
 mod files;
 mod git;
 mod home;
+mod order;
 mod reader;
 mod run;
 mod said;
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub use conversation::Conversation;
 pub use home::{Home, HomeFile};
+pub use order::Order;
 pub use reader::{Reader, Summary};
 pub use run::{Start, has_own_route, run};
 pub use said::Said;

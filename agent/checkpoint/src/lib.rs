@@ -25,6 +25,7 @@ mod state;
 mod store;
 mod survey;
 mod take;
+mod texts;
 mod vault;
 mod worktree;
 
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 
 pub use error::{Error, Result};
 pub use settings::Settings;
+pub use texts::ChangedText;
 pub use vault::Vault;
 pub use worktree::{branch, worktree};
 

@@ -20,6 +20,7 @@ mod programs;
 pub mod proxy;
 mod stay;
 mod tend;
+mod vouch;
 pub mod worker;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,7 @@ use owner::Owner;
 use place::{Place, Plan};
 pub(crate) use programs::features;
 use stay::Stay;
+pub(crate) use vouch::Voucher;
 
 use crate::account::{Account, Accounts};
 use crate::config::AgentSection;
@@ -71,6 +73,7 @@ pub(crate) struct Sessions {
     idle: AtomicBool,
     notes: Notes,
     meter: Meter,
+    voucher: Voucher,
     /// Whoever works on a session's directory holds its lock, a stay for all its life. Projects have one, too.
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Stays whose program runs, by session.
@@ -93,12 +96,14 @@ impl Sessions {
         accounts: Accounts,
         features: Vec<String>,
         gauge: Gauge,
+        voucher: Voucher,
     ) -> Arc<Self> {
         let sessions = Arc::new(Self {
             meter: Meter::new(stratavore_proxy::Dir(registry.dir().root().join(proxy::DIRECTORY))),
             registry,
             config,
             accounts,
+            voucher,
             link: watch::Sender::new(None),
             idle: AtomicBool::new(false),
             notes: Notes::default(),
@@ -119,6 +124,7 @@ impl Sessions {
         tokio::spawn(meter::run(Arc::clone(&sessions)));
         tokio::spawn(pressure::run(Arc::clone(&sessions), gauge));
         tokio::spawn(notes::send(Arc::clone(&sessions)));
+        tokio::spawn(vouch::run(Arc::clone(&sessions)));
         tokio::spawn(tend::run(Arc::clone(&sessions), features));
         sessions
     }
@@ -159,6 +165,7 @@ impl Sessions {
             Some(spec) => self.begin_stay(key, start, &spec, account.as_ref()).await?,
             None => drop(self.point_at_proxy(key, start, account.as_ref()).await?),
         }
+        start.env.push(self.voucher.variable(key, &start.project, account.as_ref().map(|it| it.uid)));
         let Some(account) = account else { return Ok(None) };
         start.env.splice(0..0, account.variables());
         if start.workdir.is_empty() {

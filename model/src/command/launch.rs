@@ -82,6 +82,7 @@ impl Body for Launch {
     fn tell(&self, audit: &mut Arguments) {
         audit.add("project", &self.project);
         audit.words("god", Some(&self.spec.god).filter(|reason| !reason.is_empty()));
+        self.spec.parent.iter().for_each(|parent| audit.add("from_runner", parent.runner));
         audit.add("count", self.ids.len());
         self.name.iter().for_each(|name| audit.add("name", name));
         audit.words("env", self.spec.env.iter().map(|(name, _)| name));

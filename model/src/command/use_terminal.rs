@@ -14,7 +14,7 @@ use crate::tx::Tx;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UseTerminal {
     pub runner: RunnerId,
-    /// `send`, `attach`, `steal` or `exec`.
+    /// `send`, `attach`, `steal` or `exec`; `message from runner ID` or `stop from runner ID`.
     pub how: String,
 }
 

@@ -54,6 +54,7 @@ pub(crate) fn complete(
             return Err(Rejected::bad_argument("project", message, "resume it there"));
         }
         wanted.origin = session.spec.session.as_ref().and_then(|before| before.origin.clone());
+        spec.parent.clone_from(&session.spec.parent);
     }
     let works_there = |session: &SessionRecord| {
         let in_place = |other: &SessionSpec| matches!(other.workspace, Workspace::Auto | Workspace::Path);

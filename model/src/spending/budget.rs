@@ -247,7 +247,10 @@ impl Meter {
     pub(super) fn budgets<'a>(&self, state: &'a State) -> Vec<&'a Budget> {
         let runner = self.runner.and_then(|id| state.runner(id));
         let file = runner.filter(|runner| runner.spec.has_file_budget()).map(|_| file_scope(&self.project));
-        self.scopes().iter().chain(&file).flat_map(|scope| budgets(state, Some(scope))).collect()
+        let spec = runner.map(|runner| &runner.spec).or_else(|| Some(&state.session(self.session)?.spec));
+        let inherited = spec.into_iter().flat_map(|spec| spec.inherited_scopes());
+        let all = self.scopes().into_iter().chain(file).chain(inherited);
+        all.flat_map(|scope| budgets(state, Some(&scope))).collect()
     }
 
     /// Whether the budget can hold it back.
@@ -283,7 +286,8 @@ pub(crate) fn blocking_budget<'a>(
     let session = runner.spec.session.as_ref().filter(|_| request != Cost::default())?;
     let scopes = scopes(runner.project.as_str(), &runner.created_by, session.id);
     let file = runner.spec.has_file_budget().then(|| file_scope(runner.project.as_str()));
-    let mut all = scopes.iter().chain(&file).flat_map(|scope| budgets(state, Some(scope)));
+    let scopes = scopes.into_iter().chain(file).chain(runner.spec.inherited_scopes());
+    let mut all = scopes.flat_map(|scope| budgets(state, Some(&scope)));
     all.find(|budget| budget.action == Action::Park && budget.unit.of(request) > budget.unspent())
 }
 
@@ -314,7 +318,8 @@ pub(crate) fn check_launch(
     // A file that has been raised raises its budget with this launch.
     let in_file = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
     let file = budgets(tx.state(), Some(&file_scope(project.as_str())));
-    let all = scopes.iter().flat_map(|scope| budgets(tx.state(), Some(scope)));
+    let scopes = scopes.into_iter().chain(spec.inherited_scopes());
+    let all = scopes.flat_map(|scope| budgets(tx.state(), Some(&scope)));
     all.chain(file.filter(|budget| (1..=budget.amount).contains(&in_file))).find(refuses).map_or(
         Ok(()),
         |budget| {

@@ -173,7 +173,11 @@ fn scopes(state: &State, text: &str) -> Result<Vec<String>, Rejected> {
             let [global, project, person, own] =
                 spending::scopes(session.project.as_str(), person, session.id);
             let file = session.spec.has_file_budget().then(|| quota::file_scope(session.project.as_str()));
-            Ok([own, project, person, global].into_iter().chain(file).collect())
+            Ok([own, project, person, global]
+                .into_iter()
+                .chain(file)
+                .chain(session.spec.inherited_scopes())
+                .collect())
         }
         _ => Err(Rejected::bad_argument(
             "scope",

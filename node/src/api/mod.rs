@@ -11,6 +11,7 @@ mod cluster;
 pub(crate) mod error;
 mod events;
 mod export;
+pub(crate) mod for_runner;
 mod hand_over;
 mod history;
 mod hosts;

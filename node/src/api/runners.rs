@@ -26,7 +26,7 @@ fn shown(state: &State, ids: &[RunnerId]) -> Vec<Runner> {
     runner::many(ids.iter().filter_map(|id| state.runner(*id)), state)
 }
 
-fn launched(state: &State, reply: &Reply) -> Option<LaunchRunnersResponse> {
+pub(super) fn launched(state: &State, reply: &Reply) -> Option<LaunchRunnersResponse> {
     let Reply::Launched { runners, queued } = reply else { return None };
     let notes = super::quotas::notes(state, runners);
     Some(LaunchRunnersResponse { runners: shown(state, runners), queued_reason: queued.clone(), notes })

@@ -149,6 +149,16 @@ impl Api {
         who: Authorized<Operate>,
         request: SendInputRequest,
     ) -> Result<SendInputResponse, ApiError> {
+        self.send_input_as(who, request, "send").await
+    }
+
+    /// `how` is for the audit log.
+    pub(super) async fn send_input_as(
+        &self,
+        who: Authorized<Operate>,
+        request: SendInputRequest,
+        how: &str,
+    ) -> Result<SendInputResponse, ApiError> {
         bounded_input(&request)?;
         let target = self.target(&who, &request.runner, None, Wait::Started).await?;
         // Empty input only asks how much has arrived.
@@ -168,7 +178,7 @@ impl Api {
         let (up, down) =
             target.way.open(target.host, who.actor(), stream_header::Request::Input(header)).await?;
         // Not after the answer, which a caller need not wait for.
-        audit.record("send");
+        audit.record(how);
         up.finish();
         match down.one().await? {
             host_stream_reply::Reply::Input(response) => Ok(response),

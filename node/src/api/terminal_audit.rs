@@ -35,14 +35,15 @@ impl TerminalAudit {
     }
 
     /// In a task of its own: a caller who hangs up is recorded too, and typing does not wait for a quorum.
-    pub(super) fn record(&self, how: &'static str) {
+    pub(super) fn record(&self, how: &str) {
+        let how = how.to_owned();
         let Some(runner) = self.runner else { return };
         let entry = Entry {
             actor: self.actor.clone(),
             request_id: id::random().ok().map(|bytes| uuid::Builder::from_random_bytes(bytes).into_uuid()),
             at: id::now(),
             term: None,
-            command: Command::UseTerminal(UseTerminal { runner, how: how.into() }),
+            command: Command::UseTerminal(UseTerminal { runner, how: how.clone() }),
         };
         let (ahead, actor, stop) = (self.ahead.clone(), self.actor.clone(), self.tasks.token().clone());
         self.tasks.spawn_infallible(TaskKind::Relay, async move {

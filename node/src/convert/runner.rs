@@ -244,6 +244,7 @@ pub(crate) fn spec_of(message: v1::RunnerSpec) -> Result<RunnerSpec, Rejected> {
         god: message.god,
         constraints: message.constraints.map(constraints::of).transpose()?,
         token_limit: message.token_limit,
+        parent: None,
         file: message
             .file
             .filter(|file| *file != v1::ProjectFile::default())

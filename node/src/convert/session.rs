@@ -44,6 +44,13 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         created_at_unix_ms: id::millis(record.created_at),
         active_at_unix_ms: id::millis(record.active_at),
         excerpt: String::new(),
+        parent_runner: record
+            .spec
+            .parent
+            .as_ref()
+            .map(|parent| parent.runner.to_string())
+            .unwrap_or_default(),
+        ancestors: record.spec.ancestors().iter().map(Uuid::to_string).collect(),
     }
 }
 

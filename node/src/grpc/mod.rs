@@ -1,5 +1,6 @@
 //! The gRPC servers of the three TLS ports, with the bounds of HTTP/2 that their peers deserve.
 
+pub(crate) mod from_runner;
 mod guard;
 mod services;
 pub(crate) mod status;

@@ -123,6 +123,11 @@ impl Sessions {
                 answer.store = Some(self.call(request).await?);
             }
             Some(Call::Usage(said)) => answer.usage = Some(Box::pin(self.charge(host, said)).await?),
+            Some(Call::Runner(call)) => {
+                let away = || stratavore_raft::ReadError::Unavailable("this node starts or stops".into());
+                let api = self.api.get().and_then(std::sync::Weak::upgrade).ok_or_else(away)?;
+                answer.runner = Some(crate::grpc::from_runner::answer(&api, host, call).await);
+            }
             Some(Call::Notes(notes)) => {
                 let notes = notes.notes.into_iter().filter_map(note_of).collect();
                 self.propose(Actor::Host(host), Command::NoteSessions(NoteSessions { host, notes })).await?;

@@ -10,7 +10,7 @@ mod upkeep;
 mod usage;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use stratavore_journal::remote::PIECE_BYTES;
@@ -40,6 +40,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub(crate) struct Sessions {
     pub(crate) store: Store,
     pub(crate) config: Arc<config::Sessions>,
+    /// For the calls of runners. It is made later, and holds this.
+    pub(crate) api: Arc<OnceLock<Weak<crate::api::Api>>>,
     node: NodeId,
     raft: Handle,
     hub: Hub,
@@ -63,7 +65,7 @@ impl Sessions {
             text_of: stratavore_journal::searchable,
         };
         let store = Store::open(options, Arc::new(members))?;
-        Ok(Self { store, config: Arc::new(config.clone()), node, raft, hub, channels })
+        Ok(Self { store, config: Arc::new(config.clone()), api: Arc::default(), node, raft, hub, channels })
     }
 
     /// Whether there may be anything in it. An archive may know more than the backup that this cluster came from.

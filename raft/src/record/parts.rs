@@ -38,8 +38,9 @@ message!(model::LeaseNumbers as LeaseNumbers { ttl_ms, renew_ms, kill_grace_ms, 
 message!(model::RunnerSpec as RunnerSpec {
     command, env, workdir, tty, slots, cpu_milli, memory_bytes, labels, host, on_disconnect, hold_ms, restart,
     rows, cols, session, no_stdin, priority, together, max_runtime_ms, god, token_limit, file, constraints,
-    isolation: isolated
+    isolation: isolated, parent
 });
+message!(model::Parent as Parent { runner, sessions });
 message!(model::ProjectFile as ProjectFile {
     quotas: Quotas { runners: max_runners, cpu_milli: max_cpu_milli, memory_bytes: max_memory_bytes },
     tokens_per_day, description, model, max_tokens

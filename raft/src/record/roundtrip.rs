@@ -72,6 +72,7 @@ fn spec() -> model::RunnerSpec {
         isolation: model::Isolation::User,
         max_runtime_ms: 4,
         token_limit: 5,
+        parent: Some(session::parent()),
         file: Some(quotas::file()),
     }
 }

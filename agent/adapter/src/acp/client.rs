@@ -158,6 +158,16 @@ impl Dialogue for Client {
         vec![record(json!({"type": "person", "text": message})), Effect::call(PROMPT, &json!(request))]
     }
 
+    fn interrupt(&mut self) -> Vec<Effect> {
+        let cancel = json!({"jsonrpc": "2.0", "method": "session/cancel", "params": {"sessionId": self.id}});
+        let cancelled = json!(RequestPermissionResponse::new(RequestPermissionOutcome::Cancelled));
+        let closed = self
+            .asked
+            .drain(..)
+            .flat_map(|id| [Effect::reply(&json!({"id": id}), &cancelled), Effect::Withdraw(id)]);
+        std::iter::once(Effect::send(&cancel)).chain(closed).collect()
+    }
+
     fn hear(&mut self, line: &Value) -> Vec<Effect> {
         match (line["method"].as_str(), line.get("id")) {
             (None, _) => self.response(line),

@@ -168,6 +168,10 @@ impl Dialogue for OpenCode {
         effects
     }
 
+    fn interrupt(&mut self) -> Vec<Effect> {
+        self.client.interrupt()
+    }
+
     fn hear(&mut self, line: &Value) -> Vec<Effect> {
         self.looks = self.looks.max(4);
         if line["id"] != PROMPT {

@@ -27,6 +27,11 @@ impl Dialogue for Stream {
         vec![Effect::send(&json!({"type": "user", "message": {"role": "user", "content": message}}))]
     }
 
+    fn interrupt(&mut self) -> Vec<Effect> {
+        let request = json!({"subtype": "interrupt"});
+        vec![Effect::send(&json!({"type": "control_request", "request_id": "interrupt", "request": request}))]
+    }
+
     fn hear(&mut self, line: &Value) -> Vec<Effect> {
         match (line["type"].text(), line["subtype"].text()) {
             ("control_response", _) if line["response"]["request_id"] == "begin" => vec![Effect::Ready(None)],

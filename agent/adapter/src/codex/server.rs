@@ -14,13 +14,15 @@ pub(super) struct Server {
     settings: Value,
     thread: Option<String>,
     in_turn: bool,
+    /// The id of the last turn.
+    turn: Value,
     /// A question about an edit does not repeat its files.
     last_tool: String,
 }
 
 impl Server {
     pub(super) fn new(settings: Value, thread: Option<String>) -> Server {
-        Server { settings, thread, in_turn: false, last_tool: String::new() }
+        Server { settings, thread, in_turn: false, turn: Value::Null, last_tool: String::new() }
     }
 
     fn open(&self) -> Effect {
@@ -38,7 +40,8 @@ impl Server {
                 self.thread = line["result"]["thread"]["id"].name();
                 self.thread.clone().map(Effect::Identify).into_iter().chain([Effect::Ready(None)]).collect()
             }
-            (_, None) => Vec::new(),
+            // The turn may have ended just before it was interrupted.
+            (_, None) | ("turn/interrupt", _) => Vec::new(),
             ("turn/start" | "thread/compact/start", error) => vec![Effect::Ready(error)],
             (_, Some(error)) => vec![Effect::GiveUp(format!("Codex cannot open the conversation: {error}"))],
         }
@@ -69,7 +72,7 @@ impl Server {
                 return vec![Effect::note(&text), Effect::Busy(Activity::Throttled { until_ms: None })];
             }
             "turn/started" if main => {
-                self.in_turn = true;
+                (self.in_turn, self.turn) = (true, params["turn"]["id"].clone());
                 None
             }
             "item/started" => started(&params["item"]).inspect(|said| self.last_tool.clone_from(&said.text)),
@@ -102,6 +105,11 @@ impl Dialogue for Server {
                 &json!({"threadId": self.thread, "input": [{"type": "text", "text": text}]}),
             )],
         }
+    }
+
+    fn interrupt(&mut self) -> Vec<Effect> {
+        let params = json!({"threadId": self.thread, "turnId": self.turn});
+        Vec::from_iter(self.in_turn.then(|| Effect::call("turn/interrupt", &params)))
     }
 
     fn hear(&mut self, line: &Value) -> Vec<Effect> {

@@ -13,6 +13,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde_json::Value;
 
+use crate::Order;
 use crate::dialogue::{Dialogue, Effect, Part, Question};
 use crate::{Activity, Mode, Said, Start, Status, files, said, status};
 use lines::Lines;
@@ -55,6 +56,8 @@ struct Driver<'a> {
     saved: Status,
     ready: bool,
     told: bool,
+    /// The running turn is to end, which programs report as an error.
+    cancelled: bool,
     /// The program gets nothing more.
     closing: bool,
 }
@@ -81,6 +84,7 @@ pub(crate) fn drive(
         saved,
         ready: false,
         told: false,
+        cancelled: false,
         closing: false,
     };
     let ended = driver.serve(&mut child);
@@ -187,7 +191,22 @@ impl Driver<'_> {
         self.part().into_iter().for_each(|part| print(self.start, &part.shown));
     }
 
+    fn obey(&mut self, order: serde_json::Result<Order>) {
+        match order {
+            Ok(Order::Say(message)) => self.keyboard.waiting.push_back(message),
+            Ok(Order::Cancel) if self.told && !self.ready => {
+                self.cancelled = true;
+                self.with(|dialogue| dialogue.interrupt());
+            }
+            Ok(Order::Cancel) => {}
+            Err(_) => print(self.start, Said::note("A message has arrived incomplete, and is dropped.")),
+        }
+    }
+
     fn typed(&mut self, line: String) {
+        if let Some(order) = Order::read(&line) {
+            return self.obey(order);
+        }
         let Some(answer) = self.part().map(|part| part.resolve(&line)) else {
             return self.keyboard.waiting.push_back(line);
         };
@@ -247,6 +266,9 @@ impl Driver<'_> {
                 Effect::Busy(activity) => (self.ready, self.status.activity) = (false, activity),
                 Effect::Ask(question) => self.questions.push_back(question),
                 Effect::Withdraw(id) => self.questions.retain(|question| question.id != id),
+                Effect::Ready(_) if std::mem::take(&mut self.cancelled) => {
+                    (self.ready, self.status.activity) = (true, Activity::Idle);
+                }
                 Effect::Ready(None) => (self.ready, self.status.activity) = (true, Activity::Idle),
                 Effect::Ready(Some(error)) => self.fail(&error),
                 Effect::GiveUp(error) => {

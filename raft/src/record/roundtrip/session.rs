@@ -78,3 +78,7 @@ fn every_command_about_sessions_comes_back() {
         assert_eq!(decode_entry(encode_entry(&entry)).unwrap(), entry);
     }
 }
+
+pub(super) fn parent() -> Box<model::Parent> {
+    Box::new(model::Parent { runner: model::RunnerId::from_random([7; 10]), sessions: vec![ID, Uuid::max()] })
+}

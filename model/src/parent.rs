@@ -1,0 +1,55 @@
+//! Sessions that agents have started: whose budgets they spend, and who may steer them.
+
+use serde::Serialize;
+use uuid::Uuid;
+
+use crate::id::RunnerId;
+use crate::reply::{Code, Rejected};
+use crate::runner::{RunnerRecord, RunnerSpec};
+
+/// Sessions above one session. Each of its requests is counted in the budgets of all of them.
+const DEPTH_MAX: usize = 8;
+
+/// The runner that has started a session. It stays the same when the session is resumed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Parent {
+    pub runner: RunnerId,
+    /// That runner's session, if it has one, and those above it; the nearest first.
+    pub sessions: Vec<Uuid>,
+}
+
+impl Parent {
+    /// For the sessions that `runner` starts.
+    ///
+    /// # Errors
+    /// They would be nested too deeply.
+    pub fn of(runner: &RunnerRecord) -> Result<Self, Rejected> {
+        let own = runner.spec.session.as_ref().map(|session| session.id);
+        let sessions: Vec<_> = own.into_iter().chain(runner.spec.ancestors().iter().copied()).collect();
+        if sessions.len() > DEPTH_MAX {
+            let message = format!("sessions that agents start are nested {DEPTH_MAX} deep at most");
+            return Err(Rejected::new(Code::NotAllowed, message, "do the work in this session"));
+        }
+        Ok(Self { runner: runner.id, sessions })
+    }
+}
+
+impl RunnerSpec {
+    /// The sessions above its own, the nearest first.
+    #[must_use]
+    pub fn ancestors(&self) -> &[Uuid] {
+        self.parent.as_ref().map_or(&[], |parent| &parent.sessions)
+    }
+
+    /// The scopes of their budgets.
+    pub fn inherited_scopes(&self) -> impl Iterator<Item = String> {
+        self.ancestors().iter().map(|session| format!("session:{session}"))
+    }
+
+    /// Whether `runner` or its session has started it, directly or through others.
+    #[must_use]
+    pub fn descends_from(&self, runner: &RunnerRecord) -> bool {
+        self.parent.as_ref().is_some_and(|parent| parent.runner == runner.id)
+            || runner.spec.session.as_ref().is_some_and(|session| self.ancestors().contains(&session.id))
+    }
+}

@@ -1,0 +1,343 @@
+//! What a runner may ask without a login, when its host vouches for it. It acts as the person who launched it, with that
+//! person's present role, but only in its own project. It starts chats and steers those; it cannot answer a question, and it
+//! cannot choose anything that would spare a session its questions: command, settings or variables.
+
+use stratavore_journal::names;
+use stratavore_model::command::UseTerminal;
+use stratavore_model::runner::Want;
+use stratavore_model::{
+    Code, Command, Epoch, HostId, Parent, ProjectRecord, Rejected, RunnerId, RunnerRecord, State, query,
+    session,
+};
+use stratavore_proto::v1::{self, store_request::Verb};
+
+use crate::api::Api;
+use crate::api::caller::{Authorized, Operate};
+use crate::api::error::ApiError;
+use crate::api::runners::launched;
+use crate::convert::{command, isolation, runner};
+use crate::identity::admission::Peer;
+
+/// Begins a line of a chat's input that is a message and never an answer: `agent/adapter/src/order.rs`.
+const MESSAGE_MARK: &[u8] = b"\x10";
+/// Of a list, so that it fits one frame.
+const PAGE_BYTES_MAX: usize = 512 * 1024;
+
+/// A runner that lives, and whose person is a developer of its project.
+#[derive(Debug)]
+pub(crate) struct Vouched {
+    who: Authorized<Operate>,
+    runner: RunnerRecord,
+}
+
+/// The refusal of what takes a person.
+pub(crate) fn needs_login(what: &str) -> Rejected {
+    Rejected::new(Code::NotAllowed, format!("a runner may not {what}"), "ask a person to do it")
+}
+
+impl Vouched {
+    fn require_own(&self, project: &str) -> Result<(), Rejected> {
+        let own = self.runner.project.as_str();
+        if project == own { Ok(()) } else { Err(needs_login(&format!("act outside of its project {own}"))) }
+    }
+
+    /// The runner that `name` means, if it is one that the caller may steer.
+    fn child(&self, state: &State, name: &str) -> Result<RunnerRecord, Rejected> {
+        let child = query::resolve_runner(state, name)?;
+        self.require_own(child.project.as_str())?;
+        // A colleague who has resumed it has given it their secrets.
+        if child.spec.descends_from(&self.runner) && child.created_by == self.runner.created_by {
+            return Ok(child.clone());
+        }
+        Err(needs_login(&format!("steer {}, which it has not started", child.name)))
+    }
+
+    /// What is launched when the runner asks for `asked`.
+    fn spec(&self, state: &State, asked: v1::RunnerSpec) -> Result<v1::RunnerSpec, Rejected> {
+        if !asked.god.is_empty() || asked.priority > 0 {
+            return Err(needs_login("use --god or a priority above 0"));
+        }
+        let wanted = asked.session.clone().filter(|it| it.agent != "command");
+        let wanted = wanted.ok_or_else(|| needs_login("launch anything but an agent"))?;
+        check_message(&wanted.message)?;
+        let mut spec = match wanted.id.is_empty() {
+            true => self.new_session(state, asked, wanted)?,
+            false => self.resumed_session(state, wanted)?,
+        };
+        let host = self.runner.host.and_then(|host| state.host(host));
+        spec.isolation = spec.isolation.max(isolation::in_effect(&self.runner.spec, host));
+        spec.priority = spec.priority.min(self.runner.spec.priority).min(0);
+        // In a terminal any input can answer a question.
+        (spec.tty, spec.no_stdin, spec.god) = (false, false, String::new());
+        spec.session.iter_mut().for_each(|session| session.chat = true);
+        Ok(spec)
+    }
+
+    fn new_session(
+        &self,
+        state: &State,
+        asked: v1::RunnerSpec,
+        mut wanted: v1::SessionSpec,
+    ) -> Result<v1::RunnerSpec, Rejected> {
+        let project = state.project(&self.runner.project);
+        if !is_plain_agent(&asked.command, &wanted.agent, project) {
+            return Err(needs_login(
+                "launch anything but the project's agent, `claude` or `codex`, without options",
+            ));
+        }
+        if !asked.env.is_empty() || !asked.workdir.is_empty() {
+            return Err(needs_login("choose variables or a directory"));
+        }
+        if wanted.origin.as_ref().is_some_and(|origin| !origin.scope.starts_with(names::SEED)) {
+            return Err(needs_login("fork a session"));
+        }
+        let own = runner::spec_to_proto(&self.runner.spec);
+        wanted.home = own.session.filter(|it| it.agent == wanted.agent).map(|it| it.home).unwrap_or_default();
+        let labels = asked.labels.clone().into_iter().chain(own.labels).collect();
+        Ok(v1::RunnerSpec { env: own.env, file: own.file, labels, session: Some(wanted), ..asked })
+    }
+
+    /// As it ran last, with a new message.
+    fn resumed_session(&self, state: &State, wanted: v1::SessionSpec) -> Result<v1::RunnerSpec, Rejected> {
+        let row = session::resolve(state, &wanted.id)?;
+        self.require_own(row.project.as_str())?;
+        if !row.spec.descends_from(&self.runner) || !row.spec.has_agent() {
+            return Err(needs_login(&format!("steer {}, which it has not started", row.name)));
+        }
+        let mut spec = runner::spec_to_proto(&row.spec);
+        spec.session = spec.session.map(|it| v1::SessionSpec { message: wanted.message, origin: None, ..it });
+        Ok(spec)
+    }
+
+    /// The sessions of its project and their trees; and a place for a tree that it sends along.
+    fn may_use(&self, state: &State, request: &v1::StoreRequest) -> bool {
+        let Some(key) = &request.key else { return false };
+        if let Some(project) = key.scope.strip_prefix(names::PROJECT) {
+            let is_of_tree = key.file.starts_with(names::PACK) || key.file.starts_with(names::HISTORY);
+            return is_of_tree && self.require_own(project).is_ok();
+        }
+        let row = key.scope.parse().ok().and_then(|id| state.session(id));
+        let reads = matches!(request.verb, Some(Verb::Read(_) | Verb::List(_)));
+        key.scope.starts_with(names::SEED)
+            || (reads && row.is_some_and(|row| row.project == self.runner.project))
+    }
+}
+
+/// Whether a command is one that people have chosen, or has no options but its model.
+fn is_plain_agent(command: &[String], agent: &str, project: Option<&ProjectRecord>) -> bool {
+    let mut words = command.to_vec();
+    let is_projects = |words: &[String]| {
+        project.is_some_and(|project| {
+            project.command == words
+                && (project.agent == agent || words.iter().any(|word| word.contains(agent)))
+        })
+    };
+    if !is_projects(&words) && words.get(1).is_some_and(|word| word.starts_with("--model=")) {
+        words.remove(1);
+    }
+    let is_known = matches!(agent, "claude" | "codex" | "acp");
+    is_known && !words.is_empty() && (is_projects(&words) || (agent != "acp" && words == [agent]))
+}
+
+/// A program's own commands can change what it asks about.
+fn check_message(text: &str) -> Result<(), Rejected> {
+    match text.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}').starts_with('/') {
+        true => Err(needs_login("send a message that begins with a slash")),
+        false => Ok(()),
+    }
+}
+
+/// Exactly one line, which a chat takes for a message.
+fn check_input(data: &[u8]) -> Result<(), Rejected> {
+    let line = data.strip_prefix(MESSAGE_MARK).and_then(|rest| rest.strip_suffix(b"\n"));
+    let json = line.filter(|line| !line.iter().any(u8::is_ascii_control));
+    match json.and_then(|json| serde_json::from_slice::<String>(json).ok()) {
+        Some(text) => check_message(&text),
+        None => Err(needs_login("type into a session or answer its questions")),
+    }
+}
+
+impl Api {
+    /// The runner that a host speaks for, if it runs there in this epoch.
+    pub(crate) async fn vouch(&self, host: HostId, id: &str, epoch: Epoch) -> Result<Vouched, ApiError> {
+        self.fresh(None).await?;
+        let is_there = |it: &RunnerRecord| {
+            it.is_live() && it.want == Want::Run && (it.host, it.epoch) == (Some(host), Some(epoch))
+        };
+        let found =
+            id.parse::<RunnerId>().ok().and_then(|id| self.raft.read(|state| state.runner(id).cloned()));
+        let runner = found.filter(is_there).ok_or_else(|| {
+            let message = "this runner has ended, is being stopped, or has been started again since";
+            Rejected::new(Code::NotAllowed, message, "only a runner that lives acts without a login")
+        })?;
+        // None of the calls below looks at the key.
+        let person = Peer { actor: runner.created_by.clone(), spki: [0; 32] };
+        let who: Authorized<Operate> = self.authorize(&person, "anything from a runner").await?;
+        self.raft.read(|state| who.require(state, Some(&runner.project)))?;
+        Ok(Vouched { who, runner })
+    }
+
+    pub(crate) async fn list_projects_for(
+        &self,
+        caller: Vouched,
+        mut request: v1::ListProjectsRequest,
+    ) -> Result<v1::ListProjectsResponse, ApiError> {
+        if request.name.is_empty() {
+            request.name = caller.runner.project.to_string();
+        }
+        caller.require_own(&request.name)?;
+        let person = Peer { actor: caller.runner.created_by, spki: [0; 32] };
+        self.list_projects(self.authorize(&person, "list_projects").await?, request).await
+    }
+
+    pub(crate) async fn launch_runners_for(
+        &self,
+        caller: Vouched,
+        mut request: v1::LaunchRunnersRequest,
+    ) -> Result<v1::LaunchRunnersResponse, ApiError> {
+        caller.require_own(&request.project)?;
+        let asked = request.spec.take().unwrap_or_default();
+        request.spec = Some(self.raft.read(|state| caller.spec(state, asked))?);
+        // A session that waited for its parent's place in the quota would wait for ever.
+        request.no_queue = true;
+        let request_id = std::mem::take(&mut request.request_id);
+        self.prepare_launch(&caller.who, &mut request).await?;
+        let mut launch = command::launch_of(request)?;
+        launch.spec.parent = Some(Box::new(Parent::of(&caller.runner)?));
+        self.mutate(&caller.who, &request_id, Ok(Command::Launch(launch)), launched).await
+    }
+
+    pub(crate) async fn list_sessions_for(
+        &self,
+        caller: Vouched,
+        mut request: v1::ListSessionsRequest,
+    ) -> Result<v1::ListSessionsResponse, ApiError> {
+        if request.project.is_empty() {
+            request.project = caller.runner.project.to_string();
+        }
+        caller.require_own(&request.project)?;
+        let mut page = self.list_sessions(caller.who, request).await?;
+        page.sessions.iter_mut().for_each(shorten);
+        let mut bytes = 0;
+        let beyond = page.sessions.iter().position(|session| {
+            bytes += prost::Message::encoded_len(session);
+            bytes > PAGE_BYTES_MAX
+        });
+        if let Some(at) = beyond {
+            page.next_page_token = page.sessions.split_off(at).swap_remove(0).id;
+        }
+        Ok(page)
+    }
+
+    pub(crate) async fn get_session_for(
+        &self,
+        caller: Vouched,
+        request: v1::GetSessionRequest,
+    ) -> Result<v1::GetSessionResponse, ApiError> {
+        let mut found = self.get_session(caller.who.clone(), request).await?;
+        let session = found.session.get_or_insert_default();
+        caller.require_own(&session.project)?;
+        shorten(session);
+        Ok(found)
+    }
+
+    pub(crate) async fn use_store_for(
+        &self,
+        caller: Vouched,
+        request: v1::StoreRequest,
+    ) -> Result<v1::StoreResponse, ApiError> {
+        if !self.raft.read(|state| caller.may_use(state, &request)) {
+            return Err(needs_login("use this part of the store").into());
+        }
+        self.use_store(caller.who, request).await
+    }
+
+    pub(crate) async fn send_input_for(
+        &self,
+        caller: Vouched,
+        request: v1::SendInputRequest,
+    ) -> Result<v1::SendInputResponse, ApiError> {
+        let child = self.raft.read(|state| caller.child(state, &request.runner))?;
+        if child.spec.tty || !child.spec.session.as_ref().is_some_and(|session| session.chat) {
+            return Err(needs_login(&format!(
+                "type into {}, which a person has given a terminal",
+                child.name
+            ))
+            .into());
+        }
+        // Empty input only asks how much has arrived.
+        if !request.data.is_empty() {
+            check_input(&request.data)?;
+        }
+        // Under a known id only the rest of the data is typed, and the rest of another message would lack the mark.
+        let request_id =
+            names::by_content("", &[request.request_id.as_bytes(), b"\n", &request.data].concat());
+        let request =
+            v1::SendInputRequest { runner: child.id.to_string(), steal: false, request_id, ..request };
+        self.send_input_as(caller.who, request, &format!("message from runner {}", caller.runner.id)).await
+    }
+
+    pub(crate) async fn kill_runners_for(
+        &self,
+        caller: Vouched,
+        request: v1::KillRunnersRequest,
+    ) -> Result<v1::KillRunnersResponse, ApiError> {
+        let ([name], "", false) = (&request.runners[..], request.project.as_str(), request.all) else {
+            return Err(needs_login("stop more than one runner at a time").into());
+        };
+        let child = self.raft.read(|state| caller.child(state, name))?.id;
+        // The audit line of a kill names the person only.
+        let note = UseTerminal { runner: child, how: format!("stop from runner {}", caller.runner.id) };
+        let note_id = names::by_content("", request.request_id.as_bytes());
+        let note_id =
+            uuid::Builder::from_random_bytes(note_id.parse::<uuid::Uuid>().unwrap_or_default().into_bytes());
+        self.mutate(&caller.who, &note_id.into_uuid().to_string(), Ok(Command::UseTerminal(note)), |_, _| {
+            Some(())
+        })
+        .await?;
+        let request = v1::KillRunnersRequest { runners: vec![child.to_string()], force: false, ..request };
+        self.kill_runners(caller.who, request).await
+    }
+}
+
+/// Without what can be long, and is of no use to another session.
+fn shorten(session: &mut v1::Session) {
+    if let Some(spec) = &mut session.spec {
+        spec.env.clear();
+        spec.command.truncate(1);
+        spec.session.iter_mut().for_each(|session| session.message.clear());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn input_is_one_marked_message_and_no_command() {
+        assert!(check_input(b"\x10\"yes\\nyes\"\n").is_ok());
+        let wrong: [&[u8]; 6] = [
+            b"yes\n",
+            b"\x10\"a\"\nyes\n",
+            b"\x10\r\"yes\"\n",
+            b"\x10\"a\"",
+            b"\x10cancel\n",
+            b"\x10\" /config\"\n",
+        ];
+        for data in wrong {
+            assert!(check_input(data).is_err(), "{data:?}");
+        }
+    }
+
+    #[test]
+    fn an_agent_has_no_options_but_its_model() {
+        let is_plain = |line: &str, agent| {
+            is_plain_agent(&line.split_whitespace().map(String::from).collect::<Vec<_>>(), agent, None)
+        };
+        assert!(is_plain("claude", "claude") && is_plain("codex --model=x", "codex"));
+        for line in ["", "sh", "claude --dangerously-skip-permissions", "claude --model=x --settings={}"] {
+            assert!(!is_plain(line, "claude"), "{line}");
+        }
+        assert!(!is_plain("sh", "sh") && !is_plain("acp", "acp"));
+    }
+}
