@@ -75,7 +75,9 @@ stratavore_proto::api_services!(services);
 /// All services of the API port.
 pub(crate) async fn routes(api: Api, peers: Peers) -> Routes {
     let mut routes = Routes::builder();
-    add_services(&mut routes, &Grpc(Arc::new(api)));
+    let api = Arc::new(api);
+    api.sessions.api.get_or_init(|| Arc::downgrade(&api));
+    add_services(&mut routes, &Grpc(api));
     routes.add_service(
         PeerServiceServer::new(peers).max_decoding_message_size(crate::sessions::MESSAGE_BYTES_MAX),
     );
