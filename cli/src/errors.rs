@@ -161,6 +161,11 @@ impl Failure {
         out
     }
 
+    /// The same on one line, for where there is no room for three.
+    pub(crate) fn sentence(&self) -> String {
+        self.render().trim_start_matches("error: ").trim_end().replace("\ncause: ", ": ").replace('\n', "; ")
+    }
+
     /// Prints the three lines to stderr. With nobody there to read them there is nobody to tell.
     pub(crate) fn print(&self) {
         let styled = crate::view::style::error_lines(&self.render());

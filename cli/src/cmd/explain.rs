@@ -41,14 +41,7 @@ pub(super) struct VerdictJson {
 /// # Errors
 /// An unknown runner, or the cluster's refusal.
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
-    let answer = app
-        .client()?
-        .read(&format!("explain {}", args.runner), async |channel| {
-            client::runners(channel)
-                .explain_runner(ExplainRunnerRequest { runner: args.runner.clone() })
-                .await
-        })
-        .await?;
+    let answer = get(app, &args.runner).await?;
     match app.output() {
         Output::Json => json::print(&Object::new("Explanation", explanation(&answer)))?,
         Output::Table => view::print(&text(&answer))?,
@@ -57,6 +50,11 @@ pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
         answer.hosts.iter().flat_map(|host| &host.reasons).any(|reason| reason.ends_with("PATH"));
     answer.runner.iter().filter(|_| is_missing).for_each(tell_how_to_install);
     OK
+}
+
+pub(super) async fn get(app: &App, runner: &str) -> Result<ExplainRunnerResponse> {
+    let call = async |channel| client::runners(channel).explain_runner(ExplainRunnerRequest { runner: runner.into() }).await;
+    app.client()?.read(&format!("explain {runner}"), call).await
 }
 
 /// Of a runner that needs an agent program.
@@ -84,7 +82,7 @@ pub(super) fn verdicts(hosts: &[HostVerdict]) -> Vec<VerdictJson> {
     hosts.iter().cloned().map(json).collect()
 }
 
-fn text(answer: &ExplainRunnerResponse) -> String {
+pub(super) fn text(answer: &ExplainRunnerResponse) -> String {
     let runner = answer.runner.clone().unwrap_or_default();
     let state = view::runner::state_word(runner.state());
     let mut text =

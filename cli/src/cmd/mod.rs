@@ -53,6 +53,7 @@ mod snapshot;
 mod status;
 mod token;
 mod tokens;
+mod top;
 mod tuning;
 #[cfg(target_os = "linux")]
 mod up;
@@ -149,6 +150,9 @@ pub(crate) enum Command {
     Limits,
     /// The cluster at a glance.
     Status(status::StatusArgs),
+    /// The farm on one screen: see who waits, answer, attach, move and kill.
+    #[command(after_help = "Examples:\n  stratavore top        # ? shows the keys\n  stratavore top web")]
+    Top(top::TopArgs),
     /// Runners, live.
     Watch(watch::WatchArgs),
     /// Show and manage hosts.
@@ -249,6 +253,7 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Audit(args) => Box::pin(audit::run(app, args)).await,
         Command::Health(args) => health::run(app, args).await,
         Command::Test(args) => health::test(app, args).await,
+        Command::Top(args) => Box::pin(top::run(app, args)).await,
         Command::Watch(args) => Box::pin(watch::run(app, args)).await,
         Command::New(args) => new::run(app, args).await,
         Command::Projects(args) => Box::pin(projects::run(app, args)).await,

@@ -30,20 +30,27 @@ pub(crate) struct MoveArgs {
 
 /// Returns when its program runs there.
 pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
-    let session = session::get(app, &args.session).await?;
+    let moved = Box::pin(to(app, &args.session, &args.to, args.now, &view::tell)).await?;
+    view::session::print(app.output(), &[moved])?;
+    OK
+}
+
+/// Moves a session, and tells what it waits for meanwhile.
+pub(super) async fn to(app: &App, session: &str, target: &str, at_once: bool, tell: &dyn Fn(&str)) -> Result<Session> {
+    let session = session::get(app, session).await?;
     let hosts = read::hosts(app, false, false).await?.hosts;
     let host = hosts
         .iter()
-        .find(|host| host.name == args.to)
-        .or_else(|| hosts.iter().find(|host| host.id.starts_with(&args.to)));
+        .find(|host| host.name == target)
+        .or_else(|| hosts.iter().find(|host| host.id.starts_with(target)));
     // What is no host is refused at once, below.
-    if !args.now && host.is_some_and(|host| host.name != session.host) {
+    if !at_once && host.is_some_and(|host| host.name != session.host) {
         let between_turns = async |now: &Session| {
             let has_no_program = session::summary(now).closed;
             Ok(has_no_program
                 || !matches!(now.state.as_str(), "starting" | "working" | "waiting" | "throttled" | "parked"))
         };
-        until(app, &session, "the end of its turn (--now interrupts it)", between_turns).await?;
+        until(app, &session, "the end of its turn (--now interrupts it)", tell, between_turns).await?;
     }
     let doing = format!("move {}", session.name);
     let call = async |channel, request_id| {
@@ -51,7 +58,7 @@ pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
             .move_session(MoveSessionRequest {
                 request_id,
                 session_id: session.id.clone(),
-                host: args.to.clone(),
+                host: target.into(),
             })
             .await
     };
@@ -63,21 +70,21 @@ pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
             || now.state == "lost"
             || (runs && !matches!(now.state.as_str(), "starting" | "pending")))
     };
-    let moved = Box::pin(until(app, &session, &format!("its start on {}", args.to), has_arrived)).await?;
+    let moved = Box::pin(until(app, &session, &format!("its start on {target}"), tell, has_arrived)).await?;
     if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
         let cause = format!("it is {} on {}: {}", moved.state, moved.host, view::session::last(&moved));
         return Err(Failure::new(Exit::Generic, format!("cannot {doing}"))
             .cause(cause)
             .next(format!("stratavore logs {}", moved.runner)));
     }
-    view::session::print(app.output(), &[moved])?;
-    OK
+    Ok(moved)
 }
 
 async fn until(
     app: &App,
     session: &Session,
     what: &str,
+    tell: &dyn Fn(&str),
     is_so: impl AsyncFn(&Session) -> Result<bool>,
 ) -> Result<Session> {
     let (began, mut told) = (Instant::now(), false);
@@ -93,7 +100,7 @@ async fn until(
                 .next(format!("stratavore sessions show {}", now.name)));
         }
         if began.elapsed() > QUIET && !std::mem::replace(&mut told, true) {
-            view::tell(&format!("{}: waiting for {what}", now.name));
+            tell(&format!("{}: waiting for {what}", now.name));
         }
         tokio::time::sleep(LOOK).await;
     }

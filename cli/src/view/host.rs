@@ -156,6 +156,11 @@ fn state_cell(host: &v1::Host) -> Cell {
         HostState::Removed => QUIET,
         HostState::Unspecified => PLAIN,
     };
+    Cell::styled(style, state_text(host))
+}
+
+/// Its state with what keeps runners away: `ready,cordoned`.
+pub(crate) fn state_text(host: &v1::Host) -> String {
     let cordoned = match (host.draining, host.cordoned) {
         (true, _) => ",draining",
         (false, true) => ",cordoned",
@@ -164,7 +169,7 @@ fn state_cell(host: &v1::Host) -> Cell {
     // Nobody can tell how it is: it is not let in.
     let state = if host.forgotten { "forgotten" } else { state_word(host.state()) };
     let pressure = if host.memory_pressure && host.state() == HostState::Ready { ",low-memory" } else { "" };
-    Cell::styled(style, format!("{state}{cordoned}{pressure}"))
+    format!("{state}{cordoned}{pressure}")
 }
 
 /// How much memory a host has.

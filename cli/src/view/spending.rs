@@ -31,6 +31,11 @@ fn dollars(micro: u64) -> String {
     format!("{}.{:0<2}", micro / 1_000_000, format!("{:06}", micro % 1_000_000).trim_end_matches('0'))
 }
 
+/// In the unit of a budget.
+pub(crate) fn amount(budget: &Budget, amount: u64) -> String {
+    if budget.unit == "tokens" { amount.to_string() } else { format!("${}", dollars(amount)) }
+}
+
 fn budget_json(budget: &Budget) -> Value {
     json!({
         "scope": budget.scope, "period": budget.period, "unit": budget.unit, "amount": budget.amount,
@@ -50,8 +55,7 @@ pub(crate) fn budgets(output: Output, budgets: &[Budget]) -> Result<()> {
             Table::new(&["SCOPE", "PERIOD", "AMOUNT", "SPENT", "GRANTED", "ACTION", "RENEWS IN", "ZONE"])
                 .complete(true);
         for budget in budgets {
-            let shown =
-                |n: u64| if budget.unit == "tokens" { n.to_string() } else { format!("${}", dollars(n)) };
+            let shown = |n: u64| amount(budget, n);
             let percent = budget.spent.saturating_mul(100).checked_div(budget.amount).unwrap_or(100);
             table.row(vec![
                 budget.scope.as_str().into(),

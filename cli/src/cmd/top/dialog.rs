@@ -1,0 +1,232 @@
+//! What covers the list. Each dialog is about one thing, fixed when it opens, whatever the list does meanwhile.
+
+use std::rc::Rc;
+
+use stratavore_proto::v1::{GetQuestionResponse, Host, Question};
+
+use super::data::Entry;
+use super::keys::Key;
+use super::message::Effect;
+use super::text::{spelled_out, wrap};
+
+/// A pager that follows a log keeps so much of its end.
+const PAGER_BYTES_MAX: usize = 256 * 1024;
+
+/// A question takes no answer before it has been on the screen for so long: earlier keys were meant for something else.
+const READ_MS: i64 = 400;
+
+/// Of a filter or an answer.
+const FIELD_BYTES_MAX: usize = 4096;
+
+#[derive(Debug)]
+pub(super) enum Dialog {
+    Pager { number: u64, title: String, text: Pager },
+    Ask(Box<Ask>),
+    Kill(Rc<Entry>),
+    Move { entry: Rc<Entry>, hosts: Vec<Rc<Host>>, at: usize },
+}
+
+/// What a key does to a dialog.
+#[derive(Debug)]
+pub(super) enum Step {
+    Stay(Option<Effect>),
+    Close(Option<Effect>),
+}
+
+impl Dialog {
+    /// `page` is the number of rows that a page key goes.
+    pub(super) fn key(&mut self, key: &Key, page: usize, now_ms: i64) -> Step {
+        match (self, key) {
+            (Self::Ask(ask), _) => return ask.key(key, page, now_ms),
+            (Self::Kill(entry), Key::Char('y')) => {
+                return Step::Close(Some(Effect::Kill { runner: entry.runner.clone(), name: entry.name.clone() }));
+            }
+            (Self::Kill(_), _) | (_, Key::Esc | Key::Char('q')) => return Step::Close(None),
+            (Self::Move { entry, hosts, at }, Key::Enter | Key::Char('!')) => {
+                let (session, now) = (entry.session.clone(), *key != Key::Enter);
+                return Step::Close(hosts.get(*at).map(|host| Effect::Move { session, host: host.name.clone(), now }));
+            }
+            (Self::Move { hosts, at, .. }, _) => *at = moved(*at, key, page, hosts.len()).unwrap_or(*at),
+            (Self::Pager { text, .. }, _) => text.scroll(key, page),
+        }
+        Step::Stay(None)
+    }
+}
+
+/// Where a key leads among so many positions; `None` if it is no key for that.
+pub(super) fn moved(at: usize, key: &Key, page: usize, positions: usize) -> Option<usize> {
+    let to = match key {
+        Key::Up | Key::Char('k') => at.saturating_sub(1),
+        Key::Down | Key::Char('j') => at + 1,
+        Key::PageUp => at.saturating_sub(page),
+        Key::PageDown | Key::Char(' ') => at + page,
+        Key::Home | Key::Char('g') => 0,
+        Key::End | Key::Char('G') => positions,
+        _ => return None,
+    };
+    Some(to.min(positions.saturating_sub(1)))
+}
+
+/// Changes a line of input by a key. A paste that is too long is refused whole.
+pub(super) fn edit(field: &mut String, key: &Key) {
+    let typed = match key {
+        Key::Char(letter) => letter.to_string(),
+        Key::Paste(text) => text.replace("\r\n", "\n").replace('\r', "\n"),
+        Key::Backspace => return field.truncate(field.char_indices().next_back().map_or(0, |(at, _)| at)),
+        Key::Ctrl('u') => return field.clear(),
+        _ => return,
+    };
+    if field.len() + typed.len() <= FIELD_BYTES_MAX {
+        field.push_str(&typed);
+    }
+}
+
+/// Text that scrolls. It has no control characters but line ends and tabs.
+#[derive(Debug, Default)]
+pub(super) struct Pager {
+    text: String,
+    rows: Vec<String>,
+    /// That of `rows`; 0 when they are out of date.
+    width: usize,
+    height: usize,
+    top: usize,
+    /// It stays at the end while that grows.
+    follows: bool,
+}
+
+impl Pager {
+    pub(super) fn new(text: &str, follows: bool) -> Self {
+        Self { text: text.to_owned(), follows, ..Self::default() }
+    }
+
+    pub(super) fn replace(&mut self, text: String) {
+        (self.text, self.width) = (text, 0);
+    }
+
+    pub(super) fn append(&mut self, text: &str) {
+        self.text.push_str(text);
+        self.width = 0;
+        // For somebody who has scrolled back the text stands still for longer.
+        if self.text.len() > PAGER_BYTES_MAX * if self.follows { 1 } else { 8 } {
+            self.text.drain(..self.text.ceil_char_boundary(self.text.len() - PAGER_BYTES_MAX / 2));
+        }
+    }
+
+    /// Gives it its room; the rows that are seen in that.
+    pub(super) fn fit(&mut self, width: usize, height: usize) -> &[String] {
+        if self.width != width {
+            self.rows = wrap(&self.text, width);
+        }
+        (self.width, self.height) = (width, height);
+        self.top = if self.follows { self.below_first() } else { self.top.min(self.below_first()) };
+        &self.rows[self.top..self.rows.len().min(self.top + height)]
+    }
+
+    fn below_first(&self) -> usize {
+        self.rows.len().saturating_sub(self.height)
+    }
+
+    /// Which part is seen; empty when that is all of it.
+    pub(super) fn position(&self) -> String {
+        if self.below_first() == 0 {
+            return String::new();
+        }
+        format!("lines {}-{} of {}", self.top + 1, self.top + self.height, self.rows.len())
+    }
+
+    fn scroll(&mut self, key: &Key, page: usize) {
+        if let Some(top) = moved(self.top, key, page.min(self.height), self.below_first() + 1) {
+            (self.top, self.follows) = (top, top > 0 && top == self.below_first());
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The whole text is on its way.
+    Loading,
+    /// It has come, and is not drawn yet.
+    Loaded,
+    Shown { since_ms: i64 },
+    Sending,
+    /// It takes no answer any more. It stays, or keys meant for it would go to the list.
+    Gone,
+}
+
+/// A question that is being answered.
+#[derive(Debug)]
+pub(super) struct Ask {
+    pub(super) question: Rc<Question>,
+    pub(super) text: Pager,
+    pub(super) phase: Phase,
+    pub(super) chosen: Option<usize>,
+    /// An answer in own words, while one is written.
+    pub(super) typed: Option<String>,
+    pub(super) problem: String,
+}
+
+impl Ask {
+    pub(super) fn new(question: Rc<Question>) -> Self {
+        let text = Pager::new(&spelled_out(&question.text), false);
+        Self { question, text, phase: Phase::Loading, chosen: None, typed: None, problem: String::new() }
+    }
+
+    pub(super) fn take_whole(&mut self, whole: Result<Box<GetQuestionResponse>, String>) {
+        if self.phase != Phase::Loading {
+            return;
+        }
+        self.phase = Phase::Loaded;
+        let problem = match whole {
+            Ok(whole) if whole.problem.is_empty() && !whole.full_text.is_empty() => {
+                return self.text.replace(spelled_out(&whole.full_text));
+            }
+            Ok(whole) => whole.problem,
+            Err(problem) => problem,
+        };
+        if self.question.truncated {
+            self.problem = format!("This is only the beginning of it: {problem}");
+        }
+    }
+
+    pub(super) fn is_ready(&self, now_ms: i64) -> bool {
+        matches!(self.phase, Phase::Shown { since_ms } if (now_ms - since_ms).abs() >= READ_MS)
+    }
+
+    fn key(&mut self, key: &Key, page: usize, now_ms: i64) -> Step {
+        let (is_ready, choices) = (self.is_ready(now_ms), self.question.choices.len());
+        match (&mut self.typed, key) {
+            (Some(_), Key::Esc) if is_ready => self.typed = None,
+            (_, Key::Esc) => return Step::Close(None),
+            (Some(typed), Key::Enter) if is_ready && !typed.trim().is_empty() => {
+                let text = typed.clone();
+                return self.send(String::new(), text);
+            }
+            (Some(typed), Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl(_)) => edit(typed, key),
+            (None, Key::Char('q')) => return Step::Close(None),
+            (None, Key::Char('t')) if is_ready && self.question.takes_text => {
+                (self.typed, self.chosen) = (Some(String::new()), None);
+            }
+            (None, Key::Char(digit @ '1'..='9')) if is_ready => {
+                self.chosen = Some(*digit as usize - '1' as usize).filter(|at| *at < choices);
+            }
+            (None, Key::Tab | Key::Right) if is_ready && choices > 0 => {
+                self.chosen = Some(self.chosen.map_or(0, |at| (at + 1) % choices));
+            }
+            (None, Key::BackTab | Key::Left) if is_ready && choices > 0 => {
+                self.chosen = Some((self.chosen.unwrap_or(0) + choices - 1) % choices);
+            }
+            (None, Key::Enter) if is_ready => {
+                if let Some(choice) = self.chosen.and_then(|at| self.question.choices.get(at)).cloned() {
+                    return self.send(choice, String::new());
+                }
+            }
+            _ => self.text.scroll(key, page),
+        }
+        Step::Stay(None)
+    }
+
+    fn send(&mut self, choice: String, text: String) -> Step {
+        self.phase = Phase::Sending;
+        Step::Stay(Some(Effect::Answer { id: self.question.id.clone(), choice, text }))
+    }
+}

@@ -1,0 +1,279 @@
+//! The state as a screen. Drawing settles what only the room can tell: how far things scroll, and that a question is seen.
+
+use std::rc::Rc;
+
+use ratatui::buffer::Buffer;
+use ratatui::style::{Color, Style};
+use ratatui::text::{Line, Span};
+use ratatui::widgets::{Paragraph, Widget};
+use stratavore_proto::v1::Host;
+use unicode_width::UnicodeWidthStr;
+
+use super::data::Group;
+use super::dialog::{Ask, Dialog, Phase};
+use super::list::{Row, Tab, Tone, asks};
+use super::state::State;
+use super::text::{cell, cut, spelled_out, wrap};
+use crate::view::time;
+
+/// Data that nobody has confirmed for so long is called stale, even if nothing has failed yet.
+const STALE_MS: i64 = 10_000;
+
+/// The last column keeps so many cells, and no other one gets more than its maximum.
+const LAST_COLUMN_MIN: usize = 20;
+const COLUMN_MAX: usize = 32;
+
+type Lines = Vec<Line<'static>>;
+
+pub(super) fn draw(state: &mut State, buffer: &mut Buffer) {
+    state.size = (buffer.area.width.into(), buffer.area.height.into());
+    state.refresh();
+    let lines = if state.is_too_small() { too_small(state) } else { screen(state) };
+    Paragraph::new(lines).render(buffer.area, buffer);
+}
+
+const fn style(tone: Tone) -> Style {
+    match tone {
+        Tone::Plain => Style::new(),
+        Tone::Good => Style::new().fg(Color::Green),
+        Tone::Care => Style::new().fg(Color::Yellow).bold(),
+        Tone::Bad => Style::new().fg(Color::Red),
+        Tone::Quiet => Style::new().dim(),
+    }
+}
+
+/// At most `most` lines; the last one shows when there would be more.
+fn wrapped(text: &str, tone: Tone, width: usize, most: usize) -> Lines {
+    let mut rows = wrap(&spelled_out(text), width);
+    if rows.len() > most {
+        let rest = rows.split_off(most.saturating_sub(1)).concat();
+        rows.push(cut(&format!("{rest}…"), width));
+    }
+    rows.into_iter().map(|row| Line::styled(row, style(tone))).collect()
+}
+
+fn is_stale(state: &State) -> bool {
+    state.trouble.is_some() || state.confirmed.is_some_and(|(at, _)| state.now_ms - at > STALE_MS)
+}
+
+fn too_small(state: &State) -> Lines {
+    let stale = if is_stale(state) { " (stale)" } else { "" };
+    let text = format!("{} waiting{stale}. Too small; q quits.", state.count(Group::Waits));
+    wrapped(&text, Tone::Plain, state.size.0, state.size.1)
+}
+
+fn screen(state: &mut State) -> Lines {
+    let (width, height) = state.size;
+    let mut lines = vec![summary(state)];
+    let mut foot = Lines::new();
+    // What is only said must leave room for what is shown.
+    let most = (height / 8).min(3);
+    if let Some(trouble) = &state.trouble {
+        lines.extend(wrapped(&format!("reconnecting: {trouble}"), Tone::Bad, width, most));
+    }
+    match &state.notice {
+        Some(Ok(done)) => foot.extend(wrapped(done, Tone::Good, width, most)),
+        Some(Err(problem)) => foot.extend(wrapped(problem, Tone::Bad, width, most + 1)),
+        None => {}
+    }
+    let room = height.saturating_sub(lines.len() + foot.len() + 1);
+    let (body, keys) = match &mut state.dialog {
+        Some(Dialog::Pager { title, text, .. }) => {
+            let rows: Lines = text.fit(width, room.saturating_sub(1)).iter().cloned().map(Line::from).collect();
+            ([vec![title_line(title, &text.position(), width)], rows].concat(), "Esc back  ↑↓ scroll  G end".into())
+        }
+        Some(Dialog::Ask(ask)) => question(ask, width, room, state.now_ms),
+        Some(Dialog::Move { entry, hosts, at }) => {
+            let title = title_line(&format!("move {} from {} to", entry.name, entry.host), "", width);
+            let keys = "Enter after its turn  ! now, interrupting it  Esc back";
+            ([vec![title], host_choices(hosts, *at, room.saturating_sub(1))].concat(), keys.into())
+        }
+        Some(Dialog::Kill(entry)) => {
+            let text = format!("Kill {} of project {}, with all its processes? [y/N]", entry.name, entry.project);
+            let asked = wrapped(&text, Tone::Care, width, 3);
+            let body = list(state, room.saturating_sub(asked.len()));
+            foot.extend(asked);
+            (body, "y kills it  any other key does not".into())
+        }
+        None => (list(state, room), list_keys(state)),
+    };
+    lines.extend(body);
+    lines.resize(height.saturating_sub(foot.len() + 1), Line::default());
+    lines.extend(foot);
+    lines.push(Line::styled(cut(&keys, width), Style::new().bold()));
+    lines
+}
+
+/// Who waits and how old that knowledge is; the other counts as far as they fit.
+fn summary(state: &State) -> Line<'static> {
+    let width = state.size.0;
+    let age = match state.confirmed.map(|(at, node)| (time::span(state.now_ms - at), node)) {
+        None => Span::styled("connecting", style(Tone::Care)),
+        Some((age, _)) if is_stale(state) => Span::styled(format!("STALE: {age} old"), style(Tone::Bad).reversed()),
+        Some((age, node)) if width >= 70 => Span::styled(format!("{age} old, node {node}"), style(Tone::Quiet)),
+        Some((age, _)) => Span::styled(format!("{age} old"), style(Tone::Quiet)),
+    };
+    let counts = [
+        (state.count(Group::Waits), "waiting", Tone::Care),
+        (state.data.alarms.len(), "alarms", Tone::Bad),
+        (state.count(Group::Failed), "failed", Tone::Bad),
+        (state.count(Group::Works), "working", Tone::Good),
+        (state.count(Group::Idle), "idle", Tone::Plain),
+        (state.count(Group::Queued), "queued", Tone::Plain),
+        (state.count(Group::Rests), "resting", Tone::Quiet),
+    ];
+    let mut line = Line::default();
+    for (at, (count, word, tone)) in counts.into_iter().enumerate().filter(|_| state.confirmed.is_some()) {
+        let text = format!("{count} {}  ", if count == 1 { word.trim_end_matches('s') } else { word });
+        if at == 0 || (count > 0 && line.width() + text.len() + age.width() <= width) {
+            line.push_span(Span::styled(text, style(if count > 0 { tone } else { Tone::Plain })));
+        }
+    }
+    line.push_span(" ".repeat(width.saturating_sub(line.width() + age.width())));
+    line.push_span(age);
+    line
+}
+
+fn title_line(title: &str, right: &str, width: usize) -> Line<'static> {
+    let title = cut(&cell(title), width.saturating_sub(right.len() + 1));
+    let gap = " ".repeat(width.saturating_sub(title.width() + right.len()));
+    Line::styled(format!("{title}{gap}{right}"), Style::new().reversed())
+}
+
+fn tabs(state: &State) -> Line<'static> {
+    let mut line = Line::default();
+    for (at, tab) in Tab::ALL.into_iter().enumerate() {
+        line.push_span(match (tab == state.tab, state.size.0 >= 66) {
+            (true, _) => Span::styled(format!("[{} {}]", at + 1, tab.title()), Style::new().bold()),
+            (false, true) => Span::raw(format!(" {} {} ", at + 1, tab.title())),
+            (false, false) => Span::raw(format!(" {} ", at + 1)),
+        });
+    }
+    let position = format!("{}/{}", state.selection().map_or(0, |at| at + 1), state.rows.len());
+    if let Some(gap) = state.size.0.checked_sub(line.width() + position.len() + 1) {
+        line.push_span(Span::styled(format!(" {}{position}", " ".repeat(gap)), style(Tone::Quiet)));
+    }
+    line
+}
+
+fn list(state: &mut State, room: usize) -> Lines {
+    let width = state.size.0;
+    let mut lines = vec![tabs(state)];
+    if state.tab == Tab::Cluster {
+        let alarms = state.data.alarms.iter().map(|alarm| format!("alarm: {alarm}\n"));
+        lines.extend(wrapped(&alarms.collect::<String>(), Tone::Bad, width, room / 2));
+    }
+    if state.rows.is_empty() {
+        let text = match state.refused.iter().find(|(tab, _)| *tab == state.tab) {
+            Some((_, why)) => why,
+            None if state.confirmed.is_none() => "",
+            None if state.filter.is_empty() => state.tab.when_empty(),
+            None => "Nothing matches the filter; Esc clears it.",
+        };
+        lines.extend(wrapped(&format!("\n{text}"), Tone::Plain, width, room));
+        return lines;
+    }
+    let height = room.saturating_sub(lines.len() + 1);
+    state.scroll(height);
+    let seen = || state.rows.iter().enumerate().skip(state.top).take(height);
+    let heads: Vec<String> = state.tab.heads().iter().map(|&head| head.into()).collect();
+    let cells: Vec<_> = seen().map(|(_, row)| row.cells(state.tab, state.now_ms)).collect();
+    let columns = columns(&heads, &cells, width - 2);
+    lines.push(Line::styled(format!("  {}", aligned(&heads, &columns)), style(Tone::Quiet)));
+    lines.extend(seen().zip(&cells).map(|((at, row), cells)| {
+        choice(&aligned(cells, &columns), style(row.tone()), state.selection() == Some(at))
+    }));
+    lines
+}
+
+fn choice(text: &str, style: Style, is_chosen: bool) -> Line<'static> {
+    if is_chosen { Line::styled(format!("> {text}"), style.reversed()) } else { Line::styled(format!("  {text}"), style) }
+}
+
+/// The columns that fit, each with its width. The last one gets the rest.
+fn columns(heads: &[String], rows: &[Vec<String>], width: usize) -> Vec<(usize, usize)> {
+    let last = heads.len() - 1;
+    let widest = |at: usize| rows.iter().map(|row| row[at].width()).fold(heads[at].len(), usize::max);
+    let mut columns: Vec<_> = (0..last).map(|at| (at, widest(at).min(COLUMN_MAX).min(width / 2))).collect();
+    let used = |columns: &[(usize, usize)]| columns.iter().map(|(_, width)| width + 2).sum::<usize>();
+    while columns.len() > 2 && used(&columns) + widest(last).min(LAST_COLUMN_MIN) > width {
+        columns.pop();
+    }
+    columns.push((last, width.saturating_sub(used(&columns))));
+    columns
+}
+
+fn aligned(cells: &[String], columns: &[(usize, usize)]) -> String {
+    let padded = |&(at, width): &(usize, usize)| {
+        let text = cut(&cells[at], width);
+        format!("{text}{}", " ".repeat(width.saturating_sub(text.width())))
+    };
+    columns.iter().map(padded).collect::<Vec<_>>().join("  ")
+}
+
+fn list_keys(state: &State) -> String {
+    let filter = cell(&state.filter);
+    if state.is_filtering {
+        return format!("/{filter}▏  Enter keeps it  Esc clears it");
+    }
+    let own = match state.selection().map(|at| &state.rows[at]) {
+        Some(Row::Work(work)) if work.question.is_some() => "a answer  Enter attach  l logs  K kill  ",
+        Some(Row::Work(work)) if work.group == Group::Queued => "e explain  K kill  ",
+        Some(Row::Work(work)) if work.entry.is_live => "Enter attach  l logs  e explain  m move  K kill  ",
+        Some(Row::Work(work)) if work.entry.session.is_empty() => "l logs  e explain  ",
+        Some(Row::Work(_)) => "r resume  c conversation  l logs  ",
+        Some(Row::Question(_)) => "Enter answer  o observe  c conversation  ",
+        Some(Row::Host(_)) => "Enter what runs there  ",
+        _ => "",
+    };
+    let filter = if filter.is_empty() { String::new() } else { format!("/{filter}  Esc clears  ") };
+    format!("? keys  {filter}{own}/ filter  q quit")
+}
+
+fn host_choices(hosts: &[Rc<Host>], chosen: usize, room: usize) -> Lines {
+    let line = |(at, host): (usize, &Rc<Host>)| {
+        let text = format!("{}  ({} of {} slots used)", cell(&host.name), host.slots_used, host.slots);
+        choice(&text, Style::new(), at == chosen)
+    };
+    hosts.iter().enumerate().skip((chosen + 1).saturating_sub(room)).take(room).map(line).collect()
+}
+
+fn question(ask: &mut Ask, width: usize, room: usize, now_ms: i64) -> (Lines, String) {
+    if ask.phase == Phase::Loaded {
+        ask.phase = Phase::Shown { since_ms: now_ms };
+    }
+    let question = Rc::clone(&ask.question);
+    let mut below = wrapped(&ask.problem, Tone::Bad, width, room / 4);
+    let half = (room / 2).saturating_sub(below.len()).max(1);
+    if let Some(typed) = &ask.typed {
+        let label = if question.kind == "options" { "Your answer" } else { "Deny, because" };
+        let rows = wrap(&spelled_out(&format!("{label}: {typed}▏")), width);
+        below.extend(rows[rows.len().saturating_sub(half)..].iter().cloned().map(Line::from));
+    } else if ask.phase != Phase::Gone {
+        let first = (ask.chosen.unwrap_or(0) + 1).saturating_sub(half);
+        below.extend(question.choices.iter().enumerate().skip(first).take(half).map(|(at, label)| {
+            choice(&cut(&format!("{} {}", at + 1, cell(label)), width - 2), Style::new(), ask.chosen == Some(at))
+        }));
+    }
+    let height = room.saturating_sub(below.len() + 2).max(1);
+    let text: Lines = ask.text.fit(width, height).iter().cloned().map(Line::from).collect();
+    let waited = time::span(now_ms - question.asked_at_unix_ms);
+    let title = format!("{} asks: {} ({}, for {waited})", question.session_name, asks(&question), question.project);
+    let rule = Line::styled("─".repeat(width), style(Tone::Quiet));
+    let lines = [vec![title_line(&title, &ask.text.position(), width)], text, vec![rule], below].concat();
+    let keys = match ask.phase {
+        Phase::Gone => "Esc back".into(),
+        Phase::Sending => "sending…".into(),
+        _ if !ask.is_ready(now_ms) => "reading…  Esc back".into(),
+        _ if ask.typed.is_some() => "Enter sends it  Esc back to the choices".into(),
+        _ => {
+            let choose = match question.choices.len() {
+                _ if ask.chosen.is_some() => "Enter sends it  ".into(),
+                0 => String::new(),
+                count => format!("1-{} choose  ", count.min(9)),
+            };
+            format!("{choose}{}↑↓ scroll  Esc later", if question.takes_text { "t own words  " } else { "" })
+        }
+    };
+    (lines, keys)
+}

@@ -1,0 +1,185 @@
+//! Keeps the dashboard current. Runners and questions come as streams, and the status is asked over the same connection:
+//! so each status with a quorum vouches that the streams, however silent, come from a node that knows the present.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::{Duration, Instant};
+
+use stratavore_proto::v1::{
+    GetStatusRequest, ListBudgetsRequest, ListSessionsRequest, RunnerFilter, WatchQuestionsRequest,
+    WatchRunnersRequest,
+};
+use tokio::sync::mpsc::Sender;
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+
+use super::data::{Entry, RECENT_MS};
+use super::list::Tab;
+use super::message::Message;
+use super::now_ms;
+use crate::app::App;
+use crate::client::{self, Client, Once};
+use crate::errors::{Exit, Failure, Result};
+use crate::session;
+
+const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
+
+/// A node that says nothing for so long is left for another.
+const PATIENCE: Duration = Duration::from_secs(8);
+
+/// What has no stream is asked for this often, and less often where that takes long: see [`rest`].
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// All but `found`, which the store would be searched for each time.
+const SESSION_STATES: &str =
+    "pending starting running working waiting idle throttled parked lost failed storing resting";
+
+/// Only a failure ends it.
+type Endless = std::result::Result<Infallible, Status>;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Feed<'a> {
+    pub(super) app: &'a App,
+    /// Empty for all.
+    pub(super) project: &'a str,
+    pub(super) out: &'a Sender<Message>,
+}
+
+impl Feed<'_> {
+    /// Goes from node to node for as long as another attempt could succeed.
+    pub(super) async fn run(self) -> Result<Infallible> {
+        let client = self.app.client()?;
+        loop {
+            let why = match Box::pin(self.connection(client)).await {
+                Once::Fatal(failure) => return Err(failure),
+                Once::Refused(status) if is_final(&status) => {
+                    return Err(Failure::from_status(&status, "watch the runners"));
+                }
+                Once::Refused(status) => status.message().to_owned(),
+                Once::Broken(why) | Once::Unreached(why) => why,
+            };
+            client.forget();
+            self.send(Message::Lost(why)).await;
+            sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    pub(super) async fn send(self, message: Message) {
+        // The dashboard is ending when nobody listens.
+        self.out.send(message).await.ok();
+    }
+
+    async fn connection(self, client: &Client) -> Once {
+        let channel = match timeout(PATIENCE, client.once(async |channel| Ok(Response::new(channel)))).await {
+            Ok(Ok(channel)) => channel,
+            Ok(Err(failed)) => return failed,
+            Err(_) => return Once::Unreached("no node answers".into()),
+        };
+        let all = async {
+            self.status(&channel).await?;
+            self.send(Message::RunnersBegin).await;
+            tokio::select! {
+                ended = self.statuses(&channel) => ended,
+                ended = self.runners(&channel) => ended,
+                ended = self.unless_refused(Tab::Inbox, self.questions(&channel)) => ended,
+                ended = self.unless_refused(Tab::Budgets, self.budgets(&channel)) => ended,
+                ended = Box::pin(self.sessions()) => ended,
+            }
+        };
+        let Err(status) = Box::pin(all).await;
+        client.failed(status)
+    }
+
+    async fn status(self, channel: &Channel) -> std::result::Result<(), Status> {
+        let mut cluster = client::cluster(channel.clone());
+        let answer = timeout(PATIENCE, cluster.get_status(GetStatusRequest::default())).await;
+        let status = answer.map_err(|_| Status::deadline_exceeded("the node does not answer"))??.into_inner();
+        let (quorum, node) = (status.quorum, status.answered_by);
+        self.send(Message::Status(Box::new(status))).await;
+        if quorum { Ok(()) } else { Err(Status::deadline_exceeded(format!("node {node} has no quorum"))) }
+    }
+
+    async fn statuses(self, channel: &Channel) -> Endless {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            self.status(channel).await?;
+        }
+    }
+
+    async fn runners(self, channel: &Channel) -> Endless {
+        let filter = RunnerFilter { project: self.project.into(), include_ended: true, ..Default::default() };
+        let ended_after_unix_ms = (now_ms() - RECENT_MS).max(1).unsigned_abs();
+        let request = WatchRunnersRequest { filter: Some(filter), ended_after_unix_ms };
+        let mut stream = client::runners(channel.clone()).watch_runners(request).await?.into_inner();
+        loop {
+            self.send(Message::Runners(stream.message().await?.ok_or_else(ended)?)).await;
+        }
+    }
+
+    async fn questions(self, channel: &Channel) -> Endless {
+        let request = WatchQuestionsRequest { project: self.project.into(), ..Default::default() };
+        let mut stream = client::inbox(channel.clone()).watch_questions(request).await?.into_inner();
+        loop {
+            self.send(Message::Questions(stream.message().await?.ok_or_else(ended)?.questions)).await;
+        }
+    }
+
+    async fn budgets(self, channel: &Channel) -> Endless {
+        loop {
+            let began = Instant::now();
+            let answer = client::budgets(channel.clone()).list_budgets(ListBudgetsRequest::default()).await?;
+            self.send(Message::Budgets(answer.into_inner().budgets)).await;
+            rest(began).await;
+        }
+    }
+
+    /// A viewer may not list sessions, and has the runners all the same.
+    async fn sessions(self) -> Endless {
+        let states = SESSION_STATES.split(' ').map(str::to_owned).collect();
+        let request = ListSessionsRequest { project: self.project.into(), states, ..Default::default() };
+        loop {
+            let began = Instant::now();
+            match session::list(self.app, request.clone()).await {
+                Ok((all, _)) => self.send(Message::Sessions(all.iter().map(Entry::of_session).collect())).await,
+                Err(failure) if failure.exit() == Exit::Permission => {
+                    self.send(Message::Sessions(Vec::new())).await;
+                    return pending().await;
+                }
+                // The status tells of a cluster in trouble.
+                Err(_) => {}
+            }
+            rest(began).await;
+        }
+    }
+
+    /// A list that is refused stays empty and says why; the others go on.
+    async fn unless_refused(self, tab: Tab, feed: impl Future<Output = Endless>) -> Endless {
+        let Err(status) = feed.await;
+        if !is_final(&status) {
+            return Err(status);
+        }
+        self.send(if tab == Tab::Inbox { Message::Questions(Vec::new()) } else { Message::Budgets(Vec::new()) }).await;
+        let why = Failure::from_status(&status, &format!("show the {}", tab.title())).sentence();
+        self.send(Message::Refused(tab, why)).await;
+        pending().await
+    }
+}
+
+/// Asking takes at most a tenth of the time, however large the answer is.
+async fn rest(began: Instant) {
+    sleep(POLL_INTERVAL.max(began.elapsed() * 10).min(Duration::from_secs(60))).await;
+}
+
+fn ended() -> Status {
+    Status::unavailable("the node ended the stream")
+}
+
+/// Whether every node would say the same.
+pub(super) fn is_final(status: &Status) -> bool {
+    client::is_reply(status)
+        && matches!(
+            status.code(),
+            Code::PermissionDenied | Code::NotFound | Code::InvalidArgument | Code::Unimplemented | Code::FailedPrecondition
+        )
+}

@@ -1,0 +1,283 @@
+//! The lists: which rows each has, in which order, and their cells.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use stratavore_proto::v1::{Budget, Host, HostState, Node, Question};
+
+use super::data::{Data, Entry, Group, RECENT_MS};
+use super::text::cell;
+use crate::view::{self, time};
+
+const BAR_CELLS: u64 = 10;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Tab {
+    #[default]
+    Sessions,
+    Inbox,
+    Hosts,
+    Queue,
+    Budgets,
+    Cluster,
+}
+
+impl Tab {
+    pub(super) const ALL: [Self; 6] =
+        [Self::Sessions, Self::Inbox, Self::Hosts, Self::Queue, Self::Budgets, Self::Cluster];
+
+    pub(super) const fn title(self) -> &'static str {
+        match self {
+            Self::Sessions => "sessions",
+            Self::Inbox => "inbox",
+            Self::Hosts => "hosts",
+            Self::Queue => "queue",
+            Self::Budgets => "budgets",
+            Self::Cluster => "cluster",
+        }
+    }
+
+    /// A narrow terminal goes without the columns before the last one, from the right.
+    pub(super) const fn heads(self) -> &'static [&'static str] {
+        match self {
+            Self::Sessions => &["NAME", "STATE", "AGE", "HOST", "PROJECT", "WHAT"],
+            Self::Inbox => &["SESSION", "WAITS", "TOOL", "PROJECT", "QUESTION"],
+            Self::Hosts => &["HOST", "STATE", "SLOTS", "USE", "RUNNERS", "MEMORY", "LABELS"],
+            Self::Queue => &["NAME", "WAITS", "PRIORITY", "PROJECT", "WHY"],
+            Self::Budgets => &["SCOPE", "PERIOD", "USE", "RENEWS", "ACTION", "SPENT"],
+            Self::Cluster => &["NODE", "ROLE", "REACHABLE", "APPLIED", "VERSION", "ADDRESS"],
+        }
+    }
+
+    pub(super) const fn when_empty(self) -> &'static str {
+        match self {
+            Self::Sessions => "Nothing runs. stratavore launch --from . -- claude starts a session.",
+            Self::Inbox => "Nobody waits for an answer.",
+            Self::Hosts => "No hosts. stratavore token create --role host invites one.",
+            Self::Queue => "Nothing waits for a place.",
+            Self::Budgets => "No budget. stratavore budget set daily 50 --usd makes one.",
+            Self::Cluster => "No node has answered yet.",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tone {
+    Plain,
+    Good,
+    Care,
+    Bad,
+    Quiet,
+}
+
+/// A runner or a session with what else is known about it.
+#[derive(Debug, Clone)]
+pub(super) struct Work {
+    pub(super) entry: Rc<Entry>,
+    pub(super) question: Option<Rc<Question>>,
+    session: Option<Rc<Entry>>,
+    pub(super) group: Group,
+}
+
+impl Work {
+    fn state(&self) -> &str {
+        if self.group == Group::Waits { "waiting" } else { &self.entry.state }
+    }
+
+    fn since_ms(&self) -> i64 {
+        self.question.as_ref().map_or(self.entry.since_ms, |question| question.asked_at_unix_ms)
+    }
+
+    fn what(&self) -> Cow<'_, str> {
+        if let Some(question) = &self.question {
+            return cell(&format!("{}: {}", asks(question), question.text)).into();
+        }
+        let said = self.session.as_ref().map_or("", |session| session.detail.as_str());
+        let texts = [self.entry.detail.as_str(), said, self.entry.command.as_str()];
+        texts.into_iter().find(|text| !text.is_empty()).unwrap_or_default().into()
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Row {
+    Work(Work),
+    Question(Rc<Question>),
+    Host(Rc<Host>),
+    Budget(Rc<Budget>),
+    Node(Rc<Node>),
+}
+
+impl Row {
+    /// What the selection holds on to while rows move.
+    pub(super) fn key(&self) -> Cow<'_, str> {
+        match self {
+            Self::Work(work) => work.entry.key().into(),
+            Self::Question(question) => question.id.as_str().into(),
+            Self::Host(host) => host.id.as_str().into(),
+            Self::Budget(budget) => format!("{} {} {}", budget.scope, budget.period, budget.unit).into(),
+            Self::Node(node) => node.id.to_string().into(),
+        }
+    }
+
+    pub(super) fn tone(&self) -> Tone {
+        match self {
+            Self::Work(work) => match work.group {
+                Group::Waits => Tone::Care,
+                Group::Failed => Tone::Bad,
+                Group::Works => Tone::Good,
+                Group::Idle | Group::Queued => Tone::Plain,
+                Group::Rests => Tone::Quiet,
+            },
+            Self::Question(_) => Tone::Care,
+            Self::Host(host) if host.state() == HostState::Unreachable => Tone::Bad,
+            Self::Host(host) if host.cordoned || host.memory_pressure => Tone::Care,
+            Self::Budget(budget) if budget.exhausted => Tone::Bad,
+            Self::Budget(budget) if budget.spent >= budget.amount - budget.amount / 4 => Tone::Care,
+            Self::Node(node) if !node.reachable || !node.quarantined.is_empty() => Tone::Bad,
+            Self::Host(_) | Self::Budget(_) | Self::Node(_) => Tone::Plain,
+        }
+    }
+
+    /// One for each of the tab's heads.
+    pub(super) fn cells(&self, tab: Tab, now_ms: i64) -> Vec<String> {
+        let age = |since_ms: i64| if since_ms == 0 { "-".into() } else { time::span(now_ms - since_ms) };
+        let until = |due_ms: i64| time::span(due_ms.saturating_sub(now_ms));
+        match self {
+            Self::Work(Work { entry, .. }) if tab == Tab::Queue => {
+                let mut why = if entry.detail.is_empty() { "e explains why".into() } else { entry.detail.clone() };
+                if entry.due_ms > now_ms {
+                    why += &format!("; starts again in {}", until(entry.due_ms));
+                }
+                vec![entry.name.clone(), age(entry.since_ms), entry.priority.to_string(), entry.project.clone(), why]
+            }
+            Self::Work(work) => {
+                let (Entry { name, host, project, .. }, since) = (&*work.entry, age(work.since_ms()));
+                let host = if host.is_empty() { "-" } else { host };
+                vec![name.clone(), work.state().into(), since, host.into(), project.clone(), work.what().into()]
+            }
+            Self::Question(it) => {
+                [&it.session_name, &age(it.asked_at_unix_ms), asks(it), &it.project, &it.text].map(cell).into()
+            }
+            Self::Host(host) => {
+                let mut labels: Vec<_> = host.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+                labels.sort();
+                vec![
+                    cell(&host.name),
+                    view::host::state_text(host),
+                    format!("{}/{}", host.slots_used, host.slots),
+                    bar(host.slots_used.into(), host.slots.into()),
+                    host.runners.to_string(),
+                    view::host::memory(host),
+                    cell(&labels.join(" ")),
+                ]
+            }
+            Self::Budget(budget) => {
+                let amount = |amount| view::spending::amount(budget, amount);
+                let unit = if budget.unit == "tokens" { " tokens" } else { "" };
+                vec![
+                    cell(&budget.scope),
+                    cell(&budget.period),
+                    bar(budget.spent, budget.amount),
+                    if budget.period == "total" { "never".into() } else { until(budget.until_unix_ms) },
+                    cell(&budget.action),
+                    format!("{} of {}{unit}", amount(budget.spent), amount(budget.amount)),
+                ]
+            }
+            Self::Node(node) => vec![
+                node.id.to_string(),
+                cell(if node.quarantined.is_empty() { &node.role } else { "quarantined" }),
+                if node.reachable { "yes" } else { "no" }.into(),
+                node.last_applied.to_string(),
+                cell(&node.version),
+                cell(&node.address),
+            ],
+        }
+    }
+
+    /// Whether it has every word, which are in lower case. `host:`, `project:` and `state:` ask for exactly that.
+    fn matches(&self, words: &[&str], tab: Tab) -> bool {
+        let has = |text: &str, word: &str| text.to_lowercase().contains(word);
+        let (project, host, state) = match self {
+            Self::Work(work) => (work.entry.project.as_str(), work.entry.host.as_str(), work.state()),
+            Self::Question(question) => (question.project.as_str(), "", "waiting"),
+            _ => return words.iter().all(|word| self.cells(tab, 0).iter().any(|text| has(text, word))),
+        };
+        words.iter().all(|word| match (word.split_once(':'), self) {
+            (Some(("project", name)), _) => project.eq_ignore_ascii_case(name),
+            (Some(("host", name)), _) => host.eq_ignore_ascii_case(name),
+            (Some(("state", name)), _) => state == name,
+            (_, Self::Work(work)) => {
+                [work.entry.name.as_str(), project, host, state].iter().any(|text| has(text, word))
+                    || has(&work.what(), word)
+            }
+            _ => self.cells(tab, 0).iter().any(|text| has(text, word)),
+        })
+    }
+}
+
+/// In one word.
+pub(super) fn asks(question: &Question) -> &str {
+    if question.kind == "tool" { &question.tool } else if question.kind == "plan" { "plan" } else { "question" }
+}
+
+fn bar(used: u64, total: u64) -> String {
+    let part = |of: u64| used.saturating_mul(of).checked_div(total).unwrap_or(of);
+    let cells: String = (0..BAR_CELLS).map(|at| if at < part(BAR_CELLS) { '█' } else { '░' }).collect();
+    format!("{cells} {}%", part(100))
+}
+
+/// Every runner and session once: who waits first, the longest wait on top; in the other groups the newest.
+pub(super) fn works(data: &Data, now_ms: i64) -> Vec<Work> {
+    let mut best: HashMap<&str, &Rc<Entry>> = HashMap::with_capacity(data.runners.len());
+    for runner in data.runners.values() {
+        let known = best.entry(runner.key()).or_insert(runner);
+        if (runner.is_live, runner.since_ms) > (known.is_live, known.since_ms) {
+            *known = runner;
+        }
+    }
+    for session in data.sessions.values().filter(|session| !session.is_live) {
+        let known = best.entry(session.key()).or_insert(session);
+        if !known.is_live {
+            *known = session;
+        }
+    }
+    let oldest: HashMap<&str, _> = data.questions.iter().rev().map(|it| (it.runner.as_str(), it)).collect();
+    let work = |entry: &Rc<Entry>| {
+        let question = oldest.get(entry.runner.as_str()).copied().cloned();
+        let group = match entry.group {
+            _ if question.is_some() => Group::Waits,
+            Group::Failed if !entry.is_live && now_ms - entry.since_ms > RECENT_MS => Group::Rests,
+            group => group,
+        };
+        Work { entry: Rc::clone(entry), question, session: data.sessions.get(&entry.session).cloned(), group }
+    };
+    let mut works: Vec<Work> = best.into_values().map(work).collect();
+    let rank = |work: &Work| match work.group {
+        Group::Waits => (work.group, Reverse(0), work.since_ms()),
+        Group::Queued => (work.group, Reverse(work.entry.priority), work.since_ms()),
+        _ => (work.group, Reverse(0), -work.since_ms()),
+    };
+    works.sort_unstable_by(|a, b| {
+        let (one, other) = (&a.entry.name, &b.entry.name);
+        rank(a).cmp(&rank(b)).then_with(|| (one.len(), one).cmp(&(other.len(), other)))
+    });
+    works
+}
+
+/// The rows of a tab that have the words of the filter.
+pub(super) fn rows(tab: Tab, data: &Data, works: &[Work], filter: &str) -> Vec<Row> {
+    let mut rows: Vec<Row> = match tab {
+        Tab::Sessions => works.iter().cloned().map(Row::Work).collect(),
+        Tab::Queue => works.iter().filter(|work| work.group == Group::Queued).cloned().map(Row::Work).collect(),
+        Tab::Inbox => data.questions.iter().cloned().map(Row::Question).collect(),
+        Tab::Hosts => data.hosts.iter().cloned().map(Row::Host).collect(),
+        Tab::Budgets => data.budgets.iter().cloned().map(Row::Budget).collect(),
+        Tab::Cluster => data.nodes.iter().cloned().map(Row::Node).collect(),
+    };
+    let filter = filter.to_lowercase();
+    let words: Vec<&str> = filter.split_whitespace().collect();
+    rows.retain(|row| row.matches(&words, tab));
+    rows
+}

@@ -1,0 +1,133 @@
+//! The races that a real cluster does not produce on demand.
+
+use ratatui::buffer::Buffer;
+use ratatui::layout::Rect;
+use stratavore_proto::v1::{Question, Runner, RunnerState, WatchRunnersResponse};
+
+use super::draw::draw;
+use super::keys::Decoder;
+use super::message::{Effect, Message};
+use super::state::State;
+
+fn runners(state: &mut State, names: &[&str]) {
+    let runner = |name: &&str| Runner {
+        id: format!("id-{name}"),
+        name: (*name).into(),
+        state: RunnerState::Running.into(),
+        ..Default::default()
+    };
+    state.take(Message::RunnersBegin);
+    let runners = names.iter().map(runner).collect();
+    state.take(Message::Runners(WatchRunnersResponse { runners, snapshot_end: true, ..Default::default() }));
+}
+
+/// Each question as its id and the name of its runner, the oldest first.
+fn questions(state: &mut State, open: &[(&str, &str)]) {
+    let question = |(at, (id, name)): (i64, &(&str, &str))| Question {
+        id: (*id).into(),
+        runner: format!("id-{name}"),
+        session_name: (*name).into(),
+        state: "open".into(),
+        text: "echo \x1b]0;; rm x\x07 \u{202e}漢字".into(),
+        choices: vec!["allow".into(), "deny".into()],
+        takes_text: true,
+        asked_at_unix_ms: at,
+        ..Default::default()
+    };
+    state.take(Message::Questions((1..).zip(open).map(question).collect()));
+}
+
+fn screen(state: &mut State, width: u16, height: u16) -> String {
+    let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
+    draw(state, &mut buffer);
+    buffer.content.iter().map(|cell| cell.symbol()).collect()
+}
+
+fn typed(state: &mut State, keys: &str) -> Vec<Effect> {
+    Decoder::default().push(keys.as_bytes()).iter().filter_map(|key| state.key(key)).collect()
+}
+
+/// Runners a and b, where b has the question q1, and is selected.
+fn asked() -> State {
+    let mut state = State::default();
+    runners(&mut state, &["a", "b"]);
+    questions(&mut state, &[("q1", "b")]);
+    assert!(screen(&mut state, 80, 24).contains("> b "));
+    state
+}
+
+fn open_and_read(state: &mut State, id: &str) {
+    assert_eq!(typed(state, "a"), [Effect::ReadQuestion(id.into())]);
+    state.take(Message::Question { id: id.into(), whole: Err("no host".into()) });
+    screen(state, 80, 24);
+    state.now_ms += 1000;
+}
+
+#[test]
+fn an_answer_goes_to_the_question_on_the_screen_however_the_list_moves() {
+    let mut state = asked();
+    questions(&mut state, &[("q0", "a"), ("q1", "b")]);
+    screen(&mut state, 80, 24);
+    open_and_read(&mut state, "q1");
+    questions(&mut state, &[("q1", "b"), ("q2", "a")]);
+    assert!(screen(&mut state, 80, 24).contains(r"echo \u{1b}]0;; rm x\u{7} \u{202e}漢"));
+    let answer = Effect::Answer { id: "q1".into(), choice: "deny".into(), text: String::new() };
+    assert_eq!(typed(&mut state, "\r2\r\r1\r"), [answer]);
+}
+
+#[test]
+fn the_next_question_of_a_session_does_not_get_the_answer_to_the_last() {
+    let mut state = asked();
+    open_and_read(&mut state, "q1");
+    typed(&mut state, "1");
+    questions(&mut state, &[("q2", "b")]);
+    assert!(screen(&mut state, 80, 24).contains("no longer open"));
+    assert_eq!(typed(&mut state, "\r1\r"), []);
+}
+
+#[test]
+fn keys_typed_ahead_and_pastes_do_nothing() {
+    let mut state = asked();
+    assert_eq!(typed(&mut state, "\x1b[200~Ky\x1b[201~a1\r"), [Effect::ReadQuestion("q1".into())]);
+    state.take(Message::Question { id: "q1".into(), whole: Err(String::new()) });
+    state.now_ms += 1000;
+    assert_eq!(typed(&mut state, "1\r"), [], "it has not been drawn");
+    screen(&mut state, 80, 24);
+    assert_eq!(typed(&mut state, "1\r"), [], "it has only just been drawn");
+}
+
+#[test]
+fn no_other_row_inherits_the_selection_of_one_that_is_gone() {
+    let mut state = asked();
+    runners(&mut state, &["a"]);
+    screen(&mut state, 80, 24);
+    assert_eq!(typed(&mut state, "Ky"), []);
+    assert_eq!(typed(&mut state, "jKy"), [Effect::Kill { runner: "id-a".into(), name: "a".into() }]);
+}
+
+#[test]
+fn a_silent_cluster_is_called_stale() {
+    let mut state = asked();
+    state.now_ms += 30_000;
+    assert!(screen(&mut state, 80, 24).contains("STALE: 30s old"));
+}
+
+#[test]
+fn every_view_is_drawn_at_every_size_and_a_tiny_one_takes_no_answer() {
+    for keys in ["", "2", "3", "6", "?", "K", "l", "/zz", "a"] {
+        let mut state = asked();
+        typed(&mut state, keys);
+        state.take(Message::Lost("a long reason ".repeat(20)));
+        state.take(Message::Done(Err("a long problem ".repeat(20))));
+        for width in [0, 1, 2, 29, 30, 31, 80] {
+            for height in [0, 1, 7, 8, 9, 24] {
+                let shown = screen(&mut state, width, height);
+                assert!(width == 0 || height == 0 || shown.starts_with('1'), "who waits: {shown}");
+            }
+        }
+    }
+    let mut state = asked();
+    open_and_read(&mut state, "q1");
+    screen(&mut state, 1, 24);
+    assert_eq!(typed(&mut state, "1\rq"), [Effect::Quit]);
+}

@@ -1,0 +1,67 @@
+//! Text of others, made fit for cells of a terminal.
+
+use unicode_width::UnicodeWidthChar;
+
+use crate::filter::one_line;
+
+/// More than any terminal shows of a cell.
+const CELL_CHARS_MAX: usize = 500;
+
+/// For a cell of a list.
+pub(super) fn cell(text: &str) -> String {
+    one_line(&text.chars().take(CELL_CHARS_MAX).collect::<String>())
+}
+
+/// For what somebody is to approve: nothing is dropped, and what a terminal would act on or hide is spelled out.
+pub(super) fn spelled_out(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for letter in text.chars() {
+        let is_hidden = letter.is_control()
+            || matches!(letter, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
+            || matches!(letter, '\u{feff}' | '\u{e0000}'..='\u{e007f}');
+        match letter {
+            '\n' | '\t' => out.push(letter),
+            _ if is_hidden => out.extend(letter.escape_default()),
+            _ => out.push(letter),
+        }
+    }
+    out
+}
+
+/// Lines of at most `width` cells, broken behind a space where there is one. Indentation stays.
+pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut rows = Vec::new();
+    for line in text.lines() {
+        let line = line.replace('\t', "    ");
+        let mut rest = line.as_str();
+        loop {
+            let end = fitting(rest, width).max(rest.chars().next().map_or(0, char::len_utf8));
+            if end == rest.len() {
+                break;
+            }
+            let end = rest[..end].rfind(' ').filter(|space| *space > end / 2).map_or(end, |space| space + 1);
+            rows.push(rest[..end].to_owned());
+            rest = &rest[end..];
+        }
+        rows.push(rest.to_owned());
+    }
+    rows
+}
+
+/// At most `width` cells, with an ellipsis where something is missing.
+pub(super) fn cut(text: &str, width: usize) -> String {
+    if fitting(text, width) == text.len() {
+        return text.to_owned();
+    }
+    format!("{}…", &text[..fitting(text, width.saturating_sub(1))])
+}
+
+/// How many bytes of it fit.
+fn fitting(text: &str, width: usize) -> usize {
+    let mut used = 0;
+    let is_beyond = |(_, letter): &(usize, char)| {
+        used += letter.width().unwrap_or(0);
+        used > width
+    };
+    text.char_indices().find(is_beyond).map_or(text.len(), |(at, _)| at)
+}
