@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# install.sh install|uninstall PREFIX PROGRAM...  -- programs into PREFIX/bin; as root also the systemd units.
+# install.sh install|uninstall PREFIX PROGRAM...  -- programs into PREFIX/bin, manual pages into PREFIX/share/man; as root also the systemd units.
 # ISOLATION=user makes those give each person an account, ISOLATION=process undoes that.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 verb=$1 prefix=$2
 shift 2
 units=/etc/systemd/system
+manual=$prefix/share/man/man1
 users=/etc/sysusers.d
 buffers=/etc/sysctl.d/30-stratavore.conf
 say() { printf '%s\n' "$*" >&2; }
@@ -34,7 +35,9 @@ case "$verb" in
     done
     install -d "$prefix/bin"
     for program in "$@"; do install -m 0755 "target/release/$program" "$prefix/bin/$program"; done
-    say "installed: $* in $prefix/bin"
+    rm -f "$manual"/stratavore.1 "$manual"/stratavore-*.1
+    (umask 022 && "$prefix/bin/stratavore" help --manual "$manual")
+    say "installed: $* in $prefix/bin, manual pages in $manual"
     if has_systemd; then
       for unit in deploy/systemd/*.service deploy/systemd/*.socket; do
         sed "s|/usr/local/bin/|$prefix/bin/|g" "$unit" >"$units/$(basename "$unit")"
@@ -51,6 +54,7 @@ case "$verb" in
     fi ;;
   uninstall)
     for program in "$@"; do rm -f "$prefix/bin/$program"; done
+    rm -f "$manual"/stratavore.1 "$manual"/stratavore-*.1
     if has_systemd; then
       for unit in deploy/systemd/*.service deploy/systemd/*.socket; do rm -f "$units/$(basename "$unit")"; done
       rm -f "$users/stratavore-agent.conf" "$buffers"

@@ -18,6 +18,8 @@ test+=(dbus-daemon:dbus pam_systemd:libpam-systemd)
 history=(initdb:postgresql rabbitmq-server:rabbitmq-server)
 # What tests put before those servers: a pooler, and certificates of a private CA.
 test+=(pgbouncer:pgbouncer openssl:openssl)
+# Readers of the manual pages and of -o yaml that are not ours.
+test+=(man:man-db pyyaml:python3-yaml)
 tools="$HOME/.cache/stratavore/bin"
 
 say() { printf '%s\n' "$*" >&2; }
@@ -28,6 +30,7 @@ has() {
     pam_systemd) compgen -G '/usr/lib/*/security/pam_systemd.so' >/dev/null ;;
     tzdata) [ -e /usr/share/zoneinfo/Europe/Berlin ] ;;
     venv) python3 -c 'import ensurepip' 2>/dev/null ;;
+    pyyaml) python3 -c 'import yaml' 2>/dev/null ;;
     vim) command -v vim >/dev/null || command -v vim.tiny >/dev/null ;;
     *) command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] ;;
   esac

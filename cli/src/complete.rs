@@ -5,7 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
-use stratavore_proto::v1::RunnerFilter;
+use stratavore_proto::v1::{
+    ListQuestionsRequest, ListSchedulesRequest, ListSecretsRequest, ListTokensRequest, ListUsersRequest,
+    RunnerFilter,
+};
 use stratavore_settings::context::Contexts;
 
 use crate::app::App;
@@ -13,10 +16,12 @@ use crate::args::Globals;
 use crate::context::contexts_file;
 use crate::errors::Result;
 use crate::keys as key_names;
-use crate::read;
+use crate::{client, filter, read, view};
 
-/// Longer than this and the person has typed on.
+/// Longer than this and the person has typed on. `--timeout` on the line gives a far cluster more.
 const PATIENCE: Duration = Duration::from_millis(300);
+
+const DESCRIPTION_CHARS_MAX: usize = 80;
 
 /// Nobody chooses among more.
 const PATHS_MAX: usize = 1000;
@@ -53,10 +58,71 @@ pub(crate) fn hosts() -> ArgValueCompleter {
     })
 }
 
+/// Ids of open questions.
+pub(crate) fn questions() -> ArgValueCompleter {
+    offer(async |app| {
+        let call =
+            async |channel| client::inbox(channel).list_questions(ListQuestionsRequest::default()).await;
+        let open = app.client()?.read("list the questions", call).await?.questions;
+        let open = open.into_iter().filter(|question| question.state == "open");
+        Ok(open
+            .map(|question| (question.id, format!("{}: {}", question.session_name, question.text)))
+            .collect())
+    })
+}
+
+/// Names of people.
+pub(crate) fn users() -> ArgValueCompleter {
+    offer(async |app| {
+        let call = async |channel| client::users(channel).list_users(ListUsersRequest {}).await;
+        let users = app.client()?.read("list the users", call).await?.users;
+        Ok(users
+            .into_iter()
+            .map(|user| (user.name, view::user::text(&user.roles.unwrap_or_default())))
+            .collect())
+    })
+}
+
+/// Ids of schedules.
+pub(crate) fn schedules() -> ArgValueCompleter {
+    offer(async |app| {
+        let call =
+            async |channel| client::schedules(channel).list_schedules(ListSchedulesRequest::default()).await;
+        let schedules = app.client()?.read("list the schedules", call).await?.schedules;
+        Ok(schedules.into_iter().map(|it| (it.id, view::runner::command_line(&it.command))).collect())
+    })
+}
+
+/// Ids of tokens.
+pub(crate) fn tokens() -> ArgValueCompleter {
+    offer(async |app| {
+        let call = async |channel| client::tokens(channel).list_tokens(ListTokensRequest::default()).await;
+        let tokens = app.client()?.read("list the tokens", call).await?.tokens;
+        Ok(tokens.into_iter().map(|token| (token.id, token.state)).collect())
+    })
+}
+
+/// Names of secrets.
+pub(crate) fn secrets() -> ArgValueCompleter {
+    offer(async |app| {
+        let call = async |channel| client::secrets(channel).list_secrets(ListSecretsRequest::default()).await;
+        let secrets = app.client()?.read("list the secrets", call).await?.secrets;
+        Ok(secrets.into_iter().map(|secret| (secret.name, secret.project)).collect())
+    })
+}
+
+/// What `help` knows.
+pub(crate) fn topics() -> ArgValueCompleter {
+    ArgValueCompleter::new(|typed: &OsStr| {
+        let names = crate::line::command_names().into_iter().chain(["exit-codes".to_owned()]);
+        candidates(typed, names.map(|name| (name, String::new())).collect())
+    })
+}
+
 /// Ids of nodes.
 pub(crate) fn nodes() -> ArgValueCompleter {
     offer(async |app| {
-        let status = read::status(app.client()?, true, PATIENCE).await?;
+        let status = read::status(app.client()?, true, client::READ_TIMEOUT).await?;
         Ok(status.nodes.into_iter().map(|node| (node.id.to_string(), node.address)).collect())
     })
 }
@@ -116,7 +182,8 @@ fn offer(ask: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static) -> Ar
 fn asked(ask: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
     let app = App::new(typed_globals());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let names = runtime.block_on(async { tokio::time::timeout(PATIENCE, ask(&app)).await });
+    let patience = app.globals.timeout.unwrap_or(PATIENCE);
+    let names = runtime.block_on(async { tokio::time::timeout(patience, ask(&app)).await });
     runtime.shutdown_background();
     names.ok()?.ok()
 }
@@ -134,6 +201,7 @@ fn typed_globals() -> Globals {
         cluster: from("--cluster", "STRATAVORE_CLUSTER")
             .map(|list| list.split(',').map(str::to_owned).collect())
             .unwrap_or_default(),
+        timeout: value("--timeout").and_then(|text| crate::args::value::duration(&text).ok()),
         config: value("--config").map(Into::into),
         ..Default::default()
     }
@@ -143,8 +211,15 @@ fn candidates(typed: &OsStr, names: Names) -> Vec<CompletionCandidate> {
     let Some(typed) = typed.to_str() else { return Vec::new() };
     let matching = names.into_iter().filter(|(name, _)| name.starts_with(typed));
     matching
-        .map(|(name, help)| CompletionCandidate::new(name).help((!help.is_empty()).then(|| help.into())))
+        .map(|(name, help)| {
+            CompletionCandidate::new(name).help((!help.is_empty()).then(|| described(&help).into()))
+        })
         .collect()
+}
+
+/// The shell prints a description as it is, and it may be anybody's text.
+fn described(text: &str) -> String {
+    filter::one_line(text).chars().take(DESCRIPTION_CHARS_MAX).collect()
 }
 
 /// Projects are offered beside the commands: `stratavore PROJECT`.
@@ -159,7 +234,7 @@ pub(crate) fn with_projects(mut grammar: clap::Command) -> clap::Command {
             if grammar.find_subcommand(&name).is_none() {
                 // The grammar wants names for ever; this process ends with the completion.
                 let name: &'static str = name.leak();
-                grammar = grammar.subcommand(clap::Command::new(name).about(path.leak() as &'static str));
+                grammar = grammar.subcommand(clap::Command::new(name).about(described(&path)));
             }
         }
     }

@@ -15,6 +15,7 @@ mod keys;
 mod line;
 #[cfg(target_os = "linux")]
 mod local;
+mod manual;
 mod program;
 mod read;
 mod readable;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 pub mod batched;
 pub mod control_rss;
+pub mod crowd;
 pub mod durable;
 pub mod failover;
 pub mod handover;
@@ -79,7 +80,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; those of a cluster of three nodes behind those of one.
-pub const ALL: [Benchmark; 27] = [
+pub const ALL: [Benchmark; 28] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -97,6 +98,7 @@ pub const ALL: [Benchmark; 27] = [
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
+    Benchmark { name: "crowd", run: |_| crowd::ten_thousand() },
     Benchmark { name: "waiting", run: |_| waiting::million() },
     Benchmark { name: "durable", run: durable::writes },
     Benchmark { name: "batched", run: batched::reports },

@@ -12,6 +12,7 @@ mod changed_ca;
 mod cli_contract;
 mod clocks;
 mod cluster;
+mod command_line;
 mod deploy;
 mod earlier_output;
 mod ends;

@@ -22,6 +22,7 @@ use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
 use stratavore_proto::v1::event_service_client::EventServiceClient;
 use stratavore_proto::v1::history_service_client::HistoryServiceClient;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
+use stratavore_proto::v1::inbox_service_client::InboxServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use stratavore_proto::v1::schedule_service_client::ScheduleServiceClient;
@@ -389,4 +390,5 @@ services! {
     sessions: SessionServiceClient,
     secrets: SecretServiceClient,
     budgets: BudgetServiceClient,
+    inbox: InboxServiceClient,
 }

@@ -25,15 +25,17 @@ pub(crate) struct AuditArgs {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum AuditCommand {
     /// What people asked for, refused requests included, oldest first.
+    #[command(after_help = "Example:\n  stratavore audit list --verb launch,kill --since 24h")]
     List(AuditFilter),
     /// Check that nobody altered, deleted or exchanged an event, in the event log and in Postgres.
+    #[command(after_help = "Example:\n  stratavore audit verify --since 7d")]
     Verify(AuditRange),
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AuditFilter {
     /// Only this person's.
-    #[arg(long, value_name = "USER")]
+    #[arg(long, value_name = "USER", add = complete::users())]
     pub(crate) actor: Option<String>,
     /// Only about this project.
     #[arg(long, add = complete::projects())]

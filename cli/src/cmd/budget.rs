@@ -24,17 +24,25 @@ pub(crate) struct BudgetArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
     /// Make or change a budget; what is spent of it stays.
+    #[command(after_help = "Examples:\n  \
+        stratavore budget set daily 50 --usd\n  \
+        stratavore budget set monthly 200M --scope project:web --action warn")]
     Set(SetArgs),
     /// Show budgets, and what is spent of them.
+    #[command(after_help = "Example:\n  stratavore budget status --scope project:web")]
     Status,
     /// Show the budgets that apply, who holds parts of them, and who waits why.
+    #[command(after_help = "Example:\n  stratavore budget explain web-1")]
     Explain {
         /// Short for --scope session:SESSION.
+        #[arg(add = crate::complete::sessions())]
         session: Option<String>,
     },
     /// Count from zero for the rest of the period; the bill stays.
+    #[command(after_help = "Example:\n  stratavore budget reset daily --scope project:web")]
     Reset(Which),
     /// Remove budgets.
+    #[command(after_help = "Example:\n  stratavore budget remove daily --usd")]
     Remove(Which),
 }
 

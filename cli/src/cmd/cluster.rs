@@ -37,8 +37,10 @@ pub(crate) struct RequestId {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Show the nodes, and what the loss of one would mean.
+    #[command(after_help = "Example:\n  stratavore cluster status")]
     Status(StatusArgs),
     /// Take a node out for good: its key is void at once, and a node without a vote takes its place.
+    #[command(after_help = "Example:\n  stratavore cluster remove 3")]
     Remove {
         /// Id of the node (stratavore cluster status).
         #[arg(value_name = "NODE", add = complete::nodes())]
@@ -50,23 +52,27 @@ pub(crate) enum ClusterCommand {
         request: RequestId,
     },
     /// Let another node lead; without NODE the one that is most up to date.
+    #[command(after_help = "Example:\n  stratavore cluster transfer-leader 2")]
     TransferLeader {
         #[arg(value_name = "NODE", add = complete::nodes())]
         node: Option<u64>,
     },
     /// Save everything into a file: a backup. It holds the cluster's signing key.
+    #[command(after_help = "Example:\n  stratavore cluster snapshot farm.backup")]
     Snapshot {
         /// The file to make; what exists is not overwritten.
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
     /// Print the whole replicated state as JSON, secrets left out; to look into it, or to compare nodes.
+    #[command(after_help = "Example:\n  stratavore cluster export >state.json")]
     Export {
         /// Only at this applied index (stratavore status); by default as it is now.
         #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
         at: Option<u64>,
     },
     /// Put the commands of this version in force, once all nodes run it; afterwards there is no way back.
+    #[command(after_help = "Example:\n  stratavore cluster finalize")]
     Finalize {
         /// Another version than the newest.
         #[arg(long, value_name = "N")]
@@ -75,6 +81,9 @@ pub(crate) enum ClusterCommand {
         request: RequestId,
     },
     /// Announce a planned absence of the control plane, so that no runner stops because of it.
+    #[command(after_help = "Examples:\n  \
+        stratavore cluster maintenance --for 20m\n  \
+        stratavore cluster maintenance --end")]
     Maintenance {
         /// How long, at most 30m.
         #[arg(long = "for", value_name = "DURATION", value_parser = value::duration, required_unless_present = "end")]
@@ -86,7 +95,7 @@ pub(crate) enum ClusterCommand {
         request: RequestId,
     },
     /// Show or set countable resources that belong to no host, such as floating licences; 0 removes one.
-    #[command(after_help = "Example: stratavore cluster resources licence=5")]
+    #[command(after_help = "Example:\n  stratavore cluster resources licence=5")]
     Resources {
         #[arg(value_name = "NAME=N", value_parser = constraints::amount)]
         amounts: Vec<(String, u64)>,
@@ -94,6 +103,7 @@ pub(crate) enum ClusterCommand {
         request: RequestId,
     },
     /// The time that the cluster goes by.
+    #[command(after_help = "Example:\n  stratavore cluster clock reset")]
     Clock {
         #[command(subcommand)]
         command: ClockCommand,
@@ -103,6 +113,7 @@ pub(crate) enum ClusterCommand {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ClockCommand {
     /// Lower it to the real time after a wrong clock drove it ahead; unused tokens are void then.
+    #[command(after_help = "Example:\n  stratavore cluster clock reset")]
     Reset(RequestId),
 }
 

@@ -25,13 +25,16 @@ pub(crate) struct ContextArgs {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ContextCommand {
     /// Show the contexts.
+    #[command(after_help = "Example:\n  stratavore context list")]
     List,
     /// Make a context the current one.
+    #[command(after_help = "Example:\n  stratavore context use local")]
     Use {
         #[arg(add = complete::contexts())]
         name: String,
     },
     /// Take over the context of a file, such as the admin.yaml of a node.
+    #[command(after_help = "Example:\n  stratavore context add office --from admin.yaml")]
     Add {
         /// Name it gets.
         name: String,

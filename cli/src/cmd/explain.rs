@@ -53,7 +53,9 @@ pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
 }
 
 pub(super) async fn get(app: &App, runner: &str) -> Result<ExplainRunnerResponse> {
-    let call = async |channel| client::runners(channel).explain_runner(ExplainRunnerRequest { runner: runner.into() }).await;
+    let call = async |channel| {
+        client::runners(channel).explain_runner(ExplainRunnerRequest { runner: runner.into() }).await
+    };
     app.client()?.read(&format!("explain {runner}"), call).await
 }
 

@@ -13,8 +13,11 @@ use crate::view::table::Table;
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HelpArgs {
     /// A command, or `exit-codes`.
-    #[arg(value_name = "COMMAND|TOPIC")]
+    #[arg(value_name = "COMMAND|TOPIC", add = crate::complete::topics())]
     pub(crate) topic: Vec<String>,
+    /// Write the manual pages of all commands into this directory.
+    #[arg(long, value_name = "DIR", conflicts_with = "topic")]
+    manual: Option<std::path::PathBuf>,
 }
 
 /// Prints the help.
@@ -22,6 +25,14 @@ pub(crate) struct HelpArgs {
 /// # Errors
 /// An unknown topic.
 pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
+    if let Some(dir) = &args.manual {
+        crate::manual::write(dir).map_err(|error| {
+            Failure::new(Exit::Generic, format!("cannot write the manual pages into {}", dir.display()))
+                .cause(error.to_string())
+                .next("name a directory that you may write to")
+        })?;
+        return OK;
+    }
     if args.topic == ["exit-codes"] {
         view::print(&exit_codes().render(None))?;
         return OK;

@@ -123,12 +123,14 @@ impl<T: Default> Page<T> {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum HistoryCommand {
     /// Fill the tables in Postgres again from the cluster's state; what was lost becomes a gap row.
+    #[command(after_help = "Example:\n  stratavore history rebuild")]
     Rebuild {
         /// Also when another copy of this cluster, such as a restored backup, holds the database. That one stops writing.
         #[arg(long)]
         take_over: bool,
     },
     /// Send past events to one queue of RabbitMQ that has missed them.
+    #[command(after_help = "Example:\n  stratavore history replay --queue billing --since 24h")]
     Replay {
         /// The queue; no other gets them.
         #[arg(long, value_name = "NAME")]
@@ -137,6 +139,7 @@ pub(crate) enum HistoryCommand {
         filter: HistoryFilter,
     },
     /// Give up the oldest events that Postgres, or without it the broker, does not have yet, until there is room again.
+    #[command(after_help = "Example:\n  stratavore history drop")]
     Drop {
         /// Do not ask.
         #[arg(short = 'y', long)]

@@ -53,12 +53,17 @@ pub(crate) struct HostArg {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum HostsCommand {
     /// Show the hosts.
+    #[command(after_help = "Example:\n  stratavore hosts list --all")]
     List(HostsListArgs),
     /// Place nothing new on a host.
+    #[command(after_help = "Example:\n  stratavore hosts cordon big-1")]
     Cordon(HostArg),
     /// Place on it again.
+    #[command(after_help = "Example:\n  stratavore hosts uncordon big-1")]
     Uncordon(HostArg),
     /// Set (KEY=VALUE) and remove (KEY-) labels.
+    #[command(after_help = "Example:\n  \
+        stratavore hosts label big-1 gpu=yes zone-   # sets gpu, removes zone")]
     Label {
         #[command(flatten)]
         host: HostArg,
@@ -66,7 +71,7 @@ pub(crate) enum HostsCommand {
         changes: Vec<LabelChange>,
     },
     /// Keep a host for runners that are launched with --tolerate NAME; NAME- takes it back.
-    #[command(after_help = "Example: stratavore hosts taint big-1 gpu")]
+    #[command(after_help = "Example:\n  stratavore hosts taint big-1 gpu")]
     Taint {
         #[command(flatten)]
         host: HostArg,
@@ -74,7 +79,7 @@ pub(crate) enum HostsCommand {
         changes: Vec<String>,
     },
     /// Say how much a host has of countable resources; 0 removes one.
-    #[command(after_help = "Example: stratavore hosts resources big-1 gpu=4")]
+    #[command(after_help = "Example:\n  stratavore hosts resources big-1 gpu=4")]
     Resources {
         #[command(flatten)]
         host: HostArg,
@@ -82,8 +87,10 @@ pub(crate) enum HostsCommand {
         amounts: Vec<(String, u64)>,
     },
     /// Cordon a host, and move what may run elsewhere (--on-disconnect stop); what is kept stays until it ends.
+    #[command(after_help = "Example:\n  stratavore hosts drain big-1")]
     Drain(HostArg),
     /// Vouch that nothing runs on a silent host any more: its runners end, or start elsewhere.
+    #[command(after_help = "Example:\n  stratavore hosts declare-dead big-1")]
     DeclareDead {
         #[command(flatten)]
         host: HostArg,
@@ -92,6 +99,7 @@ pub(crate) enum HostsCommand {
         yes: bool,
     },
     /// Take a host out of the cluster for good: its key is void at once and its runners are stopped.
+    #[command(after_help = "Example:\n  stratavore hosts remove big-1")]
     Remove {
         #[command(flatten)]
         host: HostArg,

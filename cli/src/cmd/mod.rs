@@ -80,113 +80,192 @@ use crate::term;
 #[command(defer = true)]
 pub(crate) enum Command {
     /// Start a cluster on this machine (again).
+    #[command(
+        after_help = "Examples:\n  stratavore up\n  stratavore up --nodes 3 --agents 2 --with-postgres"
+    )]
     Up(UpArgs),
     /// Stop the cluster of this machine and everything it runs.
+    #[command(after_help = "Examples:\n  stratavore down\n  stratavore down --purge   # and delete its data")]
     Down(DownArgs),
     /// Register a project: a directory on the hosts and a command to run in it.
+    #[command(after_help = "Example:\n  stratavore new web --path /srv/web --max-runners 10 -- claude")]
     New(new::NewArgs),
     /// Show, change or remove projects.
     #[command(visible_alias = "project")]
+    #[command(after_help = "Examples:\n  stratavore projects\n  stratavore projects --status active -o wide")]
     Projects(projects::ProjectsArgs),
     /// Show or change quotas.
+    #[command(after_help = "Examples:\n  stratavore quotas\n  stratavore quotas set web max-runners 10")]
     Quotas(quotas::QuotasArgs),
     /// What the projects have reserved of the hosts' slots, CPU and memory.
     #[command(after_help = "Example:\n  stratavore resources -o json")]
     Resources,
     /// Start runners of a project.
+    #[command(after_help = "Examples:\n  \
+        stratavore launch --from . -- claude   # on the farm, with the files of this directory\n  \
+        stratavore launch web --count 3 --detach -- claude -p 'fix the flaky tests'\n  \
+        stratavore launch web --restart on-failure -- ./watch.sh")]
     Launch(Box<launch::LaunchArgs>),
     /// Launches that happen later (launch --at, --cron).
+    #[command(after_help = "Example:\n  stratavore schedules --project web")]
     Schedules(schedules::SchedulesArgs),
     /// Show runners.
     #[command(visible_alias = "ps", args_conflicts_with_subcommands = true)]
+    #[command(after_help = "Examples:\n  \
+        stratavore runners web --all\n  \
+        stratavore runners --state failed -o name")]
     Runners(runners::RunnersArgs),
     /// Everything about one runner.
+    #[command(after_help = "Example:\n  stratavore describe web-1")]
     Describe(RunnerArg),
     /// Why a runner is where it is, or why it still waits.
+    #[command(after_help = "Example:\n  stratavore explain web-1")]
     Explain(RunnerArg),
     /// Your terminal becomes the runner's.
+    #[command(after_help = "Examples:\n  \
+        stratavore attach web-1   # Ctrl-] then d leaves it running\n  \
+        stratavore attach web-1 --observe")]
     Attach(attach::AttachArgs),
     /// A runner's screen as text.
+    #[command(after_help = "Example:\n  stratavore screen web-1")]
     Screen(RunnerArg),
     /// Type into a runner's terminal without attaching.
+    #[command(after_help = "Examples:\n  \
+        stratavore send web-1 'run the tests' --key enter\n  \
+        stratavore send web-1 --key ctrl-c")]
     Send(send::SendArgs),
     /// What a runner wrote, safe for a terminal.
+    #[command(after_help = "Examples:\n  \
+        stratavore logs web-1 -f --tail 100\n  \
+        stratavore logs web-1 --previous")]
     Logs(logs::LogsArgs),
     /// Stop runners with every process they started.
+    #[command(after_help = "Examples:\n  stratavore kill web-1 web-2\n  stratavore kill --project web --yes")]
     Kill(kill::KillArgs),
     /// Start an ended or live runner anew, under the same id.
+    #[command(after_help = "Example:\n  stratavore restart web-1")]
     Restart(restart::RestartArgs),
     /// Wait until a runner ends or reaches a state.
+    #[command(after_help = "Examples:\n  \
+        stratavore wait web-1 --propagate-exit\n  \
+        stratavore wait web-1 --for running --timeout 1m")]
     Wait(wait::WaitArgs),
     /// Show agent sessions: what each does, or did.
+    #[command(after_help = "Examples:\n  \
+        stratavore sessions --project web --state waiting\n  \
+        stratavore sessions --search flaky test")]
     Sessions(sessions::SessionsArgs),
     /// Go on with a resting session, on any host.
+    #[command(after_help = "Examples:\n  \
+        stratavore resume web-1\n  \
+        stratavore resume web-1 --detach -m 'now add tests'")]
     Resume(resume::ResumeArgs),
     /// Start a new session with another one's conversation and files.
+    #[command(after_help = "Example:\n  stratavore fork web-1 --at 3 -m 'try another way'")]
     Fork(resume::ForkArgs),
     /// Let a session go on at another host.
+    #[command(after_help = "Example:\n  stratavore move web-1 --to big-1")]
     Move(relocate::MoveArgs),
     /// Put a session's files back to an earlier turn.
+    #[command(after_help = "Example:\n  stratavore rewind web-1 --to 2")]
     Rewind(rewind::RewindArgs),
     /// Bring a session's work into this repository as a branch.
+    #[command(after_help = "Example:\n  stratavore pull web-1 --branch fix-tests")]
     Pull(pull::PullArgs),
     /// Find work that no running session has.
+    #[command(after_help = "Example:\n  stratavore salvage")]
     Salvage(salvage::SalvageArgs),
     /// A shell or a command in a session's tree.
+    #[command(after_help = "Examples:\n  stratavore exec web-1\n  stratavore exec web-1 -- git status")]
     Exec(exec::ExecArgs),
     /// Reach a server of a session from this machine.
+    #[command(after_help = "Example:\n  stratavore forward web-1 8080:3000")]
     Forward(forward::ForwardArgs),
     /// Copy a file into a session's tree, or out of it.
+    #[command(after_help = "Examples:\n  \
+        stratavore cp notes.md web-1:docs/\n  \
+        stratavore cp web-1:report.html .")]
     Cp(cp::CpArgs),
     /// Logins that runners get as variables, on every host.
+    #[command(after_help = "Examples:\n  stratavore secrets\n  stratavore secrets set ANTHROPIC_API_KEY")]
     Secrets(secrets::SecretsArgs),
     /// Show and set how much sessions may spend.
+    #[command(after_help = "Examples:\n  stratavore budget\n  stratavore budget set daily 50 --usd")]
     Budget(budget::BudgetArgs),
     /// The bill: tokens and dollars that sessions have spent.
+    #[command(after_help = "Examples:\n  \
+        stratavore tokens --by project,model --since 7d\n  \
+        stratavore tokens --by person -o csv >bill.csv")]
     Tokens(tokens::TokensArgs),
     /// Show or replace the price list.
+    #[command(after_help = "Example:\n  stratavore prices >prices.yaml")]
     Prices(prices::PricesArgs),
     /// Rate limits of the providers' accounts, and who uses them.
+    #[command(after_help = "Example:\n  stratavore limits")]
     Limits,
     /// The cluster at a glance.
-    Status(status::StatusArgs),
+    #[command(after_help = "Examples:\n  stratavore status\n  stratavore status --metrics")]
+    Status(status::OverviewArgs),
     /// The farm on one screen: see who waits, answer, attach, move and kill.
     #[command(after_help = "Examples:\n  stratavore top        # ? shows the keys\n  stratavore top web")]
     Top(top::TopArgs),
     /// Runners, live.
+    #[command(after_help = "Examples:\n  stratavore watch web\n  stratavore watch --live -o json")]
     Watch(watch::WatchArgs),
     /// Show and manage hosts.
     #[command(visible_alias = "host", args_conflicts_with_subcommands = true)]
+    #[command(after_help = "Example:\n  stratavore hosts -o wide")]
     Hosts(hosts::HostsArgs),
     /// Show and manage the control plane.
+    #[command(after_help = "Example:\n  stratavore cluster status")]
     Cluster(cluster::ClusterArgs),
     /// What happened, and what happens.
+    #[command(after_help = "Examples:\n  \
+        stratavore events subscribe --project web --type alerts\n  \
+        stratavore events --since 0 --no-follow -o json")]
     Events(events::EventsArgs),
     /// What happened, by filters, page by page: months of it where Postgres is configured.
     #[command(args_conflicts_with_subcommands = true)]
+    #[command(after_help = "Example:\n  stratavore history --project web --type 'runner.*' --since 24h")]
     History(history::HistoryArgs),
     /// Who did what, and proof that nobody changed what is written about it.
+    #[command(after_help = "Example:\n  stratavore audit list --since 1h")]
     Audit(audit::AuditArgs),
     /// How the API, Postgres and RabbitMQ do.
+    #[command(after_help = "Example:\n  stratavore health --verbose")]
     Health(health::HealthArgs),
     /// Test one connection: database, messaging or api.
+    #[command(after_help = "Example:\n  stratavore test database")]
     Test(health::TestArgs),
     /// Tokens with which nodes, hosts and people join.
+    #[command(after_help = "Example:\n  stratavore token create --role host")]
     Token(token::TokenArgs),
     /// People and their roles.
+    #[command(after_help = "Example:\n  stratavore users")]
     Users(users::UsersArgs),
     /// Join a cluster as a person, with a token.
+    #[command(after_help = "Example:\n  stratavore login --server farm.example:50054 --token-file token.txt")]
     Login(login::LoginArgs),
     /// Check what could be wrong, from here.
+    #[command(after_help = "Example:\n  stratavore doctor")]
     Doctor,
     /// Clusters this machine knows.
     #[command(visible_alias = "contexts")]
+    #[command(after_help = "Example:\n  stratavore context")]
     Context(context::ContextArgs),
     /// Shell completion: source the output.
+    #[command(after_help = "Examples:\n  \
+        stratavore completion bash >>~/.bashrc\n  \
+        stratavore completion fish | source")]
     Completion(completion::CompletionArgs),
     /// Versions of this program and of the node it talks to.
+    #[command(after_help = "Example:\n  stratavore version")]
     Version,
     /// Help about a command or a topic.
+    #[command(after_help = "Examples:\n  \
+        stratavore help sessions diff\n  \
+        stratavore help exit-codes\n  \
+        stratavore help --manual ~/.local/share/man/man1")]
     Help(help::HelpArgs),
     #[command(hide = true)]
     Supervise(SuperviseArgs),
@@ -239,7 +318,7 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Tokens(args) => Box::pin(tokens::run(app, args)).await,
         Command::Prices(args) => Box::pin(prices::run(app, args)).await,
         Command::Limits => Box::pin(limits::run(app)).await,
-        Command::Status(args) => status::run(app, args).await,
+        Command::Status(args) => Box::pin(status::run(app, args)).await,
         Command::Logs(args) => Box::pin(logs::run(app, args)).await,
         Command::Kill(args) => Box::pin(kill::run(app, args)).await,
         Command::Wait(args) => Box::pin(wait::run(app, args)).await,

@@ -20,8 +20,10 @@ pub(crate) struct PricesArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
     /// Print the list as a file that `set` reads.
+    #[command(after_help = "Example:\n  stratavore prices show >prices.yaml")]
     Show,
     /// Replace the list for the whole cluster; no earlier charge changes.
+    #[command(after_help = "Example:\n  stratavore prices set prices.yaml")]
     Set { file: PathBuf },
 }
 

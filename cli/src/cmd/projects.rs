@@ -24,6 +24,9 @@ pub(crate) struct ProjectsArgs {
     /// Only this one.
     #[arg(add = complete::projects())]
     pub(crate) name: Option<String>,
+    /// Only those with live runners (active), or without (idle).
+    #[arg(long, visible_alias = "status", ignore_case = true, value_parser = ["active", "idle"])]
+    state: Option<String>,
     /// Answer from the node's own state, without asking the leader.
     #[arg(long, global = true)]
     pub(crate) stale: bool,
@@ -35,8 +38,10 @@ pub(crate) struct ProjectsArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum ProjectsCommand {
     /// Change the directory, the command or the isolation of later launches, the weight or the time zone.
+    #[command(after_help = "Example:\n  stratavore projects set web --path /srv/web -- claude")]
     Set(SetArgs),
     /// Remove a project, with its ended runners and its secrets. Its directory and its history stay.
+    #[command(after_help = "Example:\n  stratavore projects remove web")]
     Remove {
         #[arg(add = complete::projects())]
         project: Option<String>,
@@ -94,7 +99,7 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
         Some(ProjectsCommand::Remove { .. }) => "remove",
         None => args.name.as_deref().unwrap_or_default(),
     };
-    let projects = read::projects(app, name, args.stale).await?;
+    let mut projects = read::projects(app, name, args.stale).await?;
     if projects.is_empty() && args.command.is_some() {
         return Err(Failure::usage("no project is named").next(format!("stratavore projects {name} PROJECT")));
     }
@@ -103,8 +108,12 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
             .cause(format!("there is no project \"{name}\""))
             .next(format!("stratavore new {name}")));
     }
+    let has_none = projects.is_empty();
+    if let Some(state) = &args.state {
+        projects.retain(|project| (project.runners > 0) == state.eq_ignore_ascii_case("active"));
+    }
     view::project::print(app.output(), &projects, args.verbose)?;
-    if projects.is_empty() && app.output() == crate::args::Output::Table {
+    if has_none && app.output() == crate::args::Output::Table {
         view::tell("no projects yet; next: stratavore new NAME");
     }
     OK

@@ -28,6 +28,7 @@ pub(crate) struct QuotasArgs {
 pub(crate) enum QuotasCommand {
     /// Show the global quotas and every project's, and what is used of them.
     #[command(alias = "show")]
+    #[command(after_help = "Example:\n  stratavore quotas list")]
     List,
     /// Change a quota. Lowering one ends no runner.
     #[command(after_help = "Examples:\n  stratavore quotas set web max-runners 10\n  \

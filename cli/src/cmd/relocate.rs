@@ -36,7 +36,13 @@ pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
 }
 
 /// Moves a session, and tells what it waits for meanwhile.
-pub(super) async fn to(app: &App, session: &str, target: &str, at_once: bool, tell: &dyn Fn(&str)) -> Result<Session> {
+pub(super) async fn to(
+    app: &App,
+    session: &str,
+    target: &str,
+    at_once: bool,
+    tell: &dyn Fn(&str),
+) -> Result<Session> {
     let session = session::get(app, session).await?;
     let hosts = read::hosts(app, false, false).await?.hosts;
     let host = hosts

@@ -28,6 +28,7 @@ pub(crate) struct RunnersArgs {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum RunnersCommand {
     /// Give a project and a name to a runner that a host had and the cluster did not know (project `orphaned`).
+    #[command(after_help = "Example:\n  stratavore runners adopt orphaned-1 --project web --name web-9")]
     Adopt {
         /// Name, id or unique id prefix.
         #[arg(value_name = "RUNNER", add = complete::runners())]
@@ -43,6 +44,7 @@ pub(crate) enum RunnersCommand {
         request_id: Option<Uuid>,
     },
     /// Vouch that a lost runner is dead: it ends, or starts elsewhere (--on-disconnect stop).
+    #[command(after_help = "Example:\n  stratavore runners declare-dead web-1")]
     DeclareDead {
         /// Name, id or unique id prefix.
         #[arg(value_name = "RUNNER", add = complete::runners())]

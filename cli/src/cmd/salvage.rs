@@ -25,11 +25,14 @@ pub(crate) struct SalvageArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
     /// Changed trees of resting sessions, late work of hosts that were cut off, and trees from before a rewind.
+    #[command(after_help = "Example:\n  stratavore salvage list web-1")]
     List {
         /// Only of this one.
+        #[arg(add = crate::complete::sessions())]
         session: Option<String>,
     },
     /// Start a new session with it.
+    #[command(after_help = "Example:\n  stratavore salvage restore 3f2a9c1e")]
     Restore {
         /// As `list` names it.
         item: String,
@@ -37,6 +40,7 @@ enum Action {
         how: GoOnArgs,
     },
     /// Write its files into a new directory on this machine.
+    #[command(after_help = "Example:\n  stratavore salvage export 3f2a9c1e rescued")]
     Export {
         /// As `list` names it.
         item: String,

@@ -47,7 +47,9 @@ pub(crate) struct SchedulesArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum SchedulesCommand {
     /// Remove one; what it has launched goes on.
+    #[command(after_help = "Example:\n  stratavore schedules remove SCHEDULE")]
     Remove {
+        #[arg(add = complete::schedules())]
         schedule: String,
         /// Idempotency key.
         #[arg(long, value_name = "UUID")]

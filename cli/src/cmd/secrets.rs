@@ -33,11 +33,19 @@ pub(crate) struct SecretsArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
     /// Set one, from a hidden prompt or from stdin: ANTHROPIC_API_KEY, CLAUDE_CODE_OAUTH_TOKEN, OPENAI_API_KEY, GIT_TOKEN, …
+    #[command(after_help = "Examples:\n  \
+        stratavore secrets set ANTHROPIC_API_KEY\n  \
+        stratavore secrets set GIT_TOKEN --project web <token.txt")]
     Set { name: String },
     /// Show their names.
+    #[command(after_help = "Example:\n  stratavore secrets list --project web")]
     List,
     /// Remove one; what runs keeps it until its next start.
-    Remove { name: String },
+    #[command(after_help = "Example:\n  stratavore secrets remove GIT_TOKEN")]
+    Remove {
+        #[arg(add = complete::secrets())]
+        name: String,
+    },
 }
 
 pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use stratavore_proto::v1::GetStatusResponse;
+use stratavore_proto::v1::{GetBillRequest, GetStatusResponse};
 
 use super::OK;
 use crate::app::App;
@@ -23,13 +23,30 @@ pub(crate) struct StatusArgs {
     pub(crate) stale: bool,
 }
 
+#[derive(Debug, Clone, Args)]
+pub(crate) struct OverviewArgs {
+    #[command(flatten)]
+    read: StatusArgs,
+    /// With figures: slots, uptime, how far nodes lag, and today's tokens and dollars.
+    #[arg(long, conflicts_with = "stale")]
+    metrics: bool,
+}
+
 /// Prints the status.
 ///
 /// # Errors
 /// Exit 7 when no node replies.
-pub(crate) async fn run(app: &App, args: StatusArgs) -> Result<ExitCode> {
-    let status = get(app, args.stale).await?;
-    view::cluster::print_status(app.output(), &status)?;
+pub(crate) async fn run(app: &App, args: OverviewArgs) -> Result<ExitCode> {
+    let status = get(app, args.read.stale).await?;
+    let mut metrics = None;
+    if args.metrics {
+        let now = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        let request = GetBillRequest { by: vec!["day".into()], since_unix_ms: now, until_unix_ms: None };
+        let call = async |channel| client::budgets(channel).get_bill(request.clone()).await;
+        let bill = Box::pin(app.client()?.read("read the bill", call)).await?;
+        metrics = Some(view::metrics::Metrics::of(&status, &bill.lines));
+    }
+    view::cluster::print_status(app.output(), &status, metrics)?;
     OK
 }
 

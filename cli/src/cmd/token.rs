@@ -26,6 +26,9 @@ pub(crate) struct TokenArgs {
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Make a token for one join, and print it with the line to run on the other side.
+    #[command(after_help = "Examples:\n  \
+        stratavore token create --role host --label gpu=yes\n  \
+        stratavore token create --role user --as developer --project web")]
     Create {
         #[arg(long, value_enum, ignore_case = true)]
         role: TokenRole,
@@ -46,10 +49,12 @@ pub(crate) enum TokenCommand {
         request_id: Option<Uuid>,
     },
     /// Show the tokens (never their secrets).
+    #[command(after_help = "Example:\n  stratavore token list")]
     List,
     /// Make a token useless.
+    #[command(after_help = "Example:\n  stratavore token revoke TOKEN-ID")]
     Revoke {
-        #[arg(value_name = "TOKEN-ID")]
+        #[arg(value_name = "TOKEN-ID", add = crate::complete::tokens())]
         id: String,
         /// Idempotency key.
         #[arg(long, value_name = "UUID")]

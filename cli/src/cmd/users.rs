@@ -20,9 +20,14 @@ pub(crate) struct UsersArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum UsersCommand {
     /// Show everybody with their roles.
+    #[command(after_help = "Example:\n  stratavore users list")]
     List,
     /// Give somebody a role, in place of all that they have.
+    #[command(after_help = "Examples:\n  \
+        stratavore users set NAME --as operator\n  \
+        stratavore users set NAME --as viewer --project web --keep")]
     Set {
+        #[arg(add = complete::users())]
         user: String,
         /// Each includes those before it.
         #[arg(long = "as", ignore_case = true, value_parser = ["none", "viewer", "developer", "operator", "admin"])]
@@ -38,7 +43,9 @@ enum UsersCommand {
         request_id: Option<Uuid>,
     },
     /// Shut somebody out for good, and delete their secrets. Their runners and sessions stay.
+    #[command(after_help = "Example:\n  stratavore users remove NAME")]
     Remove {
+        #[arg(add = complete::users())]
         user: String,
         /// Do not ask.
         #[arg(short = 'y', long)]

@@ -7,7 +7,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use futures::StreamExt;
 use stratavore_proto::v1::{Runner, RunnerFilter, WatchRunnersRequest, WatchRunnersResponse};
+use tokio::time::Instant;
 use tonic::Streaming;
 
 use crate::app::App;
@@ -24,6 +26,9 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
 /// Ages move on even when nothing happens.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// However many changes come, the table is drawn at most this often.
+const FRAME: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WatchArgs {
@@ -55,12 +60,11 @@ pub(crate) async fn run(app: &App, args: WatchArgs) -> Result<ExitCode> {
     }
     loop {
         let change = changes.next().await?;
-        for runner in &change.runners {
-            if app.output() == Output::Json {
-                json::print_line(&RunnerJson::from(runner))?;
-            } else {
-                view::print(&line(runner))?;
+        match app.output() {
+            Output::Json => {
+                change.runners.iter().try_for_each(|it| json::print_line(&RunnerJson::from(it)))?
             }
+            Output::Table => view::print(&change.runners.iter().map(line).collect::<String>())?,
         }
     }
 }
@@ -76,15 +80,26 @@ fn line(runner: &Runner) -> String {
 async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
     let mut shown = Shown::default();
     let mut lines_drawn = 0;
+    // As a stream, a call that is still being opened survives the time for a frame.
+    let mut changes =
+        Box::pin(futures::stream::unfold(
+            changes,
+            |changes| async move { Some((changes.next().await, changes)) },
+        ));
+    let (mut earliest, mut due) = (Instant::now(), Instant::now());
     loop {
-        match tokio::time::timeout(REDRAW_INTERVAL, changes.next()).await {
-            Ok(change) => shown.take(change?),
-            Err(_) if !shown.complete => continue,
-            Err(_) => {}
+        if let Ok(Some(change)) = tokio::time::timeout_at(due, changes.next()).await {
+            shown.take(change?);
+            due = earliest;
+            if Instant::now() < due {
+                continue;
+            }
         }
+        due = Instant::now() + REDRAW_INTERVAL;
         if !shown.complete {
             continue;
         }
+        earliest = Instant::now() + FRAME;
         let rows = shown.rows();
         let mut text = view::runner::table(&rows, false).render(view::table::stdout_columns());
         if rows.len() < shown.runners.len() {
@@ -134,10 +149,11 @@ impl Shown {
         let mut rows: Vec<&Runner> = self.runners.values().collect();
         let fit = raw::window_size().map_or(usize::MAX, |size| (size.rows as usize).saturating_sub(2));
         if rows.len() > fit {
-            rows.sort_by_key(|runner| {
-                (view::runner::is_ended(runner), std::cmp::Reverse(runner.created_at_unix_ms))
+            let kept = fit.saturating_sub(1).max(1);
+            rows.select_nth_unstable_by_key(kept - 1, |runner| {
+                (view::runner::is_ended(runner), std::cmp::Reverse(runner.created_at_unix_ms), &runner.id)
             });
-            rows.truncate(fit.saturating_sub(1).max(1));
+            rows.truncate(kept);
         }
         rows.sort_by_key(|runner| (runner.created_at_unix_ms, runner.name.len(), &runner.name));
         rows.into_iter().cloned().collect()

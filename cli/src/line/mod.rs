@@ -4,6 +4,8 @@
 //! arguments of `launch`. The second parser knows the global flags too, because after a project name clap leaves
 //! them in the rest.
 
+#[cfg(test)]
+mod examples;
 pub(crate) mod usage;
 
 use std::ffi::OsString;

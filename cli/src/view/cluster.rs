@@ -7,6 +7,7 @@ use stratavore_proto::v1::{self, GetStatusResponse, HostState};
 
 use super::host::{self, HostJson};
 use super::json::{self, Object};
+use super::metrics::Metrics;
 use super::style::{BAD, CARE, GOOD, QUIET, paint};
 use super::table::{Cell, Table, stdout_columns};
 use super::time;
@@ -97,6 +98,8 @@ struct StatusJson {
     runners: BTreeMap<String, u32>,
     nodes: Vec<NodeJson>,
     hosts: Vec<HostJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metrics: Option<Metrics>,
 }
 
 impl From<&GetStatusResponse> for StatusJson {
@@ -107,6 +110,7 @@ impl From<&GetStatusResponse> for StatusJson {
             runners: status.runners_by_state.clone().into_iter().collect(),
             nodes: status.nodes.iter().map(NodeJson::from).collect(),
             hosts: status.hosts.iter().map(HostJson::from).collect(),
+            metrics: None,
         }
     }
 }
@@ -127,9 +131,13 @@ impl From<&GetStatusResponse> for NodeListJson {
 ///
 /// # Errors
 /// When stdout is closed.
-pub(crate) fn print_status(output: Output, status: &GetStatusResponse) -> Result<()> {
+pub(crate) fn print_status(
+    output: Output,
+    status: &GetStatusResponse,
+    metrics: Option<Metrics>,
+) -> Result<()> {
     if output == Output::Json {
-        return json::print(&Object::new("Status", StatusJson::from(status)));
+        return json::print(&Object::new("Status", StatusJson { metrics, ..StatusJson::from(status) }));
     }
     let mut text = headline(status);
     let runners: BTreeMap<&String, &u32> = status.runners_by_state.iter().filter(|(_, n)| **n > 0).collect();
@@ -150,6 +158,7 @@ pub(crate) fn print_status(output: Output, status: &GetStatusResponse) -> Result
     } else {
         text.push_str(&host::table(&status.hosts, false).render(stdout_columns()));
     }
+    text.extend(metrics.map(|metrics| format!("\n{}", metrics.text())));
     super::print(&crate::program::hinted(&text))
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod format;
 pub(crate) mod health;
 pub(crate) mod host;
 pub(crate) mod json;
+pub(crate) mod metrics;
 pub(crate) mod project;
 pub(crate) mod quota;
 pub(crate) mod runner;

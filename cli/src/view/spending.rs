@@ -27,7 +27,7 @@ const FIGURES: [&str; 9] = [
 ];
 
 /// Exact, with two decimals at least.
-fn dollars(micro: u64) -> String {
+pub(super) fn dollars(micro: u64) -> String {
     format!("{}.{:0<2}", micro / 1_000_000, format!("{:06}", micro % 1_000_000).trim_end_matches('0'))
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn explanation(output: Output, answer: &ListBudgetsResponse) -> Resul
     super::print(&format!("\n{}", table.render(None)))
 }
 
-fn figures(line: &BillLine) -> [u64; 9] {
+pub(super) fn figures(line: &BillLine) -> [u64; 9] {
     let it = line.usage.unwrap_or_default();
     let tokens = [it.output, it.cache_read, it.cache_write].into_iter().fold(it.input, u64::saturating_add);
     [

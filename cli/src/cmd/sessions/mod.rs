@@ -45,8 +45,10 @@ struct Filter {
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
     /// Show sessions.
+    #[command(after_help = "Example:\n  stratavore sessions list --state resting -o wide")]
     List(Filter),
     /// Everything about one.
+    #[command(after_help = "Example:\n  stratavore sessions show web-1 --transcript")]
     Show {
         /// Name, id or unique id prefix.
         #[arg(value_name = "SESSION", add = complete::sessions())]
@@ -56,12 +58,18 @@ enum Action {
         transcript: bool,
     },
     /// What it has done to the files.
+    #[command(after_help = "Examples:\n  \
+        stratavore sessions diff web-1 --stat\n  \
+        stratavore sessions diff web-1 2   # only turn 2")]
     Diff(diff::DiffArgs),
     /// Its transcript as the agent wrote it, or everything into a directory.
+    #[command(after_help = "Example:\n  stratavore sessions export web-1 exported")]
     Export(export::ExportArgs),
     /// Make a session of a conversation that was begun on this machine.
+    #[command(after_help = "Example:\n  stratavore sessions import --project web")]
     Import(import::ImportArgs),
     /// Remove resting sessions from nodes, hosts, index and archive.
+    #[command(after_help = "Example:\n  stratavore sessions delete web-1 web-2")]
     Delete {
         #[arg(value_name = "SESSION", required = true, add = complete::sessions())]
         sessions: Vec<String>,

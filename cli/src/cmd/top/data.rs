@@ -3,7 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
-use stratavore_proto::v1::{Budget, Host, Node, Question, Runner, RunnerState, Session, WatchRunnersResponse};
+use stratavore_proto::v1::{
+    Budget, Host, Node, Question, Runner, RunnerState, Session, WatchRunnersResponse,
+};
 
 use super::text::cell;
 use crate::view;
@@ -58,7 +60,8 @@ impl Entry {
             (RunnerState::Paused, _) | (RunnerState::Running, "idle" | "throttled" | "parked") => Group::Idle,
             _ => Group::Works,
         };
-        let is_told = (state == RunnerState::Running && !activity.is_empty()) || view::runner::is_parked(runner);
+        let is_told =
+            (state == RunnerState::Running && !activity.is_empty()) || view::runner::is_parked(runner);
         let detail = match exit {
             Some(exit) => view::runner::exit_detail(exit),
             None if is_told => runner.activity_detail.clone(),

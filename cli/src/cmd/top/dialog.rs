@@ -39,12 +39,19 @@ impl Dialog {
         match (self, key) {
             (Self::Ask(ask), _) => return ask.key(key, page, now_ms),
             (Self::Kill(entry), Key::Char('y')) => {
-                return Step::Close(Some(Effect::Kill { runner: entry.runner.clone(), name: entry.name.clone() }));
+                return Step::Close(Some(Effect::Kill {
+                    runner: entry.runner.clone(),
+                    name: entry.name.clone(),
+                }));
             }
             (Self::Kill(_), _) | (_, Key::Esc | Key::Char('q')) => return Step::Close(None),
             (Self::Move { entry, hosts, at }, Key::Enter | Key::Char('!')) => {
                 let (session, now) = (entry.session.clone(), *key != Key::Enter);
-                return Step::Close(hosts.get(*at).map(|host| Effect::Move { session, host: host.name.clone(), now }));
+                return Step::Close(hosts.get(*at).map(|host| Effect::Move {
+                    session,
+                    host: host.name.clone(),
+                    now,
+                }));
             }
             (Self::Move { hosts, at, .. }, _) => *at = moved(*at, key, page, hosts.len()).unwrap_or(*at),
             (Self::Pager { text, .. }, _) => text.scroll(key, page),
@@ -147,7 +154,9 @@ pub(super) enum Phase {
     Loading,
     /// It has come, and is not drawn yet.
     Loaded,
-    Shown { since_ms: i64 },
+    Shown {
+        since_ms: i64,
+    },
     Sending,
     /// It takes no answer any more. It stays, or keys meant for it would go to the list.
     Gone,

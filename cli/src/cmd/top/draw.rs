@@ -79,8 +79,12 @@ fn screen(state: &mut State) -> Lines {
     let room = height.saturating_sub(lines.len() + foot.len() + 1);
     let (body, keys) = match &mut state.dialog {
         Some(Dialog::Pager { title, text, .. }) => {
-            let rows: Lines = text.fit(width, room.saturating_sub(1)).iter().cloned().map(Line::from).collect();
-            ([vec![title_line(title, &text.position(), width)], rows].concat(), "Esc back  ↑↓ scroll  G end".into())
+            let rows: Lines =
+                text.fit(width, room.saturating_sub(1)).iter().cloned().map(Line::from).collect();
+            (
+                [vec![title_line(title, &text.position(), width)], rows].concat(),
+                "Esc back  ↑↓ scroll  G end".into(),
+            )
         }
         Some(Dialog::Ask(ask)) => question(ask, width, room, state.now_ms),
         Some(Dialog::Move { entry, hosts, at }) => {
@@ -89,7 +93,8 @@ fn screen(state: &mut State) -> Lines {
             ([vec![title], host_choices(hosts, *at, room.saturating_sub(1))].concat(), keys.into())
         }
         Some(Dialog::Kill(entry)) => {
-            let text = format!("Kill {} of project {}, with all its processes? [y/N]", entry.name, entry.project);
+            let text =
+                format!("Kill {} of project {}, with all its processes? [y/N]", entry.name, entry.project);
             let asked = wrapped(&text, Tone::Care, width, 3);
             let body = list(state, room.saturating_sub(asked.len()));
             foot.extend(asked);
@@ -109,8 +114,12 @@ fn summary(state: &State) -> Line<'static> {
     let width = state.size.0;
     let age = match state.confirmed.map(|(at, node)| (time::span(state.now_ms - at), node)) {
         None => Span::styled("connecting", style(Tone::Care)),
-        Some((age, _)) if is_stale(state) => Span::styled(format!("STALE: {age} old"), style(Tone::Bad).reversed()),
-        Some((age, node)) if width >= 70 => Span::styled(format!("{age} old, node {node}"), style(Tone::Quiet)),
+        Some((age, _)) if is_stale(state) => {
+            Span::styled(format!("STALE: {age} old"), style(Tone::Bad).reversed())
+        }
+        Some((age, node)) if width >= 70 => {
+            Span::styled(format!("{age} old, node {node}"), style(Tone::Quiet))
+        }
         Some((age, _)) => Span::styled(format!("{age} old"), style(Tone::Quiet)),
     };
     let counts = [
@@ -187,7 +196,11 @@ fn list(state: &mut State, room: usize) -> Lines {
 }
 
 fn choice(text: &str, style: Style, is_chosen: bool) -> Line<'static> {
-    if is_chosen { Line::styled(format!("> {text}"), style.reversed()) } else { Line::styled(format!("  {text}"), style) }
+    if is_chosen {
+        Line::styled(format!("> {text}"), style.reversed())
+    } else {
+        Line::styled(format!("  {text}"), style)
+    }
 }
 
 /// The columns that fit, each with its width. The last one gets the rest.
@@ -252,13 +265,18 @@ fn question(ask: &mut Ask, width: usize, room: usize, now_ms: i64) -> (Lines, St
     } else if ask.phase != Phase::Gone {
         let first = (ask.chosen.unwrap_or(0) + 1).saturating_sub(half);
         below.extend(question.choices.iter().enumerate().skip(first).take(half).map(|(at, label)| {
-            choice(&cut(&format!("{} {}", at + 1, cell(label)), width - 2), Style::new(), ask.chosen == Some(at))
+            choice(
+                &cut(&format!("{} {}", at + 1, cell(label)), width - 2),
+                Style::new(),
+                ask.chosen == Some(at),
+            )
         }));
     }
     let height = room.saturating_sub(below.len() + 2).max(1);
     let text: Lines = ask.text.fit(width, height).iter().cloned().map(Line::from).collect();
     let waited = time::span(now_ms - question.asked_at_unix_ms);
-    let title = format!("{} asks: {} ({}, for {waited})", question.session_name, asks(&question), question.project);
+    let title =
+        format!("{} asks: {} ({}, for {waited})", question.session_name, asks(&question), question.project);
     let rule = Line::styled("─".repeat(width), style(Tone::Quiet));
     let lines = [vec![title_line(&title, &ask.text.position(), width)], text, vec![rule], below].concat();
     let keys = match ask.phase {

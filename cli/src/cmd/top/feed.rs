@@ -141,7 +141,9 @@ impl Feed<'_> {
         loop {
             let began = Instant::now();
             match session::list(self.app, request.clone()).await {
-                Ok((all, _)) => self.send(Message::Sessions(all.iter().map(Entry::of_session).collect())).await,
+                Ok((all, _)) => {
+                    self.send(Message::Sessions(all.iter().map(Entry::of_session).collect())).await
+                }
                 Err(failure) if failure.exit() == Exit::Permission => {
                     self.send(Message::Sessions(Vec::new())).await;
                     return pending().await;
@@ -159,7 +161,12 @@ impl Feed<'_> {
         if !is_final(&status) {
             return Err(status);
         }
-        self.send(if tab == Tab::Inbox { Message::Questions(Vec::new()) } else { Message::Budgets(Vec::new()) }).await;
+        self.send(if tab == Tab::Inbox {
+            Message::Questions(Vec::new())
+        } else {
+            Message::Budgets(Vec::new())
+        })
+        .await;
         let why = Failure::from_status(&status, &format!("show the {}", tab.title())).sentence();
         self.send(Message::Refused(tab, why)).await;
         pending().await
@@ -180,6 +187,10 @@ pub(super) fn is_final(status: &Status) -> bool {
     client::is_reply(status)
         && matches!(
             status.code(),
-            Code::PermissionDenied | Code::NotFound | Code::InvalidArgument | Code::Unimplemented | Code::FailedPrecondition
+            Code::PermissionDenied
+                | Code::NotFound
+                | Code::InvalidArgument
+                | Code::Unimplemented
+                | Code::FailedPrecondition
         )
 }

@@ -43,7 +43,9 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
         Effect::Move { session, host, now } => {
             let tell = |text: &str| drop(feed.out.try_send(Message::Done(Ok(text.to_owned()))));
             let moved = Box::pin(relocate::to(feed.app, &session, &host, now, &tell)).await;
-            Message::Done(moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(said))
+            Message::Done(
+                moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(said),
+            )
         }
         Effect::Quit | Effect::Redraw | Effect::Command(_) => return,
     };
@@ -63,8 +65,12 @@ async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {
 /// Follows the log; returns the last words for it. After a lost connection its end is read anew.
 async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
     let client = feed.app.client()?;
-    let request =
-        ReadLogsRequest { runner: runner.into(), follow: true, tail_lines: Some(LOG_LINES), ..Default::default() };
+    let request = ReadLogsRequest {
+        runner: runner.into(),
+        follow: true,
+        tail_lines: Some(LOG_LINES),
+        ..Default::default()
+    };
     let mut resumed = false;
     loop {
         let call = async |channel| client::terminal(channel).read_logs(request.clone()).await;
@@ -78,7 +84,8 @@ async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
                 Ok(None) => return Ok("\n(this start has ended)".into()),
                 Err(status) => break status,
             }
-            feed.send(Message::Text { pager, replaces: false, text: String::from_utf8_lossy(&safe).into() }).await;
+            feed.send(Message::Text { pager, replaces: false, text: String::from_utf8_lossy(&safe).into() })
+                .await;
         };
         if is_final(&status) {
             return Err(Failure::from_status(&status, "read the log"));
@@ -90,8 +97,13 @@ async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
 }
 
 async fn answer(feed: Feed<'_>, id: &str, choice: String, text: String) -> Result<String> {
-    let request =
-        AnswerQuestionRequest { question: id.into(), choice, text, through: "cli".into(), ..Default::default() };
+    let request = AnswerQuestionRequest {
+        question: id.into(),
+        choice,
+        text,
+        through: "cli".into(),
+        ..Default::default()
+    };
     let call = async |channel, request_id| {
         client::inbox(channel).answer_question(AnswerQuestionRequest { request_id, ..request.clone() }).await
     };

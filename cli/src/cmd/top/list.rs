@@ -146,22 +146,39 @@ impl Row {
         let until = |due_ms: i64| time::span(due_ms.saturating_sub(now_ms));
         match self {
             Self::Work(Work { entry, .. }) if tab == Tab::Queue => {
-                let mut why = if entry.detail.is_empty() { "e explains why".into() } else { entry.detail.clone() };
+                let mut why =
+                    if entry.detail.is_empty() { "e explains why".into() } else { entry.detail.clone() };
                 if entry.due_ms > now_ms {
                     why += &format!("; starts again in {}", until(entry.due_ms));
                 }
-                vec![entry.name.clone(), age(entry.since_ms), entry.priority.to_string(), entry.project.clone(), why]
+                vec![
+                    entry.name.clone(),
+                    age(entry.since_ms),
+                    entry.priority.to_string(),
+                    entry.project.clone(),
+                    why,
+                ]
             }
             Self::Work(work) => {
                 let (Entry { name, host, project, .. }, since) = (&*work.entry, age(work.since_ms()));
                 let host = if host.is_empty() { "-" } else { host };
-                vec![name.clone(), work.state().into(), since, host.into(), project.clone(), work.what().into()]
+                vec![
+                    name.clone(),
+                    work.state().into(),
+                    since,
+                    host.into(),
+                    project.clone(),
+                    work.what().into(),
+                ]
             }
             Self::Question(it) => {
-                [&it.session_name, &age(it.asked_at_unix_ms), asks(it), &it.project, &it.text].map(cell).into()
+                [&it.session_name, &age(it.asked_at_unix_ms), asks(it), &it.project, &it.text]
+                    .map(cell)
+                    .into()
             }
             Self::Host(host) => {
-                let mut labels: Vec<_> = host.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+                let mut labels: Vec<_> =
+                    host.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
                 labels.sort();
                 vec![
                     cell(&host.name),
@@ -219,7 +236,13 @@ impl Row {
 
 /// In one word.
 pub(super) fn asks(question: &Question) -> &str {
-    if question.kind == "tool" { &question.tool } else if question.kind == "plan" { "plan" } else { "question" }
+    if question.kind == "tool" {
+        &question.tool
+    } else if question.kind == "plan" {
+        "plan"
+    } else {
+        "question"
+    }
 }
 
 fn bar(used: u64, total: u64) -> String {
@@ -270,7 +293,9 @@ pub(super) fn works(data: &Data, now_ms: i64) -> Vec<Work> {
 pub(super) fn rows(tab: Tab, data: &Data, works: &[Work], filter: &str) -> Vec<Row> {
     let mut rows: Vec<Row> = match tab {
         Tab::Sessions => works.iter().cloned().map(Row::Work).collect(),
-        Tab::Queue => works.iter().filter(|work| work.group == Group::Queued).cloned().map(Row::Work).collect(),
+        Tab::Queue => {
+            works.iter().filter(|work| work.group == Group::Queued).cloned().map(Row::Work).collect()
+        }
         Tab::Inbox => data.questions.iter().cloned().map(Row::Question).collect(),
         Tab::Hosts => data.hosts.iter().cloned().map(Row::Host).collect(),
         Tab::Budgets => data.budgets.iter().cloned().map(Row::Budget).collect(),

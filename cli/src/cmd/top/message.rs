@@ -23,9 +23,19 @@ pub(super) enum Message {
     /// The cluster does not show this list to this person.
     Refused(Tab, String),
     /// Text for the pager of this number: in place of what it has, or behind it.
-    Text { pager: u64, replaces: bool, text: String },
-    Question { id: String, whole: Result<Box<GetQuestionResponse>, String> },
-    Answered { id: String, outcome: Outcome },
+    Text {
+        pager: u64,
+        replaces: bool,
+        text: String,
+    },
+    Question {
+        id: String,
+        whole: Result<Box<GetQuestionResponse>, String>,
+    },
+    Answered {
+        id: String,
+        outcome: Outcome,
+    },
     Done(Outcome),
 }
 
@@ -44,9 +54,24 @@ pub(super) enum Effect {
     /// A command of this program gets the terminal for a while.
     Command(Vec<String>),
     /// Of a runner; a conversation is a session's.
-    Show { pager: u64, content: Content, id: String },
+    Show {
+        pager: u64,
+        content: Content,
+        id: String,
+    },
     ReadQuestion(String),
-    Answer { id: String, choice: String, text: String },
-    Kill { runner: String, name: String },
-    Move { session: String, host: String, now: bool },
+    Answer {
+        id: String,
+        choice: String,
+        text: String,
+    },
+    Kill {
+        runner: String,
+        name: String,
+    },
+    Move {
+        session: String,
+        host: String,
+        now: bool,
+    },
 }

@@ -81,7 +81,8 @@ pub(crate) async fn run(app: &App, args: TopArgs) -> Result<ExitCode> {
     let project = args.project.or(args.only).unwrap_or_default();
     let (out, news) = mpsc::channel(MESSAGES_AHEAD);
     let feed = Feed { app, project: &project, out: &out };
-    let mut shell = Shell { feed, news, state: State::default(), jobs: FuturesUnordered::new(), reader: None };
+    let mut shell =
+        Shell { feed, news, state: State::default(), jobs: FuturesUnordered::new(), reader: None };
     tokio::select! {
         ended = Box::pin(shell.run()) => ended,
         Err(failure) = Box::pin(feed.run()) => Err(failure),
@@ -101,10 +102,10 @@ struct Shell<'a> {
 impl Shell<'_> {
     async fn run(&mut self) -> Result<ExitCode> {
         while let Some(words) = self.dashboard().await? {
-            let Ok(Action::Command(command)) = line::parse(
-                std::iter::once("stratavore".into()).chain(words.into_iter().map(Into::into)),
-            )
-            .map(|invocation| invocation.action) else {
+            let Ok(Action::Command(command)) =
+                line::parse(std::iter::once("stratavore".into()).chain(words.into_iter().map(Into::into)))
+                    .map(|invocation| invocation.action)
+            else {
                 continue;
             };
             // The streams are read on: they share their connection with the command.
@@ -184,7 +185,9 @@ impl Shell<'_> {
                     Some(Effect::Quit) => return Ok(None),
                     Some(Effect::Redraw) => screen.reclaim()?,
                     Some(Effect::Command(words)) => return Ok(Some(words)),
-                    Some(show @ Effect::Show { .. }) => self.reader = Some(jobs::run(self.feed, show).boxed_local()),
+                    Some(show @ Effect::Show { .. }) => {
+                        self.reader = Some(jobs::run(self.feed, show).boxed_local())
+                    }
                     Some(call) => self.jobs.push(jobs::run(self.feed, call).boxed_local()),
                 }
             }

@@ -86,13 +86,16 @@ impl State {
                 }
             }
             Message::Sessions(sessions) => {
-                self.data.sessions = sessions.into_iter().map(|it| (it.session.clone(), Rc::new(it))).collect();
+                self.data.sessions =
+                    sessions.into_iter().map(|it| (it.session.clone(), Rc::new(it))).collect();
             }
             Message::Questions(questions) => self.take_questions(questions),
             Message::Budgets(budgets) => self.data.budgets = budgets.into_iter().map(Rc::new).collect(),
             Message::Refused(tab, why) => self.refused.push((tab, why)),
             Message::Text { pager, replaces, text: more } => match &mut self.dialog {
-                Some(Dialog::Pager { number, text, .. }) if *number == pager && replaces => text.replace(more),
+                Some(Dialog::Pager { number, text, .. }) if *number == pager && replaces => {
+                    text.replace(more)
+                }
                 Some(Dialog::Pager { number, text, .. }) if *number == pager => text.append(&more),
                 _ => {}
             },
@@ -191,7 +194,8 @@ impl State {
     }
 
     pub(super) fn count(&self, group: Group) -> usize {
-        self.works.partition_point(|work| work.group <= group) - self.works.partition_point(|work| work.group < group)
+        self.works.partition_point(|work| work.group <= group)
+            - self.works.partition_point(|work| work.group < group)
     }
 
     pub(super) fn is_too_small(&self) -> bool {
@@ -268,13 +272,17 @@ impl State {
 
     /// Does something with the selected row; a line end stands for Enter.
     fn act(&mut self, letter: char) -> Result<Option<Effect>, String> {
-        let row = self.selection().map(|at| self.rows[at].clone()).ok_or("nothing is selected; ↑ or ↓ selects")?;
+        let row =
+            self.selection().map(|at| self.rows[at].clone()).ok_or("nothing is selected; ↑ or ↓ selects")?;
         let entry = match (row, letter) {
-            (Row::Question(question), '\n' | 'a') | (Row::Work(Work { question: Some(question), .. }), 'a') => {
+            (Row::Question(question), '\n' | 'a')
+            | (Row::Work(Work { question: Some(question), .. }), 'a') => {
                 return Ok(self.ask(question));
             }
             (Row::Work(work), _) => work.entry,
-            (Row::Question(it), _) => self.data.runners.get(&it.runner).cloned().ok_or("its runner is gone")?,
+            (Row::Question(it), _) => {
+                self.data.runners.get(&it.runner).cloned().ok_or("its runner is gone")?
+            }
             (Row::Host(host), '\n') => {
                 self.show(Tab::Sessions, format!("host:{}", host.name));
                 return Ok(None);
@@ -282,17 +290,26 @@ impl State {
             _ => return Err("that key is for a session; 1 lists them".into()),
         };
         let name = entry.name.as_str();
-        let command = |words: &[&str]| Ok(Some(Effect::Command(words.iter().map(|&word| word.into()).collect())));
+        let command =
+            |words: &[&str]| Ok(Some(Effect::Command(words.iter().map(|&word| word.into()).collect())));
         match letter {
-            'a' => Err(self.no_question(&format!("{name} has no open question; w finds one, Enter attaches"))),
+            'a' => {
+                Err(self.no_question(&format!("{name} has no open question; w finds one, Enter attaches")))
+            }
             'e' => Ok(self.read(Content::Explanation, "explain", &entry)),
             'l' => Ok(self.read(Content::Logs, "logs of", &entry)),
-            'c' | 's' | 'r' | 'm' if entry.session.is_empty() => Err(format!("{name} is a plain command, not a session")),
+            'c' | 's' | 'r' | 'm' if entry.session.is_empty() => {
+                Err(format!("{name} is a plain command, not a session"))
+            }
             'c' => Ok(self.read(Content::Conversation, "conversation of", &entry)),
             's' => command(&["exec", &entry.session]),
             'r' => command(&["resume", &entry.session]),
-            _ if !entry.is_live && entry.session.is_empty() => Err(format!("{name} has ended; l shows its logs")),
-            _ if !entry.is_live => Err(format!("{name} does not run; r resumes it, c shows its conversation")),
+            _ if !entry.is_live && entry.session.is_empty() => {
+                Err(format!("{name} has ended; l shows its logs"))
+            }
+            _ if !entry.is_live => {
+                Err(format!("{name} does not run; r resumes it, c shows its conversation"))
+            }
             'm' => self.choose_host(entry).map(|()| None),
             'K' => {
                 self.dialog = Some(Dialog::Kill(entry));
@@ -325,7 +342,11 @@ impl State {
     fn read(&mut self, content: Content, title: &str, entry: &Entry) -> Option<Effect> {
         let text = Pager::new("reading…", content != Content::Explanation);
         let id = if content == Content::Conversation { &entry.session } else { &entry.runner };
-        Some(Effect::Show { pager: self.page(format!("{title} {}", entry.name), text), content, id: id.clone() })
+        Some(Effect::Show {
+            pager: self.page(format!("{title} {}", entry.name), text),
+            content,
+            id: id.clone(),
+        })
     }
 
     fn choose_host(&mut self, entry: Rc<Entry>) -> Result<(), String> {

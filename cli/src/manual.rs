@@ -1,0 +1,65 @@
+//! Manual pages, made of the same grammar as `--help`.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use clap::Command;
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, bold, roman};
+
+use crate::errors::Exit;
+use crate::line;
+
+/// Writes `stratavore.1` and a page for each command into `dir`.
+pub(crate) fn write(dir: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    let mut grammar = line::grammar();
+    grammar.build();
+    pages(&grammar, None, dir)
+}
+
+fn pages(command: &Command, parent: Option<&str>, dir: &Path) -> io::Result<()> {
+    let name = command.get_display_name().unwrap_or_else(|| command.get_name());
+    // The options that every command has stand on the first page only.
+    let is_repeated = |arg: &clap::Arg| parent.is_some() && arg.get_help_heading() == Some("Global options");
+    let own = command.clone().mut_args(|arg| if is_repeated(&arg) { arg.hide(true) } else { arg });
+    // clap_mangen would run the examples together into one paragraph.
+    let man = Man::new(own.after_help(None::<&str>).after_long_help(None::<&str>))
+        .title(name.to_uppercase())
+        .date(env!("CARGO_PKG_VERSION"))
+        .source("Stratavore")
+        .manual("Stratavore Manual");
+    let mut page = Vec::new();
+    man.render(&mut page)?;
+    page.write_all(ending(command, parent).render().as_bytes())?;
+    std::fs::write(dir.join(format!("{name}.1")), page)?;
+    let mut visible = command.get_subcommands().filter(|inner| !inner.is_hide_set());
+    visible.try_for_each(|inner| pages(inner, Some(name), dir))
+}
+
+fn ending(command: &Command, parent: Option<&str>) -> Roff {
+    let mut roff = Roff::new();
+    let after = command.get_after_long_help().or_else(|| command.get_after_help());
+    if let Some(after) = after.map(ToString::to_string) {
+        roff.control("SH", [if after.starts_with("Example") { "EXAMPLES" } else { "NOTES" }]);
+        for line in after.lines().filter(|line| !matches!(*line, "Example:" | "Examples:")) {
+            roff.text([roman(line.trim())]).control("br", []);
+        }
+    }
+    match parent {
+        Some(parent) => {
+            roff.control("SH", ["SEE ALSO"]);
+            if parent != "stratavore" {
+                roff.text([bold(parent), roman("(1);")]);
+            }
+            roff.text([bold("stratavore"), roman("(1) for the global options and the exit status")]);
+        }
+        None => {
+            roff.control("SH", ["EXIT STATUS"]);
+            for (exit, meaning) in Exit::TABLE {
+                roff.control("TP", []).text([bold(exit.code().to_string())]).text([roman(meaning)]);
+            }
+        }
+    }
+    roff
+}

@@ -1,0 +1,53 @@
+//! The figures of `status --metrics`.
+
+use serde::Serialize;
+use stratavore_proto::v1::{BillLine, GetStatusResponse, HostState};
+
+use super::spending::{dollars, figures};
+use super::table::fields;
+use super::time;
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Metrics {
+    /// Of the hosts that are ready.
+    slots: u64,
+    slots_used: u64,
+    /// Of the node that answered.
+    uptime_ms: u64,
+    /// By how many entries the slowest node that answers is behind the fastest.
+    lag_entries: u64,
+    /// In this day of UTC, in the projects that the caller sees.
+    requests_today: u64,
+    tokens_today: u64,
+    micro_usd_today: u64,
+}
+
+impl Metrics {
+    pub(crate) fn of(status: &GetStatusResponse, today: &[BillLine]) -> Self {
+        let ready = || status.hosts.iter().filter(|host| host.state() == HostState::Ready);
+        let applied = || status.nodes.iter().filter(|node| node.reachable).map(|node| node.last_applied);
+        let mut metrics = Self {
+            slots: ready().map(|host| u64::from(host.slots)).sum(),
+            slots_used: ready().map(|host| u64::from(host.slots_used)).sum(),
+            uptime_ms: status.uptime_ms,
+            lag_entries: applied().max().unwrap_or(0) - applied().min().unwrap_or(0),
+            ..Self::default()
+        };
+        for [requests, .., tokens, _, _, micro_usd] in today.iter().map(figures) {
+            metrics.requests_today = metrics.requests_today.saturating_add(requests);
+            metrics.tokens_today = metrics.tokens_today.saturating_add(tokens);
+            metrics.micro_usd_today = metrics.micro_usd_today.saturating_add(micro_usd);
+        }
+        metrics
+    }
+
+    pub(super) fn text(&self) -> String {
+        let (requests, tokens, usd) = (self.requests_today, self.tokens_today, dollars(self.micro_usd_today));
+        fields(&[
+            ("slots", format!("{} of {} used", self.slots_used, self.slots).into()),
+            ("uptime", time::span(self.uptime_ms.cast_signed()).into()),
+            ("lag", format!("{} entries", self.lag_entries).into()),
+            ("today (UTC)", format!("{requests} requests, {tokens} tokens, ${usd}").into()),
+        ])
+    }
+}
