@@ -17,10 +17,11 @@ pub struct HostLoad {
     named: Option<Arc<Named>>,
     /// A Bloom filter of the keys of groups. Most questions are about a group that is not there, and end here without a cache miss.
     filter: [u64; 8],
-    /// Keys that [`Self::take`] has added, so that a clone need not copy `named` for its first few runners.
-    recent: [u64; 4],
-    recent_len: u8,
+    /// Keys that [`Self::take`] has added, so that a clone need not copy `named` for its first runners.
+    recent: Vec<u64>,
 }
+
+const RECENT_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Named {
@@ -44,13 +45,12 @@ impl HostLoad {
         self.slots = self.slots.saturating_add(need.slots);
         self.cpu_milli = self.cpu_milli.saturating_add(need.cpu_milli);
         self.memory_bytes = self.memory_bytes.saturating_add(need.memory_bytes);
-        let end = usize::from(self.recent_len) + keys(need.constraints).count();
-        if end > self.recent.len() || !need.constraints.resources.is_empty() {
+        if self.recent.len() >= RECENT_MAX || !need.constraints.resources.is_empty() {
             return self.count_named(need.constraints, true);
         }
         for key in keys(need.constraints) {
-            self.recent[usize::from(self.recent_len)] = key;
-            self.recent_len += 1;
+            self.recent.push(key);
+            self.filter[word(key)] |= bits(key);
         }
     }
 
@@ -71,10 +71,11 @@ impl HostLoad {
             }
         }
         if enter {
-            self::keys(constraints).for_each(|key| self.filter[word(key)] |= bit(key));
+            self::keys(constraints).for_each(|key| self.filter[word(key)] |= bits(key));
         } else {
             self.filter = [0; 8];
-            groups.iter().for_each(|(key, _)| self.filter[word(*key)] |= bit(*key));
+            let left = groups.iter().map(|(key, _)| key).chain(&self.recent);
+            left.for_each(|key| self.filter[word(*key)] |= bits(*key));
         }
         if resources.is_empty() && groups.is_empty() {
             self.named = None;
@@ -82,27 +83,32 @@ impl HostLoad {
     }
 
     #[must_use]
+    #[inline]
     pub fn resources(&self) -> &Amounts {
         self.named.as_ref().map_or(&NOTHING, |named| &named.resources)
     }
 
     /// Runners of the group.
     #[must_use]
+    #[inline]
     pub fn members(&self, group: &Group) -> u32 {
         self.under(group.key)
     }
 
     /// Whether a runner here forbids the group.
     #[must_use]
+    #[inline]
     pub fn forbids(&self, group: &Group) -> bool {
         self.under(!group.key) > 0
     }
 
+    #[inline]
     fn under(&self, key: u64) -> u32 {
-        let recent =
-            self.recent[..usize::from(self.recent_len)].iter().map(|it| u32::from(*it == key)).sum::<u32>();
-        let named = self.named.as_ref().filter(|_| self.filter[word(key)] & bit(key) != 0);
-        let groups = named.map_or(&[][..], |named| &named.groups);
+        if self.filter[word(key)] & bits(key) != bits(key) {
+            return 0;
+        }
+        let recent = self.recent.iter().map(|it| u32::from(*it == key)).sum::<u32>();
+        let groups = self.named.as_ref().map_or(&[][..], |named| &named.groups);
         recent + groups.binary_search_by_key(&key, |(key, _)| *key).map_or(0, |at| groups[at].1)
     }
 }
@@ -116,8 +122,8 @@ const fn word(key: u64) -> usize {
     (key >> 6 & 7) as usize
 }
 
-const fn bit(key: u64) -> u64 {
-    1 << (key & 63)
+const fn bits(key: u64) -> u64 {
+    1 << (key & 63) | 1 << (key >> 9 & 63) | 1 << (key >> 15 & 63)
 }
 
 impl fmt::Display for HostLoad {

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::iter::Peekable;
+use std::sync::Arc;
 
 use crate::fit::Need;
 use crate::id::RunnerId;
 use crate::project::ProjectRecord;
 use crate::reply::{Code, Rejected};
 use crate::runner::{QueuePlace, RunnerRecord, RunnerSpec, RunnerState};
-use crate::state::State;
 
 /// Priorities go from minus this to this.
 pub const PRIORITY_MAX: i32 = 9;
@@ -18,7 +18,10 @@ pub const PRIORITY_STEP_MS: u64 = 60 * 60_000;
 
 /// Pending runners of a project: one lane for each priority, each in the order of arrival.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Lanes(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), Fingerprint>>);
+pub(crate) struct Lanes(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), Pending>>);
+
+/// The row itself: among a million, a search by id takes longer than finding it a host.
+type Pending = (Fingerprint, Arc<RunnerRecord>);
 
 /// Of a runner's need.
 type Fingerprint = u64;
@@ -26,8 +29,7 @@ type Fingerprint = u64;
 /// The lanes of a project, merged.
 #[derive(Debug)]
 pub struct InOrder<'a> {
-    state: &'a State,
-    lanes: Vec<Peekable<btree_map::Iter<'a, (QueuePlace, RunnerId), Fingerprint>>>,
+    lanes: Vec<Peekable<btree_map::Values<'a, (QueuePlace, RunnerId), Pending>>>,
     skipped: BTreeSet<Fingerprint>,
 }
 
@@ -38,12 +40,12 @@ impl InOrder<'_> {
     }
 }
 
-impl Iterator for InOrder<'_> {
-    type Item = RunnerId;
+impl<'a> Iterator for InOrder<'a> {
+    type Item = &'a RunnerRecord;
 
-    fn next(&mut self) -> Option<RunnerId> {
+    fn next(&mut self) -> Option<Self::Item> {
         self.lanes.retain_mut(|lane| {
-            while lane.next_if(|(_, fingerprint)| self.skipped.contains(*fingerprint)).is_some() {}
+            while lane.next_if(|(fingerprint, _)| self.skipped.contains(fingerprint)).is_some() {}
             lane.peek().is_some()
         });
         let turn = |runner: &RunnerRecord| {
@@ -54,19 +56,19 @@ impl Iterator for InOrder<'_> {
             1 => 0,
             _ => {
                 let lanes = self.lanes.iter_mut().enumerate();
-                lanes.filter_map(|(at, lane)| Some((turn(self.state.runner(lane.peek()?.0.1)?), at))).min()?.1
+                lanes.filter_map(|(at, lane)| Some((turn(&lane.peek()?.1), at))).min()?.1
             }
         };
-        self.lanes[first].next().map(|((_, id), _)| *id)
+        self.lanes[first].next().map(|(_, runner)| &**runner)
     }
 }
 
 impl Lanes {
-    pub(crate) fn insert(&mut self, runner: &RunnerRecord) {
+    pub(crate) fn insert(&mut self, runner: &Arc<RunnerRecord>) {
         self.0
             .entry(runner.spec.priority)
             .or_default()
-            .insert((runner.queued, runner.id), Need::of(runner).fingerprint());
+            .insert((runner.queued, runner.id), (Need::of(runner).fingerprint(), Arc::clone(runner)));
     }
 
     pub(crate) fn remove(&mut self, runner: &RunnerRecord) {
@@ -82,19 +84,18 @@ impl Lanes {
     }
 
     /// The first of each lane.
-    pub(crate) fn heads(&self) -> impl Iterator<Item = RunnerId> {
-        self.0.values().filter_map(|lane| Some(lane.first_key_value()?.0.1))
+    pub(crate) fn heads(&self) -> impl Iterator<Item = &RunnerRecord> {
+        self.0.values().filter_map(|lane| Some(&*lane.values().next()?.1))
     }
 
-    pub(crate) fn in_order<'a>(&'a self, state: &'a State) -> InOrder<'a> {
-        let lanes = self.0.values().map(|lane| lane.iter().peekable()).collect();
-        InOrder { state, lanes, skipped: BTreeSet::new() }
+    pub(crate) fn in_order(&self) -> InOrder<'_> {
+        let lanes = self.0.values().map(|lane| lane.values().peekable()).collect();
+        InOrder { lanes, skipped: BTreeSet::new() }
     }
 
     /// Those of the same batch as `runner`, which stand side by side.
     pub(crate) fn batch_of<'a>(
         &'a self,
-        state: &'a State,
         runner: &RunnerRecord,
     ) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
         let (batch, lowest) = (runner.batch(), RunnerId::from_random([0; RunnerId::LENGTH]));
@@ -104,7 +105,7 @@ impl Lanes {
             .zip(batch)
             .into_iter()
             .flat_map(move |(lane, first)| lane.range((first, lowest)..));
-        behind.filter_map(|((_, id), _)| state.runner(*id)).take_while(move |other| other.batch() == batch)
+        behind.map(|(_, (_, other))| &**other).take_while(move |other| other.batch() == batch)
     }
 }
 

@@ -1,42 +1,21 @@
 //! The hosts that will do for one need, best first, while a plan fills them up.
 
-use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
 
-use stratavore_model::constraints::{EACH_HOST, Group};
+use stratavore_model::constraints::{Condition, EACH_HOST, Group};
 use stratavore_model::{HostLoad, HostRecord, Misfit, Need};
 
 use crate::score::score;
+use crate::standing::{CHECKED, CROWD, PREFERENCES, RUNNERS, SCORE, STARTS, Standing};
 use crate::view::View;
-
-/// The best host has the greatest; the fields count in their order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Standing {
-    /// Starts succeed there.
-    starts: bool,
-    /// How many of the runner's preferences it meets.
-    preferences: u8,
-    /// Runners of a spread group in the host's domain.
-    pub(crate) crowd: Reverse<u32>,
-    score: u32,
-    runners: Reverse<u32>,
-    /// Its place in the view, which is by id.
-    at: Reverse<u32>,
-    /// The host is known to fit, and to be no worse than this says.
-    checked: bool,
-}
-
-impl Standing {
-    const fn at(self) -> usize {
-        self.at.0 as usize
-    }
-}
 
 /// The hosts of a view as a plan has filled them so far.
 pub(crate) struct Hosts<'v, 'a> {
     view: &'v View<'a>,
+    /// Those of the view, close together for the processor's cache.
+    records: Vec<&'a HostRecord>,
     pub(crate) loads: Vec<HostLoad>,
     /// For a runner without preferences.
     plain: Vec<Standing>,
@@ -46,17 +25,13 @@ pub(crate) struct Hosts<'v, 'a> {
 
 impl<'v, 'a> Hosts<'v, 'a> {
     pub(crate) fn new(view: &'v View<'a>, starts: impl Fn(&HostRecord) -> bool) -> Self {
-        let plain = view.hosts.iter().zip(0..).map(|((host, load), at)| Standing {
-            starts: starts(host),
-            preferences: 0,
-            crowd: Reverse(0),
-            score: score(view.policy, host, load),
-            runners: Reverse(load.runners),
-            at: Reverse(at),
-            checked: false,
+        let plain = view.hosts.iter().zip(0..).map(|((host, load), at)| {
+            let standing = Standing::of(at).with(STARTS, starts(host).into());
+            standing.with(SCORE, score(view.policy, host, load)).with(RUNNERS, load.runners)
         });
         Self {
             view,
+            records: view.hosts.iter().map(|(host, _)| *host).collect(),
             plain: plain.collect(),
             entered: BTreeMap::new(),
             loads: view.hosts.iter().map(|(_, load)| load.clone()).collect(),
@@ -65,47 +40,71 @@ impl<'v, 'a> Hosts<'v, 'a> {
 
     pub(crate) fn take(&mut self, at: usize, need: &Need<'_>) {
         let (load, plain) = (&mut self.loads[at], &mut self.plain[at]);
+        let first_of = need.constraints.group.as_ref().filter(|group| load.members(group) == 0);
         load.take(need);
-        if let Some(group) = need.constraints.group.as_ref().filter(|group| load.members(group) == 1) {
+        if let Some(group) = first_of {
             match self.entered.get_mut(group) {
                 Some(entered) => entered.push(at),
                 None => drop(self.entered.insert(group.clone(), vec![at])),
             }
         }
-        (plain.score, plain.runners) =
-            (score(self.view.policy, self.view.hosts[at].0, load), Reverse(load.runners));
+        *plain =
+            plain.with(SCORE, score(self.view.policy, self.records[at], load)).with(RUNNERS, load.runners);
+    }
+
+    /// The hosts that have runners of a group.
+    fn with_group(&self, group: &Group) -> impl Iterator<Item = usize> {
+        let before = self.view.state.hosts_of(group).filter_map(|host| self.view.place_of(host));
+        before.chain(self.entered.get(group).into_iter().flatten().copied())
     }
 
     /// Whether the host passes these predicates.
     #[inline]
     pub(crate) fn passes(&self, at: usize, need: &Need<'_>, asked: impl Fn(Misfit) -> bool) -> bool {
-        let (host, load) = (self.view.hosts[at].0, &self.loads[at]);
+        let (host, load) = (self.records[at], &self.loads[at]);
         !Misfit::ALL.into_iter().any(|misfit| asked(misfit) && misfit.applies(host, load, need))
     }
 
     /// Without the crowd of a label's domain, which [`Spread`] adds.
-    fn standing(&self, at: usize, need: &Need<'_>) -> Standing {
-        let (host, load, constraints) = (self.view.hosts[at].0, &self.loads[at], need.constraints);
-        let met =
-            constraints.preferences().filter(|(condition, wanted)| condition.holds(host, load) == *wanted);
+    fn standing(&self, at: usize, need: &Need<'_>, lasting: &[u8]) -> Standing {
+        let (load, constraints) = (&self.loads[at], need.constraints);
+        let met = constraints.preferences().filter(|(condition, wanted)| {
+            condition.group().is_some_and(|group| (load.members(group) > 0) == *wanted)
+        });
         let spread = constraints.group.as_ref().filter(|_| constraints.spread == EACH_HOST);
-        Standing {
-            preferences: met.count().try_into().unwrap_or(u8::MAX),
-            crowd: Reverse(spread.map_or(0, |group| load.members(group))),
-            checked: true,
-            ..self.plain[at]
-        }
+        self.plain[at]
+            .with(PREFERENCES, u32::from(lasting[at]) + met.count().try_into().unwrap_or(0))
+            .with(CROWD, spread.map_or(0, |group| load.members(group)))
+            .with(CHECKED, 1)
+    }
+
+    /// For each host, how many it meets of those preferences that are not about a group.
+    fn lasting(&self, need: &Need<'a>, known: &mut Known<'a>) -> Rc<[u8]> {
+        let asked = need.constraints.preferences().filter(|(condition, _)| condition.group().is_none());
+        Rc::clone(known.lasting.entry(asked.collect()).or_insert_with_key(|asked| {
+            let met = |(host, load): &(&HostRecord, HostLoad)| {
+                let met = asked.iter().filter(|(condition, wanted)| condition.holds(host, load) == *wanted);
+                met.count().try_into().unwrap_or(u8::MAX)
+            };
+            self.view.hosts.iter().map(met).collect()
+        }))
     }
 
     /// Of every host, whether it fits or not.
-    pub(crate) fn standings(&self, need: &Need<'a>, domains: &mut Domains<'a>) -> Vec<Standing> {
-        let spread = Spread::of(self, need, domains);
-        (0..self.loads.len()).map(|at| spread.with_crowd(self.standing(at, need))).collect()
+    pub(crate) fn standings(&self, need: &Need<'a>, known: &mut Known<'a>) -> Vec<Standing> {
+        let (spread, lasting) = (Spread::of(self, need, known), self.lasting(need, known));
+        (0..self.loads.len()).map(|at| spread.with_crowd(self.standing(at, need, &lasting))).collect()
     }
 }
 
-/// By label, each host's domain: hosts with the same value share a number, and those without the label have 0.
-pub(crate) type Domains<'a> = BTreeMap<&'a str, Rc<[u32]>>;
+/// What does not change within a plan, and is worked out for all hosts when the first runner asks.
+#[derive(Default)]
+pub(crate) struct Known<'a> {
+    /// By label, each host's domain: hosts with the same value share a number, and those without the label have 0.
+    domains: BTreeMap<&'a str, Rc<[u32]>>,
+    /// See [`Hosts::lasting`].
+    lasting: BTreeMap<Vec<(&'a Condition, bool)>, Rc<[u8]>>,
+}
 
 /// How a group lies over the values of a label. Without one, all hosts are one domain.
 struct Spread {
@@ -114,13 +113,13 @@ struct Spread {
 }
 
 impl Spread {
-    fn of<'a>(hosts: &Hosts<'_, 'a>, need: &Need<'a>, known: &mut Domains<'a>) -> Self {
+    fn of<'a>(hosts: &Hosts<'_, 'a>, need: &Need<'a>, known: &mut Known<'a>) -> Self {
         let label = need.constraints.spread.as_str();
         let Some(group) = need.constraints.group.as_ref().filter(|_| !["", EACH_HOST].contains(&label))
         else {
             return Self { domains: None, crowds: vec![0] };
         };
-        let domains = known.entry(label).or_insert_with(|| {
+        let domains = known.domains.entry(label).or_insert_with(|| {
             let (mut numbers, mut last) = (BTreeMap::new(), 0);
             let mut number = |value| {
                 *numbers.entry(value).or_insert_with(|| {
@@ -131,8 +130,7 @@ impl Spread {
             hosts.view.hosts.iter().map(|(host, _)| host.labels.get(label).map_or(0, &mut number)).collect()
         });
         let mut crowds = vec![0; domains.iter().max().map_or(0, |last| *last as usize) + 1];
-        let before = hosts.view.state.hosts_of(group).filter_map(|host| hosts.view.place_of(host));
-        for at in before.chain(hosts.entered.get(group).into_iter().flatten().copied()) {
+        for at in hosts.with_group(group) {
             crowds[domains[at] as usize] += hosts.loads[at].members(group);
         }
         Self { domains: Some(Rc::clone(domains)), crowds }
@@ -143,7 +141,7 @@ impl Spread {
     }
 
     fn with_crowd(&self, standing: Standing) -> Standing {
-        Standing { crowd: Reverse(standing.crowd.0 + self.crowds[self.domain(standing.at())]), ..standing }
+        standing.with(CROWD, standing.get(CROWD) + self.crowds[self.domain(standing.at())])
     }
 }
 
@@ -154,6 +152,7 @@ impl Spread {
 pub(crate) struct Candidates<'a> {
     need: Need<'a>,
     spread: Spread,
+    lasting: Rc<[u8]>,
     heaps: Vec<BinaryHeap<Standing>>,
     heads: BinaryHeap<Standing>,
 }
@@ -164,20 +163,30 @@ impl<'a> Candidates<'a> {
         hosts: &Hosts<'_, 'a>,
         need: &Need<'a>,
         suitable: impl Iterator<Item = usize>,
-        domains: &mut Domains<'a>,
+        known: &mut Known<'a>,
     ) -> Self {
-        let spread = Spread::of(hosts, need, domains);
+        let (spread, lasting) = (Spread::of(hosts, need, known), hosts.lasting(need, known));
         let mut lists = vec![Vec::new(); spread.crowds.len()];
-        let preferences = need.constraints.preferences().count().try_into().unwrap_or(u8::MAX);
-        suitable.for_each(|at| lists[spread.domain(at)].push(Standing { preferences, ..hosts.plain[at] }));
+        // A group is on few hosts: one that is avoided is taken to be absent, and one that is preferred is looked up.
+        let avoided: u32 = need.constraints.avoid.iter().filter_map(Condition::group).map(|_| 1).sum();
+        let mut sought = Vec::new();
+        for group in need.constraints.prefer.iter().filter_map(Condition::group) {
+            sought.resize(hosts.loads.len(), 0_u8);
+            hosts.with_group(group).for_each(|at| sought[at] = sought[at].saturating_add(1));
+        }
+        for at in suitable {
+            let met = u32::from(lasting[at]) + avoided + sought.get(at).copied().map_or(0, u32::from);
+            lists[spread.domain(at)].push(hosts.plain[at].with(PREFERENCES, met));
+        }
         let heaps: Vec<_> = lists.into_iter().map(BinaryHeap::from).collect();
         let heads = heaps.iter().filter_map(|heap| Some(spread.with_crowd(*heap.peek()?))).collect();
-        Self { need: *need, spread, heaps, heads }
+        Self { need: *need, spread, lasting, heaps, heads }
     }
 
     pub(crate) fn best(&mut self, hosts: &Hosts<'_, '_>) -> Option<usize> {
         while let Some(mut head) = self.heads.peek_mut() {
-            let best = best_of(&mut self.heaps[self.spread.domain(head.at())], hosts, &self.need);
+            let best =
+                best_of(&mut self.heaps[self.spread.domain(head.at())], hosts, &self.need, &self.lasting);
             match best.map(|best| self.spread.with_crowd(best)) {
                 Some(best) if best == *head => return Some(best.at()),
                 Some(best) => *head = best,
@@ -203,24 +212,29 @@ impl<'a> Candidates<'a> {
     /// The standing of a host has risen.
     pub(crate) fn enter(&mut self, hosts: &Hosts<'_, '_>, at: usize) {
         if hosts.passes(at, &self.need, |_| true) {
-            let standing = hosts.standing(at, &self.need);
+            let standing = hosts.standing(at, &self.need, &self.lasting);
             self.heaps[self.spread.domain(at)].push(standing);
             self.heads.push(self.spread.with_crowd(standing));
         }
     }
 }
 
-fn best_of(heap: &mut BinaryHeap<Standing>, hosts: &Hosts<'_, '_>, need: &Need<'_>) -> Option<Standing> {
+fn best_of(
+    heap: &mut BinaryHeap<Standing>,
+    hosts: &Hosts<'_, '_>,
+    need: &Need<'_>,
+    lasting: &[u8],
+) -> Option<Standing> {
     while let Some(mut top) = heap.peek_mut() {
         let at = top.at();
         let plain = hosts.plain[at];
         // Whatever changes a host within a plan adds a runner to it.
-        if top.runners != plain.runners {
-            *top = Standing { preferences: top.preferences, crowd: top.crowd, ..plain };
-        } else if top.checked {
+        if top.get(RUNNERS) != plain.get(RUNNERS) {
+            *top = plain.with(PREFERENCES, top.get(PREFERENCES)).with(CROWD, top.get(CROWD));
+        } else if top.get(CHECKED) == 1 {
             return Some(*top);
         } else if hosts.passes(at, need, |misfit| misfit.is_resource() || misfit == Misfit::Affinity) {
-            *top = hosts.standing(at, need);
+            *top = hosts.standing(at, need, lasting);
         } else {
             PeekMut::pop(top);
         }

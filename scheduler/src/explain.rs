@@ -14,6 +14,7 @@ use crate::patience::prefer;
 use crate::planner::{Choice, Planner};
 use crate::queue::Queue;
 use crate::score::score;
+use crate::standing::CROWD;
 use crate::view::View;
 
 /// The planner's view of one runner.
@@ -110,8 +111,8 @@ fn merits(
     }
     match need.constraints.spread.as_str() {
         "" => {}
-        EACH_HOST => merits.push(format!("{} of its group here", standing.crowd.0)),
-        label => merits.push(format!("{} of its group in this {label}", standing.crowd.0)),
+        EACH_HOST => merits.push(format!("{} of its group here", standing.get(CROWD))),
+        label => merits.push(format!("{} of its group in this {label}", standing.get(CROWD))),
     }
     merits
 }
@@ -161,7 +162,7 @@ fn position(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> u32 {
         let by_arrival = || Some(view.state.queue().position(|id| id == runner.id)?.max(POSITION_EXACT));
         ids.take(POSITION_EXACT).position(|id| id == runner.id).or_else(by_arrival)
     } else {
-        view.state.waiting(&runner.project).position(|id| id == runner.id)
+        view.state.waiting(&runner.project).position(|other| other.id == runner.id)
     };
     found.map_or(0, |at| u32::try_from(at).unwrap_or(u32::MAX).saturating_add(1))
 }

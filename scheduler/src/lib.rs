@@ -21,6 +21,7 @@ mod preview;
 mod queue;
 mod quota;
 mod score;
+mod standing;
 mod view;
 
 pub use explain::{Explanation, HostVerdict, awaited, explain};

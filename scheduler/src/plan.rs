@@ -118,7 +118,7 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
             continue;
         }
         let found = if view.may_start(runner, now) && runner.batch().is_none() {
-            planner.place_again(runner)
+            planner.place_admitted(runner)
         } else {
             Err(Arc::from([]))
         };
@@ -161,7 +161,7 @@ fn lend(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis) {
         }
     }
     for (project, mut places) in lenders {
-        let waiting = state.waiting(project).take(WAITING_LOOKED_AT).filter_map(|id| state.runner(id));
+        let waiting = state.waiting(project).take(WAITING_LOOKED_AT);
         for runner in waiting.filter(|runner| view.may_start(runner, now) && runner.batch().is_none()) {
             if places == 0 || !plan.has_room(1, 1) {
                 break;

@@ -6,17 +6,18 @@ use std::sync::Arc;
 use stratavore_model::constraints::{Amounts, Condition, Group, count, enough_for};
 use stratavore_model::{HostId, Millis, Misfit, Need, RunnerRecord, fits_nowhere, session};
 
-use crate::candidates::{Candidates, Domains, Hosts, Standing};
+use crate::candidates::{Candidates, Hosts, Known};
 use crate::filter::{Reason, reasons};
 use crate::quota::Ledger;
 use crate::score::Policy;
+use crate::standing::Standing;
 use crate::view::View;
 
 /// So many runners that wait for another start because a host could not carry out the last one are not their own fault: new
 /// ones go elsewhere, though that host is the emptiest.
 const FAILING_SINCE: u32 = 3;
 
-/// Needs whose candidates are kept at a time: 20 bytes for each host.
+/// Needs whose candidates are kept at a time: 16 bytes for each host.
 const OPEN_MAX: usize = 256;
 
 /// The best host for one runner has the greatest: it has the session's tree, its last starts have not failed there.
@@ -38,7 +39,7 @@ pub(crate) struct Planner<'v, 'a> {
     watchers: BTreeMap<&'a Group, Vec<usize>>,
     /// By the fingerprint of a need, the hosts that would do but for what they run, or why none would.
     suitable: BTreeMap<u64, Result<Vec<usize>, Arc<[Reason]>>>,
-    domains: Domains<'a>,
+    known: Known<'a>,
     /// Needs that were asked about, and whether no host would meet them even if it were empty.
     nowhere: BTreeMap<Need<'a>, bool>,
 }
@@ -66,7 +67,7 @@ impl<'v, 'a> Planner<'v, 'a> {
             open: Vec::new(),
             watchers: BTreeMap::new(),
             suitable: BTreeMap::new(),
-            domains: Domains::new(),
+            known: Known::default(),
             nowhere: BTreeMap::new(),
         }
     }
@@ -76,6 +77,11 @@ impl<'v, 'a> Planner<'v, 'a> {
         if !self.quotas.allows(runner) {
             return Err(Arc::from([]));
         }
+        self.place_admitted(runner)
+    }
+
+    /// The same for one that the quotas have just admitted.
+    pub(crate) fn place_admitted(&mut self, runner: &'a RunnerRecord) -> Result<HostId, Arc<[Reason]>> {
         let (need, failed) = (Need::of(runner), failed_on(runner));
         self.check_shared(&need)?;
         let at = match self.tree(runner, &failed).filter(|at| self.hosts.passes(*at, &need, |_| true)) {
@@ -107,7 +113,7 @@ impl<'v, 'a> Planner<'v, 'a> {
         let failed = failed_on(runner);
         let tree = self.tree(runner, &failed);
         self.effort += self.view.hosts.len();
-        let standings = self.hosts.standings(&Need::of(runner), &mut self.domains).into_iter().enumerate();
+        let standings = self.hosts.standings(&Need::of(runner), &mut self.known).into_iter().enumerate();
         standings
             .map(|(at, standing)| (tree == Some(at), !failed.contains(&self.view.hosts[at].0.id), standing))
             .collect()
@@ -189,7 +195,7 @@ impl<'v, 'a> Planner<'v, 'a> {
             self.needs.retain(|_, known| known.is_err());
         }
         let (open, constraints) = (self.open.len(), need.constraints);
-        self.open.push(Candidates::new(&self.hosts, need, suitable.iter().copied(), &mut self.domains));
+        self.open.push(Candidates::new(&self.hosts, need, suitable.iter().copied(), &mut self.known));
         self.needs.insert(*need, Ok(open));
         let sought = constraints.require.iter().chain(&constraints.prefer).filter_map(Condition::group);
         for group in sought.chain(&constraints.group) {

@@ -117,7 +117,7 @@ impl<'a> Queue<'a> {
 
     fn enter(&mut self, project: usize) {
         let entry = &mut self.projects[project];
-        let Some(runner) = entry.rest.next().and_then(|id| self.state.runner(id)) else { return };
+        let Some(runner) = entry.rest.next() else { return };
         let waited = self.now.since(runner.created_at.max(entry.served_at));
         entry.head = Some(runner);
         let named = entry

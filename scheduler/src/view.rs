@@ -26,9 +26,10 @@ impl<'a> View<'a> {
     /// The state as the planner sees it, with the default policy.
     #[must_use]
     pub fn of(state: &'a State) -> Self {
-        let hosts = state.hosts().filter(|host| host.state != HostState::Removed);
+        let hosts: Vec<_> = state.hosts().filter(|host| host.state != HostState::Removed).collect();
         let nominees = Nominees::of(state);
-        let (ids, hosts) = hosts.map(|host| (host.id, (host, nominees.load(state, host.id)))).unzip();
+        let (ids, hosts) =
+            hosts.into_iter().map(|host| (host.id, (host, nominees.load(state, host.id)))).unzip();
         let history_is_full = state.backlog().is_full();
         Self { state, hosts, ids, nominees, policy: Policy::default(), history_is_full, expects_hosts: false }
     }

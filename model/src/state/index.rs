@@ -1,6 +1,7 @@
 //! What is derived from rows so that no command scans a table. Rebuilt from rows, never persisted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use uuid::Uuid;
 
@@ -92,7 +93,7 @@ fn is_same_place(one: &HostRecord, other: &HostRecord) -> bool {
 }
 
 impl Index {
-    pub(super) fn enter_runner(&mut self, runner: &RunnerRecord) {
+    pub(super) fn enter_runner(&mut self, runner: &Arc<RunnerRecord>) {
         self.runner(runner, true);
         self.counts[runner.shown_state() as usize] += 1;
         if !runner.is_live() {
@@ -115,7 +116,7 @@ impl Index {
         }
     }
 
-    pub(super) fn leave_runner(&mut self, runner: &RunnerRecord) {
+    pub(super) fn leave_runner(&mut self, runner: &Arc<RunnerRecord>) {
         self.runner(runner, false);
         self.counts[runner.shown_state() as usize] -= 1;
         if !runner.is_live() {
@@ -192,7 +193,7 @@ impl Index {
         }
     }
 
-    fn project(&mut self, runner: &RunnerRecord, enter: bool) {
+    fn project(&mut self, runner: &Arc<RunnerRecord>, enter: bool) {
         if !runner.is_live() {
             return;
         }

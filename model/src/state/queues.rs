@@ -12,7 +12,7 @@ impl State {
     /// Projects with runners that wait for a host: what their placed ones take, and the waiting ones in their order.
     pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, [u128; 3], InOrder<'_>)> {
         let waiting = self.index.projects.iter().filter(|(_, uses)| !uses.queued.is_empty());
-        waiting.map(|(name, uses)| (name, uses.placed, uses.queued.in_order(self)))
+        waiting.map(|(name, uses)| (name, uses.placed, uses.queued.in_order()))
     }
 
     /// What the placed runners of a project hold of countable resources.
@@ -47,17 +47,17 @@ impl State {
     }
 
     /// Who waits for a quota place, in their order.
-    pub fn waiting<'a>(&'a self, project: &ProjectName) -> impl Iterator<Item = RunnerId> + use<'a> {
-        self.index.projects.get(project).into_iter().flat_map(|uses| uses.waiting.in_order(self))
+    pub fn waiting<'a>(&'a self, project: &ProjectName) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
+        self.index.projects.get(project).into_iter().flat_map(|uses| uses.waiting.in_order())
     }
 
     /// Who gets the next quota place. A batch that has some gets the rest first, or two could block each other.
     pub(crate) fn next_to_admit(&self, project: &ProjectName) -> Option<&RunnerRecord> {
         let uses = self.index.projects.get(project)?;
-        let mut heads = uses.waiting.heads().filter_map(|id| self.runner(id));
+        let mut heads = uses.waiting.heads();
         heads
-            .find(|head| uses.queued.batch_of(self, head).next().is_some())
-            .or_else(|| self.runner(self.waiting(project).next()?))
+            .find(|head| uses.queued.batch_of(head).next().is_some())
+            .or_else(|| self.waiting(project).next())
     }
 
     /// All that must be placed together with `runner`, itself included; none if it is in no batch.
@@ -68,7 +68,7 @@ impl State {
             .get(&runner.project)
             .into_iter()
             .flat_map(|uses| [&uses.queued, &uses.waiting]);
-        lanes.flat_map(|lanes| lanes.batch_of(self, runner))
+        lanes.flat_map(|lanes| lanes.batch_of(runner))
     }
 
     /// Runners of the queue for which sessions were parked.
