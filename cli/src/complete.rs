@@ -50,6 +50,16 @@ pub(crate) fn sessions() -> ArgValueCompleter {
     })
 }
 
+/// Names of one's notification channels.
+pub(crate) fn channels() -> ArgValueCompleter {
+    offer(async |app| {
+        let request = stratavore_proto::v1::ListChannelsRequest::default();
+        let call = async |channel| crate::client::notify(channel).list_channels(request).await;
+        let channels = app.client()?.read("list the channels", call).await?.channels;
+        Ok(channels.into_iter().map(|channel| (channel.name, channel.destination)).collect())
+    })
+}
+
 /// Names of hosts.
 pub(crate) fn hosts() -> ArgValueCompleter {
     offer(async |app| {

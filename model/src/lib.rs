@@ -17,6 +17,7 @@ mod apply;
 mod audit;
 pub mod canonical;
 mod changes;
+pub mod channel;
 pub mod cluster;
 pub mod command;
 pub mod constraints;

@@ -100,6 +100,7 @@ codes! {
     QuestionAnswered = "question_answered",
     QuestionClosed = "question_closed",
     PolicyNotFound = "policy_not_found",
+    ChannelNotFound = "channel_not_found",
 }
 
 impl fmt::Display for Code {

@@ -160,6 +160,10 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RemovePolicy(wish) => {
             state.policy(&wish.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
         }
+        Command::AddChannel(_) if !roles.has_somewhere(Developer) => Err(roles.refusal(Developer, "")),
+        // What a channel is told is decided by the roles of each moment.
+        Command::AddChannel(_) => Ok(()),
+        Command::RemoveChannel(wish) if *actor == Actor::User(wish.owner.clone()) => Ok(()),
         // It is taken from the other projects.
         Command::UpdateProject(update) if update.weight.is_some() => roles.require(Operator, None),
         Command::CreateProject(_) | Command::SetSecret(_) => roles.require(Developer, command.project()),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
+use crate::channel::ChannelRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
@@ -43,11 +44,12 @@ pub enum Table {
     Spending = 16,
     Question = 100,
     Policy = 101,
+    Channel = 110,
 }
 
 impl Table {
     /// Every table.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Cluster,
         Self::Clock,
         Self::Node,
@@ -66,6 +68,7 @@ impl Table {
         Self::Spending,
         Self::Question,
         Self::Policy,
+        Self::Channel,
     ];
 
     /// The stored number.
@@ -104,6 +107,7 @@ pub enum RowKey {
     Spending(String),
     Question(String),
     Policy(String),
+    Channel(String),
 }
 
 impl RowKey {
@@ -129,6 +133,7 @@ impl RowKey {
             Self::Spending(_) => Table::Spending,
             Self::Question(_) => Table::Question,
             Self::Policy(_) => Table::Policy,
+            Self::Channel(_) => Table::Channel,
         }
     }
 
@@ -144,6 +149,7 @@ impl RowKey {
             Self::Schedule(id) | Self::Question(id) | Self::Policy(id) => id.clone().into_bytes(),
             Self::Secret(holder, name) => format!("{holder}\0{name}").into_bytes(),
             Self::Spending(key) => key.as_bytes().to_vec(),
+            Self::Channel(id) => id.clone().into_bytes(),
             Self::Key(spki) => spki.to_vec(),
             Self::Token(id) => id.as_str().as_bytes().to_vec(),
             Self::Project(name) => name.as_str().as_bytes().to_vec(),
@@ -182,6 +188,7 @@ pub enum Row {
     Spending(Arc<Spending>),
     Question(Arc<QuestionRecord>),
     Policy(Arc<PolicyRecord>),
+    Channel(Arc<ChannelRecord>),
 }
 
 impl Row {
@@ -194,6 +201,7 @@ impl Row {
             Self::Node(node) => RowKey::Node(node.id),
             Self::User(user) => RowKey::User(user.name.clone()),
             Self::Host(host) => RowKey::Host(host.id),
+            Self::Channel(row) => RowKey::Channel(row.id.clone()),
             Self::Key(key) => RowKey::Key(key.spki),
             Self::Token(token) => RowKey::Token(token.id),
             Self::Project(project) => RowKey::Project(project.name.clone()),
@@ -231,6 +239,7 @@ shared! {
     Cluster ClusterRecord,
     Node NodeRecord,
     Host HostRecord,
+    Channel ChannelRecord,
     Token TokenRecord,
     Project ProjectRecord,
     Runner RunnerRecord,

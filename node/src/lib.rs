@@ -29,6 +29,7 @@ mod identity;
 mod leader;
 mod link;
 mod listen;
+mod notify;
 mod pace;
 mod peer;
 pub mod program;

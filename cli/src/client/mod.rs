@@ -23,6 +23,7 @@ use stratavore_proto::v1::event_service_client::EventServiceClient;
 use stratavore_proto::v1::history_service_client::HistoryServiceClient;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
 use stratavore_proto::v1::inbox_service_client::InboxServiceClient;
+use stratavore_proto::v1::notify_service_client::NotifyServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use stratavore_proto::v1::schedule_service_client::ScheduleServiceClient;
@@ -385,6 +386,7 @@ services! {
     tokens: TokenServiceClient,
     users: UserServiceClient,
     schedules: ScheduleServiceClient,
+    notify: NotifyServiceClient,
     history: HistoryServiceClient,
     audit: AuditServiceClient,
     sessions: SessionServiceClient,

@@ -30,6 +30,7 @@ mod limits;
 mod login;
 mod logs;
 mod new;
+mod notify;
 mod outfit;
 mod prices;
 mod projects;
@@ -189,6 +190,9 @@ pub(crate) enum Command {
     /// Logins that runners get as variables, on every host.
     #[command(after_help = "Examples:\n  stratavore secrets\n  stratavore secrets set ANTHROPIC_API_KEY")]
     Secrets(secrets::SecretsArgs),
+    /// Be told of questions, ends and failures: webhook, ntfy, Telegram, Slack or e-mail.
+    #[command(after_help = "Examples:\n  stratavore notify add telegram --chat 123456789\n  stratavore notify test telegram")]
+    Notify(notify::NotifyArgs),
     /// Show and set how much sessions may spend.
     #[command(after_help = "Examples:\n  stratavore budget\n  stratavore budget set daily 50 --usd")]
     Budget(budget::BudgetArgs),
@@ -314,6 +318,7 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Forward(args) => Box::pin(forward::run(app, args)).await,
         Command::Cp(args) => Box::pin(cp::run(app, args)).await,
         Command::Secrets(args) => Box::pin(secrets::run(app, args)).await,
+        Command::Notify(args) => Box::pin(notify::run(app, args)).await,
         Command::Budget(args) => Box::pin(budget::run(app, args)).await,
         Command::Tokens(args) => Box::pin(tokens::run(app, args)).await,
         Command::Prices(args) => Box::pin(prices::run(app, args)).await,

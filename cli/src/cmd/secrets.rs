@@ -114,7 +114,8 @@ impl Drop for Hidden {
     }
 }
 
-async fn value(name: &str) -> Result<String> {
+/// From a hidden prompt, or from stdin.
+pub(super) async fn value(name: &str) -> Result<String> {
     let unread = cannot("read the value");
     let hidden = std::io::stdin().is_terminal().then(|| Hidden::ask(name)).transpose().map_err(&unread)?;
     let (mut input, mut bytes) = (Input::open().map_err(&unread)?, Vec::new());

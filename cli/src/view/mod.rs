@@ -1,6 +1,7 @@
 //! All printing of results. Stdout is data: tables for people, versioned JSON for programs; stderr is talk.
 
 pub(crate) mod audit;
+pub(crate) mod channel;
 pub(crate) mod cluster;
 pub(crate) mod event;
 pub(crate) mod fold;

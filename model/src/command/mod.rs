@@ -3,6 +3,7 @@
 
 // Not declared by `commands!`: rustfmt does not follow a macro into files.
 mod add_policy;
+mod add_channel;
 mod adopt_runner;
 mod adopt_session;
 mod answer_question;
@@ -35,8 +36,10 @@ mod label_host;
 mod launch;
 mod lease_bounded;
 mod move_session;
+mod note_delivery;
 mod note_forgotten;
 mod note_history;
+mod note_listening;
 mod note_node;
 mod note_pressure;
 mod note_programs;
@@ -47,6 +50,7 @@ mod preempt;
 mod raise_incarnation;
 mod redeem_token;
 mod register_key;
+mod remove_channel;
 mod remove_host;
 mod remove_node;
 mod remove_policy;
@@ -263,6 +267,10 @@ commands! {
     create_schedule::CreateSchedule in Box,
     fire_schedule::FireSchedule,
     remove_schedule::RemoveSchedule,
+    add_channel::AddChannel in Box,
+    remove_channel::RemoveChannel,
+    note_delivery::NoteDelivery,
+    note_listening::NoteListening,
     stop_overdue::StopOverdue,
     open_question::OpenQuestion in Box,
     answer_question::AnswerQuestion,

@@ -14,7 +14,7 @@ use crate::row::{Row, RowKey};
 use crate::secret::holder;
 use crate::tx::Tx;
 
-/// Cuts a person's keys and deletes their secrets. Runners and sessions stay with their projects, and the name is never
+/// Cuts a person's keys and deletes their secrets and channels. Runners and sessions stay with their projects, and the name is never
 /// given again, so that the audit log means one person by it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveUser {
@@ -39,6 +39,9 @@ impl Body for RemoveUser {
         tx.event(EventKind::UserRemoved, &format!("user {}", user.name));
         assign(tx, user.clone(), Roles::default())?;
         tx.put(Row::User(UserRecord { removed: true, ..user }));
+        let channels = tx.state().channels().filter(|channel| channel.owner == self.user);
+        let channels: Vec<_> = channels.map(|channel| RowKey::Channel(channel.id.clone())).collect();
+        channels.into_iter().for_each(|channel| tx.remove(channel));
         let keys: Vec<_> = tx.state().keys_of(&actor).cloned().collect();
         keys.into_iter().for_each(|key| tx.put(Row::Key(KeyRecord { removed: true, ..key })));
         let secrets = tx.state().secrets_of(holder(&actor, None));

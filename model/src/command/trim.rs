@@ -94,6 +94,9 @@ impl Trim {
             if !(old || over(self.events.count, totals.count) || over(self.events.bytes, totals.bytes)) {
                 return;
             }
+            if crate::channel::is_awaited(tx.state(), &oldest, age) {
+                return;
+            }
             tx.cut_segment(oldest);
         }
     }

@@ -1,5 +1,6 @@
 //! All replicated rows, with what is derived from them. [`State::put`] and [`State::remove`] are the only ways in.
 
+mod channels;
 mod digest;
 mod event_log;
 mod inbox;
@@ -15,6 +16,7 @@ use uuid::Uuid;
 
 use self::digest::{Digest, Following};
 use self::index::Index;
+use crate::channel::ChannelRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
 use crate::dedup::DedupRecord;
 use crate::event::SegmentRecord;
@@ -58,6 +60,7 @@ pub struct State {
     spending: BTreeMap<String, Arc<Spending>>,
     questions: inbox::Questions,
     policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
+    channels: BTreeMap<String, Arc<ChannelRecord>>,
     index: Index,
     following: Following,
 }
@@ -103,6 +106,7 @@ impl State {
             .chain(self.spending.values().map(|row| Row::Spending(row.clone())))
             .chain(self.questions.rows.values().map(|row| Row::Question(row.clone())))
             .chain(self.policies.values().map(|row| Row::Policy(row.clone())))
+            .chain(self.channels.values().map(|row| Row::Channel(row.clone())))
     }
 
     /// P24: a set hash over all rows, kept up to date with every entry. Equal states have equal digests.

@@ -17,6 +17,7 @@ impl State {
                 self.index.move_host(self.hosts.get(&row.id).map(Arc::as_ref), &row);
                 self.hosts.insert(row.id, row).map(Row::Host)
             }
+            Row::Channel(row) => self.channels.insert(row.id.clone(), row).map(Row::Channel),
             Row::Key(row) => self.keys.insert(row.spki, row).map(Row::Key),
             Row::Token(row) => self.tokens.insert(row.id, row).map(Row::Token),
             Row::Schedule(row) => self.schedules.insert(row.id.clone(), row).map(Row::Schedule),
@@ -52,6 +53,7 @@ impl State {
                 self.index.leave_host(self.hosts.get(id).map(Arc::as_ref));
                 self.hosts.remove(id).map(Row::Host)
             }
+            RowKey::Channel(id) => self.channels.remove(id).map(Row::Channel),
             RowKey::Key(spki) => self.keys.remove(spki).map(Row::Key),
             RowKey::Token(id) => self.tokens.remove(id).map(Row::Token),
             RowKey::Schedule(id) => self.schedules.remove(id).map(Row::Schedule),
@@ -85,6 +87,7 @@ impl State {
             RowKey::Node(id) => self.nodes.get(id).cloned().map(Row::Node),
             RowKey::User(name) => self.users.get(name).cloned().map(Row::User),
             RowKey::Host(id) => self.hosts.get(id).cloned().map(Row::Host),
+            RowKey::Channel(id) => self.channels.get(id).cloned().map(Row::Channel),
             RowKey::Key(spki) => self.keys.get(spki).cloned().map(Row::Key),
             RowKey::Token(id) => self.tokens.get(id).cloned().map(Row::Token),
             RowKey::Schedule(id) => self.schedules.get(id).cloned().map(Row::Schedule),
@@ -135,6 +138,7 @@ impl State {
             | Row::Node(_)
             | Row::User(_)
             | Row::Host(_)
+            | Row::Channel(_)
             | Row::Token(_)
             | Row::Schedule(_)
             | Row::Question(_)

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "the log that is written once is that of the newest version")]
 
+mod channels;
 mod ends;
 mod inbox;
 mod placement;
@@ -53,6 +54,7 @@ pub(crate) fn version_6() -> Lab {
     time::story(&mut lab);
     sessions::life(&mut lab);
     placement::placement(&mut lab);
+    channels::life(&mut lab);
     rest::story(&mut lab);
     lab
 }

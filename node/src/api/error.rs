@@ -240,6 +240,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::RunnerNotFound
         | Reason::HostNotFound
         | Reason::NodeNotFound
+        | Reason::ChannelNotFound
         | Reason::UserNotFound
         | Reason::ScheduleNotFound
         | Reason::QuestionNotFound

@@ -122,6 +122,7 @@ const fn name(table: Table) -> &'static str {
         Table::Node => "nodes",
         Table::User => "users",
         Table::Host => "hosts",
+        Table::Channel => "channels",
         Table::Key => "keys",
         Table::Token => "tokens",
         Table::Project => "projects",
@@ -160,7 +161,7 @@ fn cleaned(value: Value) -> Value {
 fn field((key, value): (String, Value)) -> Option<(String, Value)> {
     let value = match key.as_str() {
         "env" => names(&value),
-        "secret_value" => "left out".into(),
+        "secret_value" | "secret_url" | "secret_token" | "secret_key" => "left out".into(),
         key if SECRETS.contains(&key) => return None,
         key if BYTES.contains(&key) => hex(&value).unwrap_or_else(|| cleaned(value)),
         _ => cleaned(value),

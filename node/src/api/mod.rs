@@ -15,6 +15,7 @@ pub(crate) mod for_runner;
 mod hand_over;
 mod history;
 mod hosts;
+mod notify;
 mod inbox;
 pub(crate) mod page;
 mod preview;
@@ -51,6 +52,7 @@ use crate::leader::ahead::Ahead;
 use crate::leader::liveness::Renewals;
 use crate::link::certificate::Issuer;
 use crate::link::hub::Hub;
+use crate::notify::Notifier;
 use crate::peer::channels::Channels;
 use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
@@ -90,6 +92,7 @@ pub(crate) struct Api {
     pub(crate) channels: Channels,
     pub(crate) clock: Clock,
     pub(crate) history: History,
+    pub(crate) notifier: Notifier,
     pub(crate) sessions: Sessions,
     pub(crate) project_files: ProjectFiles,
     pub(crate) overview: page::Overview,

@@ -7,7 +7,7 @@ use stratavore_raft::{LATENCY_BUCKETS_US, LatencySnapshot};
 
 /// Counters stay far below 2^53, where this is exact.
 #[expect(clippy::cast_precision_loss, reason = "Prometheus knows nothing but floats")]
-pub(super) fn float(value: u64) -> f64 {
+pub(crate) fn float(value: u64) -> f64 {
     value as f64
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn one(name: &str, help: &str, value: f64) -> MetricFamily {
     gauge(name, help, [(Vec::new(), value)])
 }
 
-pub(super) fn gauge(
+pub(crate) fn gauge(
     name: &str,
     help: &str,
     samples: impl IntoIterator<Item = (Vec<LabelPair>, f64)>,

@@ -22,6 +22,7 @@ use crate::history::History;
 use crate::identity::admission::Connections;
 use crate::leader::placement::PlacementCounters;
 use crate::link::hub::Hub;
+use crate::notify::Notifier;
 
 /// Where the values come from.
 #[derive(Clone)]
@@ -31,6 +32,7 @@ pub(crate) struct Metrics {
     pub(crate) connections: Connections,
     pub(crate) placement: PlacementCounters,
     pub(crate) history: History,
+    pub(crate) notifier: Notifier,
     pub(crate) store: stratavore_store::Store,
     pub(crate) counted: Counted,
     pub(crate) quarantine: Quarantine,
@@ -59,6 +61,7 @@ impl Metrics {
             ),
         ]);
         families.extend(self.flow());
+        families.extend(self.raft.read(|state| self.notifier.families(state)));
         families.extend(self.history.families(&self.raft));
         families.extend(self.counted.starts.collect());
         families.extend(self.counted.heartbeats.collect());

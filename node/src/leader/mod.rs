@@ -33,6 +33,7 @@ use crate::leader::liveness::{Liveness, Renewals};
 use crate::leader::membership::Membership;
 use crate::leader::placement::{Placement, PlacementCounters};
 use crate::leader::timers::Timers;
+use crate::notify::{self, Notifier};
 use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 
@@ -94,6 +95,7 @@ pub(crate) struct Leader {
     pub(crate) placement: PlacementCounters,
     pub(crate) quarantine: Quarantine,
     pub(crate) history: History,
+    pub(crate) notifier: Notifier,
     pub(crate) project_files: ProjectFiles,
     pub(crate) quotas: config::Quotas,
     pub(crate) tasks: Tasks,
@@ -159,6 +161,9 @@ impl Leader {
             quotas::run(term.clone(), self.quotas.clone(), stop.clone()),
         );
         tasks.spawn_infallible(TaskKind::LeaderLoop, preemption::run(term.clone(), stop.clone()));
+        let notifier = || self.notifier.clone();
+        tasks.spawn_infallible(TaskKind::LeaderLoop, notify::deliver::run(term.clone(), notifier(), stop.clone()));
+        tasks.spawn_infallible(TaskKind::LeaderLoop, notify::listen::run(term.clone(), notifier(), stop.clone()));
         self.history.start(&self.raft, &tasks);
         let liveness = Liveness::new(term, self.renewals.clone(), self.idle_renewals_per_second);
         tasks.spawn_infallible(TaskKind::LeaderLoop, liveness.run(stop));

@@ -37,6 +37,7 @@ use crate::link::hub::Hub;
 use crate::link::ingest::Ingest;
 use crate::listen::accept::{Acceptor, Admittance};
 use crate::listen::bounds::JoinGate;
+use crate::notify::Notifier;
 use crate::peer::channels::Channels;
 use crate::peer::contact::Contact;
 use crate::peer::dial::Dialer;
@@ -99,6 +100,7 @@ pub(super) struct Parts {
     counted: Counted,
     placement: PlacementCounters,
     history: History,
+    notifier: Notifier,
     sessions: Sessions,
     tls: TlsPorts,
     started: Instant,
@@ -110,7 +112,7 @@ impl Parts {
         raft: Handle,
         tls: TlsPorts,
         (dialer, registry): (Dialer, Arc<Registry>),
-        (clock, history, store): (Clock, History, (&config::Sessions, &Path)),
+        (clock, history, notifier, store): (Clock, History, Notifier, (&config::Sessions, &Path)),
         root: &Tasks,
         started: Instant,
     ) -> Result<Self, Failure> {
@@ -136,6 +138,7 @@ impl Parts {
             counted,
             placement: PlacementCounters::default(),
             history,
+            notifier,
             tls,
             raft,
             started,
@@ -246,6 +249,7 @@ impl Parts {
             placement: self.placement.clone(),
             quarantine: self.quarantine.clone(),
             history: self.history.clone(),
+            notifier: self.notifier.clone(),
             project_files: self.project_files(),
             quotas: quotas.clone(),
             tasks: groups.leader.clone(),
@@ -270,6 +274,7 @@ impl Parts {
             quarantine: self.quarantine.clone(),
             clock: self.clock.clone(),
             history: self.history.clone(),
+            notifier: self.notifier.clone(),
             started: self.started,
             data_dir: data_dir.to_path_buf(),
         };
@@ -317,6 +322,7 @@ impl Parts {
             connections: self.connections.clone(),
             placement: self.placement.clone(),
             history: self.history.clone(),
+            notifier: self.notifier.clone(),
             counted: self.counted.clone(),
             quarantine: self.quarantine.clone(),
             clock: self.clock.clone(),

@@ -32,6 +32,10 @@ commands! {
     CreateSchedule { id, launch, cron, time_zone, first_at: first_at_ms }
     FireSchedule { id, due_at: due_at_ms, next_at: next_at_ms, runners, file }
     RemoveSchedule { id }
+    AddChannel { id, name, destination, preferences, secret_key, replace }
+    RemoveChannel { owner, name }
+    NoteDelivery { channel, done, sending, delivered, failure }
+    NoteListening { channel, heard, failure }
     StopOverdue {}
     OpenQuestion { host, session, epoch, id, asked, subject }
     AnswerQuestion { id, choice, text, through }

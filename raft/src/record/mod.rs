@@ -4,6 +4,7 @@
 //! Loading is strict: an absent part, an unknown number or an unset choice is an error and stops the node,
 //! since skipping what a newer version wrote would make nodes differ (P22).
 
+mod channel;
 mod commands;
 mod event;
 mod fields;

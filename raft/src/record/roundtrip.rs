@@ -1,6 +1,7 @@
 //! Tests: every command, row and event comes back as it was stored.
 
 mod inbox;
+mod channel;
 mod people;
 mod placement;
 mod quotas;
@@ -429,6 +430,7 @@ fn every_row_comes_back() {
     ];
     let mut rows = small_rows();
     rows.extend(session::rows());
+    rows.push(channel::row());
     rows.extend(people::rows());
     rows.extend(inbox::rows());
     rows.extend(spending::rows());

@@ -12,7 +12,7 @@ choice!(
     "table",
     [
         Cluster, Clock, Node, User, Host, Key, Token, Project, Runner, Dedup, Segment, History, Session,
-        Secret, Schedule, Spending, Question, Policy
+        Secret, Schedule, Spending, Question, Policy, Channel
     ]
 );
 

@@ -1,0 +1,83 @@
+//! Notification channels, as table and as JSON.
+
+use serde_json::{Value, json};
+use stratavore_proto::v1::NotifyChannel;
+
+use super::json::known;
+use super::table::Table;
+use super::time;
+use crate::args::Output;
+use crate::errors::Result;
+
+fn item(channel: &NotifyChannel, made: Option<&str>) -> Value {
+    let failure = |why: &str, since| known(why).map(|why| json!({"why": why, "since": time::rfc3339(since)}));
+    let mut item = json!({
+        "name": channel.name,
+        "owner": channel.owner,
+        "service": channel.service,
+        "destination": channel.destination,
+        "state": channel.state,
+        "events": channel.events,
+        "projects": channel.projects,
+        "everybody": channel.everybody,
+        "text": channel.text,
+        "min_priority": channel.min_priority,
+        "quiet_hours": known(&channel.quiet_hours),
+        "wake_priority": channel.wake_priority,
+        "time_zone": known(&channel.time_zone),
+        "remind_after_ms": channel.remind_after_ms,
+        "buttons_ms": channel.buttons_ms,
+        "delivered": channel.delivered,
+        "delivered_at": time::rfc3339(channel.delivered_at_unix_ms),
+        "failure": failure(&channel.failure, channel.failing_since_unix_ms),
+        "answers_failure": failure(&channel.answers_failure, channel.answers_failing_since_unix_ms),
+    });
+    if let Some(secret) = made {
+        item["signing_secret"] = secret.into();
+    }
+    item
+}
+
+fn state(channel: &NotifyChannel) -> String {
+    let failures = [
+        ("failing", &channel.failure, channel.failing_since_unix_ms),
+        ("no answers", &channel.answers_failure, channel.answers_failing_since_unix_ms),
+    ];
+    let failure = failures.into_iter().find(|(_, why, _)| !why.is_empty() && channel.state == "failing");
+    failure.map_or_else(|| channel.state.clone(), |(what, why, since)| format!("{what} for {}: {why}", time::age(since)))
+}
+
+/// `made` is a signing secret that was just made, which is shown this once.
+///
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn print(output: Output, channels: &[NotifyChannel], of_all: bool, made: Option<&str>) -> Result<()> {
+    super::list(output, "ChannelList", channels.iter().map(|channel| item(channel, made)).collect(), || {
+        let heads = ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
+        let wide: &[&str] = if of_all { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
+        let mut table = Table::new(&heads).wide(wide).dispensable(&["EVENTS", "SENT", "TEXT"]).wrapping();
+        for channel in channels {
+            let quiet = known(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
+            let cells = [
+                channel.name.clone(),
+                channel.owner.clone(),
+                channel.service.clone(),
+                channel.destination.clone(),
+                channel.events.join(","),
+                channel.text.clone(),
+                quiet.unwrap_or_else(|| "-".into()),
+                channel.delivered.to_string(),
+                time::age(channel.delivered_at_unix_ms),
+                state(channel),
+            ];
+            table.row(cells.map(Into::into).into());
+        }
+        table
+    })?;
+    match made {
+        Some(secret) if matches!(output, Output::Table) => {
+            super::print(&format!("\nIts signing secret, shown only now: {secret}\n"))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,92 @@
+//! `stratavore notify add`.
+
+use crate::audit::Arguments;
+use crate::channel::{
+    CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
+};
+use crate::cluster::SecretBytes;
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::id::{EventId, UserName};
+use crate::identity::Actor;
+use crate::query::known_project;
+use crate::reply::{Code, Rejected, Reply};
+use crate::state::State;
+use crate::time::Millis;
+use crate::tx::Tx;
+
+/// Gives the caller a channel, which hears of what happens from now on. The API has checked forms and lengths.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AddChannel {
+    /// The same for each attempt of one request.
+    pub id: String,
+    pub name: String,
+    pub destination: Destination,
+    pub preferences: Preferences,
+    pub secret_key: SecretBytes,
+    /// One of that name keeps its id and what it has not delivered yet: that is how a refused key is mended.
+    pub replace: bool,
+}
+
+impl Body for AddChannel {
+    const NAME: &'static str = "add_channel";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    /// Without secrets: an export shows this hash, and short ones can be guessed.
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(&(&self.name, &self.destination.shown, &self.preferences, self.replace))
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.words("name", [&self.name]);
+        audit.add("service", self.destination.service.as_str());
+        audit.words("to", [&self.destination.shown]);
+        audit.add("text", self.preferences.text.as_str());
+        audit.words("events", &self.preferences.events);
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let Actor::User(owner) = tx.actor else {
+            return Err(Rejected::new(Code::NotAllowed, "only people have channels", "use a user's identity"));
+        };
+        for project in &self.preferences.projects {
+            known_project(tx.state(), project)?;
+        }
+        let (id, progress) = match tx.state().channel_named(owner, &self.name) {
+            Some(old) if self.replace => {
+                (old.id.clone(), Progress { failure: None, answers_failure: None, ..old.progress.clone() })
+            }
+            Some(_) => {
+                let message = format!("you have a channel {} already", self.name);
+                let next = "give another --name, or --replace to change it and keep what waits";
+                return Err(Rejected::new(Code::NameTaken, message, next));
+            }
+            None => {
+                self.check_room(tx.state(), owner)?;
+                let epoch = tx.epoch();
+                let event = EventId { incarnation: epoch.incarnation, index: epoch.index, ordinal: u32::MAX };
+                let done = Cursor { event, reminded: Millis(0) };
+                (self.id.clone(), Progress { done, ..Progress::default() })
+            }
+        };
+        let Self { name, destination, preferences, secret_key, .. } = self.clone();
+        let (owner, set_at) = (owner.clone(), tx.now());
+        tx.put(ChannelRecord { id, owner, name, destination, preferences, secret_key, set_at, progress }.into());
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+impl AddChannel {
+    fn check_room(&self, state: &State, owner: &UserName) -> Result<(), Rejected> {
+        if state.channel(&self.id).is_some() {
+            return Err(Rejected::new(Code::IdTaken, "a channel has that id", "use a new request id"));
+        }
+        let own = state.channels().filter(|channel| channel.owner == *owner).count();
+        if own >= CHANNELS_PER_PERSON_MAX || state.channels().len() >= CHANNELS_MAX {
+            let message =
+                format!("a person has at most {CHANNELS_PER_PERSON_MAX} channels, and a cluster {CHANNELS_MAX}");
+            return Err(Rejected::new(Code::TooMany, message, "remove one; `stratavore notify list` shows them"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,23 @@
+//! Notification channels.
+
+use super::State;
+use crate::channel::ChannelRecord;
+use crate::id::UserName;
+
+impl State {
+    /// By id.
+    pub fn channels(&self) -> impl ExactSizeIterator<Item = &ChannelRecord> {
+        self.channels.values().map(|row| &**row)
+    }
+
+    #[must_use]
+    pub fn channel(&self, id: &str) -> Option<&ChannelRecord> {
+        self.channels.get(id).map(|row| &**row)
+    }
+
+    #[must_use]
+    pub fn channel_named(&self, owner: &UserName, name: &str) -> Option<&ChannelRecord> {
+        self.channels().find(|channel| channel.owner == *owner && channel.name == name)
+    }
+}
+

@@ -1,0 +1,61 @@
+//! A channel that is added, falls behind, is mended and removed.
+
+use stratavore_model::channel::{Cursor, Destination, Disclosure, Preferences, Priority, Service};
+use stratavore_model::command::{AddChannel, NoteDelivery, NoteListening, RemoveChannel};
+use stratavore_model::{Code, Command, SecretBytes};
+
+use super::Lab;
+
+pub(super) fn life(lab: &mut Lab) {
+    let add = |id: &str, replace| {
+        Command::AddChannel(Box::new(AddChannel {
+            id: id.into(),
+            name: "phone".into(),
+            destination: Destination {
+                service: Service::Ntfy,
+                shown: "ntfy.example".into(),
+                secret_url: SecretBytes::new(b"https://ntfy.example/topic".into()),
+                secret_token: SecretBytes::new(Vec::new()),
+                to: String::new(),
+                from: String::new(),
+                login: String::new(),
+            },
+            preferences: Preferences {
+                events: vec!["questions".into()],
+                projects: Vec::new(),
+                everybody: false,
+                text: Disclosure::Full,
+                min_priority: Priority::Min,
+                quiet: None,
+                wake_priority: Priority::Urgent,
+                time_zone: String::new(),
+                remind_after_ms: 0,
+                buttons_ms: 1,
+            },
+            secret_key: SecretBytes::new(vec![1; 32]),
+            replace,
+        }))
+    };
+    let progress = |lab: &Lab| lab.state.channel("first").unwrap().progress.clone();
+    let note = |done, delivered, failure: &str| {
+        let (channel, failure) = ("first".into(), failure.into());
+        Command::NoteDelivery(NoteDelivery { channel, done, sending: None, delivered, failure })
+    };
+    lab.user(add("first", false)).unwrap();
+    assert_eq!(lab.user(add("second", false)).unwrap_err().code, Code::NameTaken);
+    let start = progress(lab).done;
+    let later = Cursor { reminded: lab.now, ..start };
+    lab.system(note(later, true, "")).unwrap();
+    lab.system(note(later, true, "")).unwrap();
+    lab.system(note(start, true, "")).unwrap();
+    lab.system(note(later, false, "away")).unwrap();
+    let listening = NoteListening { channel: "first".into(), heard: Some("h".into()), failure: "away".into() };
+    lab.system(Command::NoteListening(listening)).unwrap();
+    assert!(progress(lab).failure.is_some() && progress(lab).answers_failure.is_some());
+    lab.user(add("third", true)).unwrap();
+    let mended = progress(lab);
+    assert_eq!((mended.done, mended.delivered, mended.failure), (later, 1, None));
+    let owner = lab.state.channel("first").unwrap().owner.clone();
+    lab.user(Command::RemoveChannel(RemoveChannel { owner, name: "phone".into() })).unwrap();
+    assert_eq!(lab.state.channels().len(), 0);
+}

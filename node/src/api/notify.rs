@@ -1,0 +1,144 @@
+//! `NotifyService`.
+
+use stratavore_model::channel::{self, ChannelRecord, Failure, Priority};
+use stratavore_model::command::{AddChannel, RemoveChannel};
+use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::{Actor, Command, Rejected, SecretBytes, State, UserName, canonical};
+use stratavore_proto::v1;
+
+use crate::api::Api;
+use crate::api::caller::{Authorized, Know, Operate};
+use crate::api::error::ApiError;
+use crate::convert::id;
+use crate::notify::message::Message;
+use crate::notify::settings::{self, Settings};
+use crate::notify::{self, ticket};
+
+const TEST_BYTES_MAX: usize = 2000;
+
+fn person<P>(who: &Authorized<P>) -> Result<&UserName, ApiError> {
+    match who.actor() {
+        Actor::User(name) => Ok(name),
+        other => Err(ApiError::Denied(format!("{other} is no person, and has no channels"))),
+    }
+}
+
+impl Api {
+    fn shown_channel(&self, state: &State, row: &ChannelRecord) -> v1::NotifyChannel {
+        let (wants, progress) = (&row.preferences, &row.progress);
+        let time = |minute: u32| format!("{:02}:{:02}", minute / 60, minute % 60);
+        let parts = |failure: &Option<Failure>| {
+            failure.as_ref().map(|failure| (failure.why.clone(), id::millis(failure.since))).unwrap_or_default()
+        };
+        let (failure, failing_since_unix_ms) = parts(&progress.failure);
+        let (answers_failure, answers_failing_since_unix_ms) = parts(&progress.answers_failure);
+        let word = if !Roles::of(state, &Actor::User(row.owner.clone())).has_somewhere(UserRole::Viewer) {
+            "suspended"
+        } else if !(failure.is_empty() && answers_failure.is_empty()) {
+            "failing"
+        } else if notify::is_quiet(wants, self.time(state)) {
+            "quiet"
+        } else {
+            "ok"
+        };
+        v1::NotifyChannel {
+            name: row.name.clone(),
+            owner: row.owner.to_string(),
+            service: row.destination.service.as_str().into(),
+            destination: row.destination.shown.clone(),
+            events: wants.events.clone(),
+            projects: wants.projects.iter().map(ToString::to_string).collect(),
+            everybody: wants.everybody,
+            text: wants.text.as_str().into(),
+            min_priority: wants.min_priority.as_str().into(),
+            quiet_hours: wants.quiet.map(|hours| format!("{}-{}", time(hours.from), time(hours.until))).unwrap_or_default(),
+            wake_priority: wants.wake_priority.as_str().into(),
+            time_zone: wants.time_zone.clone(),
+            remind_after_ms: wants.remind_after_ms,
+            buttons_ms: wants.buttons_ms,
+            delivered: progress.delivered,
+            delivered_at_unix_ms: id::millis_or_zero(progress.delivered_at),
+            failure,
+            failing_since_unix_ms,
+            answers_failure,
+            answers_failing_since_unix_ms,
+            state: word.into(),
+        }
+    }
+
+    pub(crate) async fn add_channel(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::AddChannelRequest,
+    ) -> Result<v1::AddChannelResponse, ApiError> {
+        for project in request.projects.iter().filter_map(|name| name.parse().ok()).take(settings::LIST_MAX) {
+            self.raft.read(|state| who.roles(state).require(UserRole::Viewer, Some(&project)))?;
+        }
+        let owner = person(&who)?;
+        let Settings { name, destination, preferences, notes } = Settings::of(&request, self.notifier.web_url.is_some())?;
+        let hash = canonical::hash(&(owner, id::request_id(&request.request_id)?));
+        let key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
+        let command = Command::AddChannel(Box::new(AddChannel {
+            id: data_encoding::HEXLOWER.encode(&hash[..ticket::CHANNEL_BYTES]),
+            name: name.clone(),
+            destination,
+            preferences,
+            secret_key: SecretBytes::new(key.into()),
+            replace: request.replace,
+        }));
+        let show = |state: &State, _: &_| {
+            let channel = state.channel_named(owner, &name).map(|row| self.shown_channel(state, row));
+            Some(v1::AddChannelResponse { channel, notes })
+        };
+        self.mutate(&who, &request.request_id, Ok(command), show).await
+    }
+
+    /// Open to everybody: whoever has lost their roles still sees and removes their own.
+    pub(crate) async fn list_channels(
+        &self,
+        who: Authorized<Know>,
+        request: v1::ListChannelsRequest,
+    ) -> Result<v1::ListChannelsResponse, ApiError> {
+        self.fresh(None).await?;
+        let owner = person(&who)?;
+        self.raft.read(|state| {
+            if request.all {
+                who.roles(state).require(UserRole::Admin, None)?;
+            }
+            let mut rows: Vec<_> = state.channels().filter(|row| request.all || row.owner == *owner).collect();
+            rows.sort_by_key(|row| (&row.owner, &row.name));
+            Ok(v1::ListChannelsResponse { channels: rows.iter().map(|row| self.shown_channel(state, row)).collect() })
+        })
+    }
+
+    pub(crate) async fn remove_channel(
+        &self,
+        who: Authorized<Know>,
+        request: v1::RemoveChannelRequest,
+    ) -> Result<v1::RemoveChannelResponse, ApiError> {
+        let owner = match id::parse_optional("owner", &request.owner)? {
+            Some(owner) => owner,
+            None => person(&who)?.clone(),
+        };
+        let command = Command::RemoveChannel(RemoveChannel { owner, name: request.name });
+        self.mutate(&who, &request.request_id, Ok(command), |_, _| Some(v1::RemoveChannelResponse {})).await
+    }
+
+    pub(crate) async fn test_channel(
+        &self,
+        who: Authorized<Operate>,
+        request: v1::TestChannelRequest,
+    ) -> Result<v1::TestChannelResponse, ApiError> {
+        if request.message.len() > TEST_BYTES_MAX {
+            let message = format!("the message has more than {TEST_BYTES_MAX} bytes");
+            return Err(Rejected::bad_argument("message", message, "shorten it").into());
+        }
+        let priority = settings::priority("priority", &request.priority, Priority::Default)?;
+        self.fresh(None).await?;
+        let owner = person(&who)?;
+        let row = self.raft.read(|state| channel::known(state, owner, &request.name).cloned())?;
+        let message = Message::test(&row, &request.message, priority, id::now());
+        let failure = self.notifier.send(&row.destination, &message).await.err();
+        Ok(v1::TestChannelResponse { failure: failure.map(|failed| failed.why).unwrap_or_default() })
+    }
+}

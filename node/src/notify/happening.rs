@@ -1,0 +1,188 @@
+//! What an event means to people, and whom it concerns. Pure.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use stratavore_model::channel::{ChannelRecord, Preferences, Priority};
+use stratavore_model::inbox::{POLICY, QuestionRecord};
+use stratavore_model::role::{Roles, UserRole};
+use stratavore_model::{Actor, EventKind, Millis, ProjectName, RecordedEvent, RunnerId, State, session};
+
+use super::outbox::Waiting;
+use crate::history::pattern;
+
+/// A host reports that a session waits and what it asks apart from each other, and within this time.
+const QUESTION_FOLLOWS_MS: u64 = 3000;
+
+/// What people hear of their sessions unless they choose otherwise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Group {
+    Questions,
+    Ends,
+    Failures,
+    Moves,
+}
+
+impl Group {
+    pub(super) const ALL: [Self; 4] = [Self::Questions, Self::Ends, Self::Failures, Self::Moves];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Questions => "questions",
+            Self::Ends => "ends",
+            Self::Failures => "failures",
+            Self::Moves => "moves",
+        }
+    }
+
+    pub(super) fn is_name(word: &str) -> bool {
+        Self::ALL.iter().any(|group| group.name() == word)
+    }
+}
+
+pub(super) const fn priority(kind: EventKind) -> Priority {
+    use EventKind as Kind;
+    match kind {
+        Kind::SystemAlert | Kind::NodeQuarantined => Priority::Urgent,
+        Kind::QuestionOpened
+        | Kind::SessionWaited
+        | Kind::SessionFailed
+        | Kind::RunnerFailed
+        | Kind::RunnerLost
+        | Kind::BudgetExhausted
+        | Kind::BudgetEnforced
+        | Kind::HostUnreachable => Priority::High,
+        Kind::RunnerStopped | Kind::SessionTurnEnded | Kind::BudgetWarned | Kind::ScheduleSkipped => Priority::Default,
+        Kind::RunnerLaunched | Kind::RunnerPlaced | Kind::RunnerStarted | Kind::CommandApplied => Priority::Min,
+        _ => Priority::Low,
+    }
+}
+
+pub(super) fn question_id(event: &RecordedEvent) -> Option<&str> {
+    event.reason.split(' ').next().filter(|_| event.kind == EventKind::QuestionOpened)
+}
+
+/// An event with what the state says about it.
+#[derive(Debug)]
+pub(super) struct Happening {
+    pub(super) event: RecordedEvent,
+    group: Option<Group>,
+    started_by: Option<Actor>,
+}
+
+/// The first of these events that can be judged now. With `is_full` more follow, and the last is left for then.
+pub(super) fn judge(state: &State, events: Vec<RecordedEvent>, is_full: bool, now: Millis) -> Vec<Happening> {
+    // After a long outage the row of a runner may be gone, while its session remembers it.
+    let sessions = OnceCell::new();
+    let by_session = |runner: RunnerId| {
+        let index = || -> BTreeMap<_, _> { state.sessions().filter_map(|row| Some((row.runner?, row))).collect() };
+        sessions.get_or_init(index).get(&runner).map(|row| (row.created_by.clone(), true))
+    };
+    let (mut events, mut judged) = (events.into_iter().peekable(), Vec::new());
+    while let Some(event) = events.next() {
+        let next = events.peek();
+        if is_full && next.is_none() {
+            break;
+        }
+        let origin = event.runner.and_then(|id| {
+            let runner = state.runner(id).map(|row| (row.created_by.clone(), row.spec.session.is_some()));
+            runner.or_else(|| by_session(id))
+        });
+        let group = origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group(state, &event, next));
+        let is_recent = (event.at..event.at.plus(QUESTION_FOLLOWS_MS)).contains(&now);
+        if event.kind == EventKind::SessionWaited && group.is_some() && is_recent {
+            break;
+        }
+        judged.push(Happening { event, group, started_by: origin.map(|(person, _)| person) });
+    }
+    judged
+}
+
+fn group(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> Option<Group> {
+    match event.kind {
+        EventKind::QuestionOpened => {
+            let answer = question_id(event).and_then(|id| state.question(id)?.answer.as_ref());
+            (!answer.is_some_and(|answer| answer.through.starts_with(POLICY))).then_some(Group::Questions)
+        }
+        EventKind::SessionWaited => waits_without_question(state, event).then_some(Group::Questions),
+        EventKind::RunnerStopped => {
+            let goes_on = |next: &RecordedEvent| {
+                (next.kind, next.runner, next.id.index) == (EventKind::RunnerRestarted, event.runner, event.id.index)
+            };
+            (!next.is_some_and(goes_on)).then_some(Group::Ends)
+        }
+        EventKind::RunnerFailed | EventKind::RunnerLost | EventKind::SessionFailed => Some(Group::Failures),
+        EventKind::RunnerRestarted => Some(Group::Moves),
+        _ => None,
+    }
+}
+
+/// A dialog that only the session's terminal has, such as that of a login.
+fn waits_without_question(state: &State, event: &RecordedEvent) -> bool {
+    let Some(runner) = event.runner.and_then(|id| state.runner(id)) else { return false };
+    let explains = |question: &QuestionRecord| {
+        question.runner == runner.id
+            && question.closed.as_ref().is_none_or(|closed| closed.at.plus(QUESTION_FOLLOWS_MS) >= event.at)
+    };
+    session::of_runner(state, runner).is_some_and(|row| row.shown_state(state) == "waiting")
+        && !state.questions().any(explains)
+}
+
+/// A channel's person as the state has them at one moment.
+#[derive(Debug)]
+pub(super) struct Person {
+    pub(super) actor: Actor,
+    roles: Roles,
+}
+
+impl Person {
+    pub(super) fn of(state: &State, channel: &ChannelRecord) -> Self {
+        let user = state.user(&channel.owner).filter(|user| user.is_present(state));
+        let roles = user.map(|user| user.roles().clone()).unwrap_or_default();
+        Self { actor: Actor::User(channel.owner.clone()), roles }
+    }
+
+    pub(super) fn sees(&self, project: Option<&ProjectName>) -> bool {
+        self.roles.has(UserRole::Viewer, project)
+    }
+
+    /// Only they may read what is said in a session, and answer it.
+    pub(super) fn develops(&self, project: Option<&ProjectName>) -> bool {
+        self.roles.has(UserRole::Developer, project)
+    }
+
+    fn follows(&self, wants: &Preferences, project: Option<&ProjectName>) -> bool {
+        self.sees(project) && (wants.projects.is_empty() || project.is_none_or(|name| wants.projects.contains(name)))
+    }
+
+    /// Whether the channel tells of this question.
+    pub(super) fn is_asked(&self, wants: &Preferences, project: &ProjectName, started_by: &Actor) -> bool {
+        (wants.everybody || *started_by == self.actor) && self.follows(wants, Some(project))
+    }
+
+    /// What the channel has to be told of these.
+    pub(super) fn select(&self, wants: &Preferences, happenings: &[Happening]) -> Vec<Waiting> {
+        let patterns: Vec<_> = wants.events.iter().filter(|word| !Group::is_name(word)).cloned().collect();
+        let is_wanted = |Happening { event, group, started_by }: &&Happening| {
+            let is_own = wants.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
+            is_own
+                && (group.is_some_and(|group| wants.events.iter().any(|word| word == group.name()))
+                    || (!patterns.is_empty() && pattern::fits(event, &patterns)))
+                && priority(event.kind) >= wants.min_priority
+                && self.follows(wants, event.project.as_ref())
+        };
+        let waiting = |Happening { event, .. }: &Happening| Waiting {
+            event: event.id,
+            priority: priority(event.kind),
+            question: question_id(event).map(str::to_owned),
+        };
+        happenings.iter().filter(is_wanted).map(waiting).collect()
+    }
+}
+
+/// Whether a channel hears of questions at all, and so is reminded of them.
+pub(super) fn wants_questions(wants: &Preferences) -> bool {
+    let by_type = crate::history::query::type_fits(EventKind::QuestionOpened.as_str(), &wants.events);
+    wants.min_priority <= priority(EventKind::QuestionOpened)
+        && (by_type || wants.events.iter().any(|word| word == Group::Questions.name()))
+}

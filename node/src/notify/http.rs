@@ -1,0 +1,112 @@
+//! HTTP calls to services. What goes wrong is said in our own words: the library's errors quote the URL, which is a
+//! secret, and a response's body may be anything that the node can reach.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::header::RETRY_AFTER;
+use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode};
+
+use super::address::{self, Unreachable};
+
+/// For one message, from the connection to the answer.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
+/// ntfy says something every 45 s, Telegram when a poll is over.
+const SILENCE: Duration = Duration::from_secs(120);
+
+/// A failed attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Failed {
+    pub(crate) why: String,
+    /// How long the service wants to be left alone.
+    pub(super) retry_after: Duration,
+}
+
+impl Failed {
+    pub(super) fn new(why: impl ToString) -> Self {
+        Self { why: why.to_string(), retry_after: Duration::ZERO }
+    }
+
+    pub(super) fn stalled() -> Self {
+        Self::new("the server does not answer in time")
+    }
+}
+
+impl From<reqwest::Error> for Failed {
+    fn from(error: reqwest::Error) -> Self {
+        if error.is_timeout() {
+            return Self::stalled();
+        }
+        let first: &(dyn Error + 'static) = &error;
+        let causes = std::iter::successors(Some(first), |cause| match cause.downcast_ref::<io::Error>() {
+            // Its `source` passes over the error that it wraps.
+            Some(io) => io.get_ref().map(|inner| inner as &(dyn Error + 'static)),
+            None => (*cause).source(),
+        });
+        for cause in causes {
+            if let Some(unreachable) = cause.downcast_ref::<Unreachable>() {
+                return Self::new(unreachable);
+            }
+            if let Some(rustls::Error::InvalidCertificate(_)) = cause.downcast_ref() {
+                return Self::new("the node does not trust the server's certificate");
+            }
+        }
+        Self::new(if error.is_connect() { "the server cannot be reached" } else { "the connection broke" })
+    }
+}
+
+struct Checked;
+
+impl Resolve for Checked {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move {
+            let addresses: Addrs = Box::new(address::resolve(name.as_str(), 0).await?.into_iter());
+            Ok(addresses)
+        })
+    }
+}
+
+/// It follows no redirect and uses no proxy, since either would lead around the check of addresses.
+pub(super) fn client() -> Result<Client, Failed> {
+    let builder = || -> ClientBuilder {
+        Client::builder()
+            .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy()
+            .dns_resolver(Checked)
+            .connect_timeout(TIMEOUT)
+            .read_timeout(SILENCE)
+    };
+    // A machine without CA certificates can still speak plain HTTP.
+    Ok(builder().build().or_else(|_| builder().tls_certs_only([]).build())?)
+}
+
+/// The response, if it says that all is well.
+pub(super) async fn call(request: RequestBuilder) -> Result<Response, Failed> {
+    let response = request.send().await?;
+    if response.status().is_success() {
+        return Ok(response);
+    }
+    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    Err(Failed { why: meaning(response.status()), retry_after: Duration::from_secs(seconds.unwrap_or(0)) })
+}
+
+/// Sends something, and reads nothing of the response but its status.
+pub(super) async fn send(request: RequestBuilder) -> Result<(), Failed> {
+    call(request.timeout(TIMEOUT)).await.map(drop)
+}
+
+fn meaning(status: StatusCode) -> String {
+    let what = match status.as_u16() {
+        300..=399 => "redirects, which is not followed",
+        401 | 403 => "refuses the key",
+        404 | 410 => "does not know this address or key",
+        409 => "says that something else takes these updates",
+        429 => "asks for fewer messages",
+        400..=499 => "refuses the request",
+        _ => "fails",
+    };
+    format!("the server {what} (HTTP {})", status.as_u16())
+}

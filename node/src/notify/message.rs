@@ -1,0 +1,273 @@
+//! What a message says, whatever carries it. It is composed anew for each attempt, by the person's roles of that moment
+//! and with no more text than the channel may have. Pure.
+
+use serde_json::{Value, json};
+use stratavore_model::channel::{ChannelRecord, Disclosure, Priority, Service};
+use stratavore_model::inbox::{DENY, OPTIONS, PLAN, QuestionRecord};
+use stratavore_model::{EventKind, Millis, ProjectName, RecordedEvent, State, canonical, session};
+
+use super::happening::{self, Person};
+use super::outbox::{Batch, REMINDER};
+use super::text;
+use super::ticket::Ticket;
+use crate::convert::id;
+
+const TITLE_BYTES_MAX: usize = 200;
+const LINE_BYTES_MAX: usize = 110;
+const LABEL_BYTES_MAX: usize = 48;
+/// With title and footer within what ntfy and Telegram take.
+const CHAT_BYTES_MAX: usize = 3000;
+
+#[derive(Debug, Clone)]
+pub(super) struct Button {
+    pub(super) label: String,
+    pub(super) ticket: String,
+}
+
+/// Title, body and labels have no control characters but the body's line ends and tabs.
+#[derive(Debug, Clone)]
+pub(crate) struct Message {
+    /// The same whenever it is repeated.
+    pub(super) id: String,
+    pub(super) kind: &'static str,
+    pub(super) at: Millis,
+    pub(super) priority: Priority,
+    /// The name of an emoji.
+    pub(super) tag: &'static str,
+    pub(super) title: String,
+    pub(super) body: String,
+    /// The command that goes on from here.
+    hint: String,
+    /// For programs.
+    pub(super) events: Vec<Value>,
+    pub(super) buttons: Vec<Button>,
+    pub(super) takes_reply: bool,
+    pub(super) link: Option<String>,
+}
+
+pub(super) fn timestamp(at: Millis) -> String {
+    jiff::Timestamp::from_millisecond(id::millis(at)).unwrap_or_default().to_string()
+}
+
+/// The id of a message that `what` names among those of its channel.
+fn message_id(channel: &ChannelRecord, what: &impl serde::Serialize) -> String {
+    format!("msg_{}", data_encoding::HEXLOWER.encode(&canonical::hash(&(&channel.id, what))[..10]))
+}
+
+impl Message {
+    fn new(kind: &'static str, at: Millis, priority: Priority, title: &str, body: &str) -> Self {
+        Self {
+            id: String::new(),
+            kind,
+            at,
+            priority,
+            tag: if priority >= Priority::High { "warning" } else { "information_source" },
+            title: text::line(title, TITLE_BYTES_MAX),
+            body: text::block(body.trim_end()),
+            hint: String::new(),
+            events: Vec::new(),
+            buttons: Vec::new(),
+            takes_reply: false,
+            link: None,
+        }
+    }
+
+    /// Of `notify test`.
+    pub(crate) fn test(channel: &ChannelRecord, words: &str, priority: Priority, now: Millis) -> Self {
+        let body = if words.is_empty() { "This channel works." } else { words };
+        let message = Self::new("notification.test", now, priority, "A message from Stratavore", body);
+        Self { id: message_id(channel, &("test", now, words)), body: text::cut(&message.body, CHAT_BYTES_MAX), ..message }
+    }
+
+    pub(super) fn footer(&self) -> String {
+        if self.hint.is_empty() { self.id.clone() } else { format!("{}\n{}", self.hint, self.id) }
+    }
+
+    /// Body and footer.
+    pub(super) fn text(&self) -> String {
+        if self.body.is_empty() { self.footer() } else { format!("{}\n\n{}", self.body, self.footer()) }
+    }
+}
+
+/// Writes for one channel.
+pub(super) struct Composer<'a> {
+    pub(super) state: &'a State,
+    pub(super) channel: &'a ChannelRecord,
+    pub(super) person: &'a Person,
+    pub(super) web_url: Option<&'a str>,
+    pub(super) now: Millis,
+}
+
+impl Composer<'_> {
+    /// `events` are those of the batch; none stands for what was trimmed. No message when nothing may be told any more.
+    pub(super) fn compose(&self, batch: &Batch, events: &[Option<RecordedEvent>]) -> Option<Message> {
+        let kept = events.iter().flatten().filter(|event| self.person.sees(event.project.as_ref()));
+        let reminders = batch.reminders.iter().filter_map(|id| self.state.question(id)).map(|question| {
+            let message = self.question(question, "Still waiting: ");
+            let events = vec![json!({"question": self.question_fields(question)})];
+            Message { kind: "question.reminder", priority: REMINDER, events, ..message }
+        });
+        let lost = events.iter().any(Option::is_none).then(|| {
+            let title = "Notifications are missing: their events were trimmed before they could be delivered";
+            let events = vec![json!({"type": "notification.gap"})];
+            Message { events, ..Message::new("notification.gap", self.now, Priority::High, title, "") }
+        });
+        let mut parts: Vec<_> = lost.into_iter().chain(kept.map(|event| self.event(event))).chain(reminders).collect();
+        let message = if parts.len() > 1 { join(parts) } else { parts.pop()? };
+        Some(Message { id: message_id(self.channel, &batch.end), ..message })
+    }
+
+    fn disclosure(&self, project: Option<&ProjectName>) -> Disclosure {
+        let allowed = if self.person.develops(project) { Disclosure::Full } else { Disclosure::Names };
+        self.channel.preferences.text.min(allowed)
+    }
+
+    fn event(&self, event: &RecordedEvent) -> Message {
+        let disclosure = self.disclosure(event.project.as_ref());
+        let runner = event.runner.and_then(|id| self.state.runner(id));
+        let name = runner.map(|row| row.name.to_string()).or_else(|| event.runner.map(|id| id.to_string()));
+        let mut fields = json!({
+            "id": event.id.to_string(),
+            "type": event.kind.as_str(),
+            "time": timestamp(event.at),
+            "priority": happening::priority(event.kind).as_str(),
+        });
+        if disclosure >= Disclosure::Names {
+            fields["project"] = json!(event.project.as_ref().map(ProjectName::as_str));
+            fields["runner"] = json!(event.runner.map(|id| id.to_string()));
+            fields["name"] = json!(name);
+            fields["host"] = json!(event.host_name.as_ref().map(ToString::to_string));
+        }
+        if disclosure == Disclosure::Full {
+            fields["reason"] = json!(event.reason);
+        }
+        if let Some(question) = happening::question_id(event).and_then(|id| self.state.question(id)) {
+            fields["question"] = self.question_fields(question);
+            return Message { events: vec![fields], ..self.question(question, "") };
+        }
+        let name = name.filter(|_| disclosure >= Disclosure::Names);
+        let summary = runner.and_then(|runner| session::of_runner(self.state, runner)).map(|row| &row.summary);
+        let body = match (event.kind, summary) {
+            _ if disclosure < Disclosure::Full => String::new(),
+            (EventKind::SessionWaited | EventKind::SessionFailed, Some(summary)) => summary.detail.clone(),
+            (EventKind::SessionTurnEnded, Some(summary)) => summary.last_sentence.clone(),
+            (EventKind::RunnerStopped, Some(summary)) => format!("{}\n{}", event.reason, summary.last_sentence),
+            _ => event.reason.clone(),
+        };
+        let title = title(event, name.as_deref(), disclosure);
+        let message = Message::new(event.kind.as_str(), event.at, happening::priority(event.kind), &title, body.trim());
+        let verb = if event.kind == EventKind::SessionWaited { "attach" } else { "describe" };
+        let hint = event.runner.filter(|_| name.is_some()).map(|id| format!("stratavore {verb} {id}"));
+        Message { hint: hint.unwrap_or_default(), events: vec![fields], ..message }
+    }
+
+    fn question_fields(&self, question: &QuestionRecord) -> Value {
+        let (asked, state) = (&question.asked, question.state());
+        match self.disclosure(Some(&question.project)) {
+            Disclosure::Full => json!({
+                "id": question.id,
+                "state": state,
+                "kind": asked.kind,
+                "tool": asked.tool,
+                "text": asked.text,
+                "truncated": asked.truncated,
+                "choices": asked.choices,
+            }),
+            _ => json!({"id": question.id, "state": state}),
+        }
+    }
+
+    fn question(&self, question: &QuestionRecord, prefix: &str) -> Message {
+        let (asked, disclosure) = (&question.asked, self.disclosure(Some(&question.project)));
+        let develops = self.person.develops(Some(&question.project));
+        let who = format!("{} in {}", question.session_name, question.project);
+        let title = match asked.kind.as_str() {
+            _ if disclosure == Disclosure::Nothing => "A session has a question".to_owned(),
+            kind if kind == OPTIONS || !develops => format!("{who} has a question"),
+            PLAN => format!("{who} has a plan"),
+            _ => format!("{who} wants to use {}", asked.tool),
+        };
+        let mut body = String::new();
+        if !question.is_open() {
+            let outcome = if disclosure == Disclosure::Full { question.outcome() } else { "is no longer open".into() };
+            body = format!("It {outcome}.\n");
+        }
+        if disclosure == Disclosure::Full {
+            body.push_str(&asked.text);
+            let options = asked.choices.iter().zip(1..).filter(|_| asked.kind == OPTIONS);
+            body.extend(options.map(|(label, number): (_, u8)| format!("\n{number}. {label}")));
+        }
+        let (kind, title) = (EventKind::QuestionOpened, format!("{prefix}{title}"));
+        let mut message = Message::new(kind.as_str(), question.asked_at, happening::priority(kind), &title, &body);
+        let is_chat = matches!(self.channel.destination.service, Service::Ntfy | Service::Telegram);
+        let bound = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };
+        let is_whole = !asked.truncated && message.body.len() <= bound;
+        (message.tag, message.body) = ("question", text::cut(&message.body, bound));
+        if !(develops && question.is_open()) {
+            return message;
+        }
+        let cut = if is_whole || disclosure < Disclosure::Full { "" } else { "This is only the beginning. " };
+        message.hint = format!("{cut}stratavore inbox show {}", question.id);
+        message.link = self.web_url.zip(self.ticket(question, None)).map(|(url, ticket)| format!("{url}/answer/{ticket}"));
+        if is_chat && disclosure == Disclosure::Full {
+            // Nobody allows what they have not seen whole.
+            let offered = asked.choices.iter().zip(1..).filter(|(label, _)| is_whole || asked.kind == OPTIONS || *label == DENY);
+            let button = |(label, number): (&String, u8)| {
+                let label = if asked.kind == OPTIONS { format!("{number}. {label}") } else { label.clone() };
+                Some(Button { label: text::line(&label, LABEL_BYTES_MAX), ticket: self.ticket(question, Some(number))? })
+            };
+            message.buttons = offered.filter_map(button).collect();
+            message.takes_reply = !message.buttons.is_empty();
+        }
+        message
+    }
+
+    fn ticket(&self, question: &QuestionRecord, choice: Option<u8>) -> Option<String> {
+        let lasts = Some(self.channel.preferences.buttons_ms).filter(|ms| *ms != 0)?;
+        let (channel, question) = (self.channel.id.clone(), question.id.clone());
+        Ticket { channel, question, choice, expires: self.now.plus(lasts) }.sign(self.channel.secret_key.reveal())
+    }
+}
+
+/// `name` is the runner's, if it may be told.
+fn title(event: &RecordedEvent, name: Option<&str>, disclosure: Disclosure) -> String {
+    let project = event.project.as_ref().filter(|_| disclosure >= Disclosure::Names);
+    let host = event.host_name.as_ref().filter(|_| disclosure >= Disclosure::Names);
+    let subject = match (name, project, host) {
+        (Some(name), Some(project), _) => Some(format!("{name} in {project}")),
+        (_, Some(project), _) => Some(format!("project {project}")),
+        (_, None, Some(host)) => Some(format!("host {host}")),
+        _ => None,
+    };
+    let predicate = match event.kind {
+        EventKind::QuestionOpened => "had a question",
+        EventKind::SessionWaited => "waits for you at its terminal",
+        EventKind::SessionTurnEnded => "has finished a turn",
+        EventKind::SessionFailed => "has run into an error",
+        EventKind::RunnerStarted => "has started",
+        EventKind::RunnerStopped => "has ended",
+        EventKind::RunnerFailed => "has failed",
+        EventKind::RunnerLost => "is lost: its host does not answer",
+        EventKind::RunnerRestarted => "moves or starts again",
+        kind => return subject.map_or_else(|| kind.to_string(), |subject| format!("{kind}: {subject}")),
+    };
+    format!("{} {predicate}", subject.as_deref().unwrap_or("A session"))
+}
+
+/// A line for each, in their order.
+fn join(parts: Vec<Message>) -> Message {
+    let line = |part: &Message| {
+        let whole = if part.body.is_empty() { part.title.clone() } else { format!("{}: {}", part.title, part.body) };
+        text::line(&whole, LINE_BYTES_MAX)
+    };
+    let body = parts.iter().map(line).collect::<Vec<_>>().join("\n");
+    let priority = parts.iter().map(|part| part.priority).max().unwrap_or(Priority::Default);
+    let at = parts.iter().map(|part| part.at).max().unwrap_or_default();
+    let asks = parts.iter().any(|part| part.hint.contains("stratavore inbox"));
+    let message = Message::new("notification.joined", at, priority, &format!("{} notifications", parts.len()), &body);
+    Message {
+        hint: if asks { "stratavore inbox".into() } else { String::new() },
+        events: parts.into_iter().flat_map(|part| part.events).collect(),
+        ..message
+    }
+}

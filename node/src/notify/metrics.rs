@@ -1,0 +1,74 @@
+//! What Prometheus sees of notifications. Labels are services and outcomes, never people or channels.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use prometheus::proto::MetricFamily;
+use stratavore_model::State;
+use stratavore_model::channel::Service;
+
+use super::Notifier;
+use crate::health::family::{float, gauge, labels, one, total};
+
+type ByService = BTreeMap<(Service, &'static str), u64>;
+
+#[derive(Default)]
+struct Counts {
+    attempts: ByService,
+    answers: ByService,
+    waiting: u64,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Counters(Arc<Mutex<Counts>>);
+
+impl Counters {
+    fn lock(&self) -> MutexGuard<'_, Counts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn attempt(&self, service: Service, delivered: bool) {
+        *self.lock().attempts.entry((service, if delivered { "delivered" } else { "failed" })).or_default() += 1;
+    }
+
+    pub(super) fn answer(&self, service: Service, counted: bool) {
+        *self.lock().answers.entry((service, if counted { "answered" } else { "refused" })).or_default() += 1;
+    }
+
+    pub(super) fn set_waiting(&self, events: usize) {
+        self.lock().waiting = events as u64;
+    }
+}
+
+impl Notifier {
+    pub(crate) fn families(&self, state: &State) -> Vec<MetricFamily> {
+        let mut channels = ByService::new();
+        for channel in state.channels() {
+            let fails = channel.progress.failure.is_some() || channel.progress.answers_failure.is_some();
+            *channels.entry((channel.destination.service, if fails { "failing" } else { "ok" })).or_default() += 1;
+        }
+        let samples = |counts: &ByService, label: &str| -> Vec<_> {
+            let pairs = counts.iter();
+            pairs.map(|((service, word), count)| (labels(&[("service", service.as_str()), (label, word)]), float(*count))).collect()
+        };
+        let counts = self.counters.lock();
+        vec![
+            gauge("stratavore_notification_channels", "Channels, by service and state.", samples(&channels, "state")),
+            total(
+                "stratavore_notification_attempts_total",
+                "Messages that this node has tried to send, by service and outcome.",
+                samples(&counts.attempts, "outcome"),
+            ),
+            total(
+                "stratavore_notification_answers_total",
+                "Answers by signed buttons, replies and links that this node has handled.",
+                samples(&counts.answers, "outcome"),
+            ),
+            one(
+                "stratavore_notification_waiting_events",
+                "Events that wait for a channel, also for the end of quiet hours; 0 on a node that does not lead.",
+                float(counts.waiting),
+            ),
+        ]
+    }
+}

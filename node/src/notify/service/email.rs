@@ -1,0 +1,109 @@
+//! Plain-text e-mail over SMTP.
+
+use std::net::SocketAddr;
+
+use lettre::message::Mailbox;
+use lettre::message::header::{ContentType, HeaderName, HeaderValue};
+use lettre::transport::smtp::authentication::Credentials;
+use lettre::transport::smtp::client::{Tls, TlsParameters};
+use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use stratavore_model::Rejected;
+use stratavore_model::channel::{Destination, Priority};
+use stratavore_proto::v1::AddChannelRequest;
+use url::Url;
+
+use crate::notify::address;
+use crate::notify::http::{Failed, TIMEOUT};
+use crate::notify::message::Message;
+
+/// The query of a URL whose server knows no TLS.
+const WITHOUT_TLS: &str = "tls=none";
+
+pub(in crate::notify) fn check(url: &Url, request: &AddChannelRequest, from: &str) -> Result<(), Rejected> {
+    for (field, address) in [("to", request.to.as_str()), ("from", from)] {
+        if address.parse::<Address>().is_err() {
+            let message = format!("{field} is no e-mail address");
+            return Err(Rejected::bad_argument(field, message, "give one, like you@example.org"));
+        }
+    }
+    let is_plain = url.scheme() == "smtp" && url.query() == Some(WITHOUT_TLS);
+    if !url.username().is_empty() || url.password().is_some() || (url.query().is_some() && !is_plain) {
+        let next = format!("write it like smtps://HOST, smtp://HOST:587 or smtp://HOST:25?{WITHOUT_TLS}");
+        return Err(Rejected::bad_argument("url", "the mail server's URL has a login or an unknown option", next));
+    }
+    if request.login.is_empty() != request.token.is_empty() {
+        return Err(Rejected::bad_argument("login", "a login and a password go together", "give both or neither"));
+    }
+    Ok(())
+}
+
+fn compose(to: &Destination, message: &Message) -> Option<lettre::Message> {
+    let header = |name, value: &str| HeaderValue::new(HeaderName::new_from_ascii_str(name), value.into());
+    let importance = match message.priority {
+        Priority::Min | Priority::Low => "low",
+        Priority::Default => "normal",
+        Priority::High | Priority::Urgent => "high",
+    };
+    let from: Address = to.from.parse().ok()?;
+    // The link comes first, so that no text of an agent can pose as it.
+    let link = message.link.as_ref().map(|link| format!("See the question and answer:\n{link}\n\n"));
+    lettre::Message::builder()
+        .message_id(Some(format!("<{}@{}>", message.id, from.domain())))
+        .from(Mailbox::new(Some("Stratavore".into()), from))
+        .to(Mailbox::new(None, to.to.parse().ok()?))
+        .subject(&message.title)
+        .header(ContentType::TEXT_PLAIN)
+        .raw_header(header("Importance", importance))
+        .raw_header(header("Auto-Submitted", "auto-generated"))
+        .body(format!("{}{}\n", link.unwrap_or_default(), message.text()))
+        .ok()
+}
+
+pub(super) async fn send(to: &Destination, message: &Message) -> Result<(), Failed> {
+    let mail = compose(to, message).ok_or_else(|| Failed::new("its addresses cannot be read"))?;
+    let url = super::url(to)?;
+    let host = address::host(&url).map(|host| host.to_string().replace(['[', ']'], "")).unwrap_or_default();
+    let port = url.port().unwrap_or_else(|| if url.scheme() == "smtps" { 465 } else { 587 });
+    let mut outcome = Ok(());
+    for server in address::resolve(&host, port).await.map_err(Failed::new)? {
+        let transport = transport(to, &url, &host, server).map_err(|error| explain(&error))?;
+        match tokio::time::timeout(TIMEOUT, transport.send(mail.clone())).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) if error.status().is_some() => return Err(explain(&error)),
+            Ok(Err(error)) => outcome = Err(explain(&error)),
+            Err(_) => outcome = Err(Failed::stalled()),
+        }
+    }
+    outcome
+}
+
+fn transport(
+    to: &Destination,
+    url: &Url,
+    host: &str,
+    server: SocketAddr,
+) -> Result<AsyncSmtpTransport<Tokio1Executor>, lettre::transport::smtp::Error> {
+    let tls = match (url.scheme(), url.query()) {
+        ("smtps", _) => Tls::Wrapper(TlsParameters::new(host.into())?),
+        (_, Some(WITHOUT_TLS)) => Tls::None,
+        _ => Tls::Required(TlsParameters::new(host.into())?),
+    };
+    let mut builder =
+        AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(server.ip().to_string()).port(server.port()).tls(tls);
+    if !to.login.is_empty() {
+        builder = builder.credentials(Credentials::new(to.login.clone(), super::token(to).into()));
+    }
+    Ok(builder.build())
+}
+
+/// Without the server's own words.
+fn explain(error: &lettre::transport::smtp::Error) -> Failed {
+    Failed::new(match error.status().map(u16::from) {
+        Some(code @ (530 | 534 | 535)) => format!("the server refuses the login (SMTP {code})"),
+        Some(code @ ..500) => format!("the server cannot take mail at the moment (SMTP {code})"),
+        Some(code) => format!("the server refuses the message (SMTP {code})"),
+        None if error.is_timeout() => return Failed::stalled(),
+        None if error.is_client() => "the server offers no STARTTLS, or no login by password".into(),
+        None => "the server cannot be reached, does not speak SMTP, or has a certificate that is not trusted".into(),
+    })
+}

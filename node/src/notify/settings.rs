@@ -1,0 +1,200 @@
+//! A request for a channel, checked and with its defaults filled in. Pure. No refusal quotes a URL or a token.
+
+use stratavore_model::channel::{Destination, Disclosure, Preferences, Priority, QuietHours, Service};
+use stratavore_model::{DAY_MS, Rejected, SecretBytes};
+use stratavore_proto::v1::AddChannelRequest;
+use url::Url;
+
+use super::address;
+use super::happening::Group;
+use super::service::{email, ntfy, telegram, webhook};
+use crate::convert::id;
+use crate::history::pattern;
+use crate::time_zone;
+
+const NAME_BYTES_MAX: usize = 32;
+const FIELD_BYTES_MAX: usize = 1024;
+pub(crate) const LIST_MAX: usize = 32;
+const PATTERN_BYTES_MAX: usize = 128;
+const REMIND_AFTER_MS: u64 = 15 * 60 * 1000;
+const BUTTONS_MS_MAX: u64 = 7 * DAY_MS;
+
+/// What a request asks for.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) name: String,
+    pub(crate) destination: Destination,
+    pub(crate) preferences: Preferences,
+    pub(crate) notes: Vec<String>,
+}
+
+impl Settings {
+    /// `has_links`: browsers can reach the nodes.
+    pub(crate) fn of(request: &AddChannelRequest, has_links: bool) -> Result<Self, Rejected> {
+        let service = word("service", &request.service, None, Service::from_word, Service::WORDS)?;
+        let name = if request.name.is_empty() { service.as_str() } else { &request.name };
+        if name.len() > NAME_BYTES_MAX || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            let message = format!("the name of a channel has up to {NAME_BYTES_MAX} letters, digits and hyphens");
+            return Err(Rejected::bad_argument("name", message, "for example phone"));
+        }
+        let destination = destination(service, request)?;
+        let (mut preferences, mut notes) = (preferences(request)?, Vec::new());
+        if service == Service::Ntfy && ntfy::is_guessable(&destination) {
+            preferences.buttons_ms = 0;
+            if request.text.is_empty() {
+                preferences.text = Disclosure::Names;
+            }
+            notes.push(format!(
+                "strangers may guess this topic, so it gets no buttons, and by default only names; for more use an access \
+                 token, or a random topic of {} characters",
+                ntfy::SECRET_TOPIC_MIN
+            ));
+        }
+        if service == Service::Webhook {
+            preferences.buttons_ms = 0;
+        }
+        let needs_links = matches!(service, Service::Slack | Service::Email) || preferences.text != Disclosure::Full;
+        if preferences.buttons_ms != 0 && needs_links && !has_links {
+            notes.push("its messages cannot be answered by a link until the nodes have `web.url`".into());
+        }
+        Ok(Self { name: name.into(), destination, preferences, notes })
+    }
+}
+
+fn word<T>(
+    field: &str,
+    text: &str,
+    default: Option<T>,
+    parse: fn(&str) -> Option<T>,
+    words: &[&str],
+) -> Result<T, Rejected> {
+    (if text.is_empty() { default } else { parse(text) }).ok_or_else(|| {
+        let message = format!("{field} cannot be {:?}", super::text::cut(text, 40));
+        Rejected::bad_argument(field, message, format!("use one of {}", words.join(", ")))
+    })
+}
+
+pub(crate) fn priority(field: &str, text: &str, default: Priority) -> Result<Priority, Rejected> {
+    word(field, text, Some(default), Priority::from_word, Priority::WORDS)
+}
+
+fn destination(service: Service, request: &AddChannelRequest) -> Result<Destination, Rejected> {
+    let AddChannelRequest { url, token, to, from, login, .. } = request;
+    let is_mail = service == Service::Email;
+    for (field, text, is_used) in [
+        ("url", url, true),
+        ("token", token, service != Service::Slack),
+        ("to", to, is_mail || service == Service::Telegram),
+        ("from", from, is_mail),
+        ("login", login, is_mail),
+    ] {
+        if text.len() > FIELD_BYTES_MAX || text.contains(char::is_control) {
+            let message = format!("{field} has more than {FIELD_BYTES_MAX} bytes, or a control character");
+            return Err(Rejected::bad_argument(field, message, "give it again"));
+        }
+        if !is_used && !text.is_empty() {
+            return Err(Rejected::bad_argument(field, format!("{} has no {field}", service.as_str()), "leave it out"));
+        }
+    }
+    let url = match service {
+        Service::Email => parse_url(url, ["smtps", "smtp"])?,
+        Service::Telegram if url.is_empty() => parse_url(telegram::API, ["https", "http"])?,
+        _ => parse_url(url, ["https", "http"])?,
+    };
+    let from = if from.is_empty() && is_mail { to } else { from };
+    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+    let server = format!("{}{port}", url.host_str().unwrap_or_default());
+    let shown = match service {
+        Service::Webhook => webhook::check(token).map(|()| server)?,
+        Service::Ntfy => ntfy::check(&url, token).map(|()| server)?,
+        Service::Telegram => telegram::check(token, to).map(|()| format!("chat {to}"))?,
+        Service::Slack => server,
+        Service::Email => email::check(&url, request, from).map(|()| to.clone())?,
+    };
+    Ok(Destination {
+        service,
+        shown,
+        secret_url: SecretBytes::new(url.as_str().into()),
+        secret_token: SecretBytes::new(token.clone().into_bytes()),
+        to: to.clone(),
+        from: from.clone(),
+        login: login.clone(),
+    })
+}
+
+fn parse_url(text: &str, schemes: [&str; 2]) -> Result<Url, Rejected> {
+    let url = text.parse::<Url>().ok().filter(|url| schemes.contains(&url.scheme()));
+    let Some((host, url)) = url.and_then(|url| Some((address::host(&url)?, url))) else {
+        let next = format!("give one that begins with {}:// or {}://", schemes[0], schemes[1]);
+        return Err(Rejected::bad_argument("url", "the URL is missing or cannot be read", next));
+    };
+    address::check(&host).map_err(|why| {
+        Rejected::bad_argument("url", format!("nodes do not call that URL: {why}"), "use another address of the server")
+    })?;
+    Ok(url)
+}
+
+fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
+    if request.events.len().max(request.projects.len()) > LIST_MAX {
+        let message = format!("a channel names at most {LIST_MAX} events and {LIST_MAX} projects");
+        return Err(Rejected::bad_argument("events", message, "use patterns such as 'budget.*'"));
+    }
+    let is_known = |event: &String| Group::is_name(event) || (event.len() <= PATTERN_BYTES_MAX && pattern::can_fit(event));
+    if let Some(unknown) = request.events.iter().find(|event| !is_known(event)) {
+        let message = format!("there is no event {:?}", super::text::cut(unknown, 80));
+        let next = "use questions, ends, failures, moves, alerts, or types such as budget.warned or 'host.*'";
+        return Err(Rejected::bad_argument("events", message, next));
+    }
+    let buttons_ms = request.buttons_ms.unwrap_or(DAY_MS);
+    if buttons_ms > BUTTONS_MS_MAX {
+        return Err(Rejected::bad_argument("buttons_ms", "buttons work for at most 7 days", "give a shorter time"));
+    }
+    let default = || Group::ALL.iter().map(|group| group.name().to_owned()).collect();
+    Ok(Preferences {
+        events: if request.events.is_empty() { default() } else { request.events.clone() },
+        projects: request.projects.iter().map(|name| id::parse("projects", name)).collect::<Result<_, _>>()?,
+        everybody: request.everybody,
+        text: word("text", &request.text, Some(Disclosure::Full), Disclosure::from_word, Disclosure::WORDS)?,
+        min_priority: priority("min_priority", &request.min_priority, Priority::Min)?,
+        quiet: (!request.quiet_hours.is_empty()).then(|| quiet_hours(&request.quiet_hours)).transpose()?,
+        wake_priority: priority("wake_priority", &request.wake_priority, Priority::Urgent)?,
+        time_zone: time_zone::spelled(&request.time_zone)?,
+        remind_after_ms: request.remind_after_ms.unwrap_or(REMIND_AFTER_MS),
+        buttons_ms,
+    })
+}
+
+fn quiet_hours(text: &str) -> Result<QuietHours, Rejected> {
+    let minute = |time: &str| {
+        let (hour, minute) = time.split_once(':')?;
+        let (hour, minute): (u32, u32) = (hour.parse().ok()?, minute.parse().ok()?);
+        (minute < 60 && (hour < 24 || (hour, minute) == (24, 0))).then(|| hour % 24 * 60 + minute)
+    };
+    let hours = text.split_once('-').and_then(|(from, until)| Some(QuietHours { from: minute(from)?, until: minute(until)? }));
+    hours.filter(|hours| hours.from != hours.until).ok_or_else(|| {
+        Rejected::bad_argument("quiet_hours", "the quiet hours are not two different times of day", "write them like 22:00-07:00")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_local_url_is_refused_for_every_service_before_anything_is_called() {
+        for service in Service::WORDS {
+            let scheme = if *service == "email" { "smtp" } else { "http" };
+            let url = format!("{scheme}://169.254.0.7/topic");
+            let request = AddChannelRequest { service: (*service).into(), url, ..Default::default() };
+            assert!(Settings::of(&request, true).unwrap_err().message.contains("link-local"), "{service}");
+        }
+    }
+
+    #[test]
+    fn quiet_hours_are_two_times_of_day() {
+        assert_eq!(quiet_hours("7:30-24:00"), Ok(QuietHours { from: 450, until: 0 }));
+        for bad in ["22-7", "22:00", "25:00-01:00", "01:60-02:00", "00:00-24:00", "4294967295:00-01:00"] {
+            assert!(quiet_hours(bad).is_err(), "{bad}");
+        }
+    }
+}

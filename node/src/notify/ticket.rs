@@ -1,0 +1,83 @@
+//! What a button or a link carries: channel, question, choice and expiry, signed with the channel's key. Nothing is
+//! stored for it. It works once because a question is answered once, and ends with its channel's key.
+
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use hmac::{Hmac, Mac};
+use sha2::Sha256;
+use stratavore_model::Millis;
+
+/// Of a channel's id.
+pub(crate) const CHANNEL_BYTES: usize = 5;
+const SIGNATURE_BYTES: usize = 16;
+/// What a Telegram button holds.
+const TEXT_BYTES_MAX: usize = 64;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Ticket {
+    pub(super) channel: String,
+    pub(super) question: String,
+    /// From 1; none for a link, where the choice is made on the page.
+    pub(super) choice: Option<u8>,
+    /// In whole seconds.
+    pub(super) expires: Millis,
+}
+
+/// HMAC-SHA256.
+pub(super) fn mac(key: &[u8], data: &[u8]) -> Option<Hmac<Sha256>> {
+    Some(Hmac::<Sha256>::new_from_slice(key).ok()?.chain_update(data))
+}
+
+impl Ticket {
+    pub(super) fn sign(&self, key: &[u8]) -> Option<String> {
+        let mut bytes = HEXLOWER.decode(self.channel.as_bytes()).ok()?;
+        bytes.push(self.choice.unwrap_or(0));
+        bytes.extend(u32::try_from(self.expires.0.div_ceil(1000)).ok()?.to_be_bytes());
+        bytes.extend(self.question.as_bytes());
+        let signature = mac(key, &bytes)?.finalize().into_bytes();
+        bytes.extend(&signature[..SIGNATURE_BYTES]);
+        Some(BASE64URL_NOPAD.encode(&bytes)).filter(|text| text.len() <= TEXT_BYTES_MAX)
+    }
+
+    /// The ticket, if it is signed with the key of the channel that it names. It may have expired.
+    pub(super) fn verify<'a>(text: &str, key_of: impl FnOnce(&str) -> Option<&'a [u8]>) -> Option<Self> {
+        let text = Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX)?;
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
+        let (signed, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
+        let (channel, rest) = signed.split_first_chunk::<CHANNEL_BYTES>()?;
+        let channel = HEXLOWER.encode(channel);
+        mac(key_of(&channel)?, signed)?.verify_truncated_left(signature).ok()?;
+        let (choice, rest) = rest.split_first()?;
+        let (seconds, question) = rest.split_first_chunk()?;
+        Some(Self {
+            channel,
+            question: String::from_utf8(question.to_vec()).ok()?,
+            choice: Some(*choice).filter(|choice| *choice != 0),
+            expires: Millis(u64::from(u32::from_be_bytes(*seconds)) * 1000),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ticket_verifies_only_unchanged_and_under_its_key() {
+        let ticket = Ticket {
+            channel: "00ff00ff00".into(),
+            question: "0123456789abcdef".into(),
+            choice: Some(2),
+            expires: Millis(1_800_000_000_000),
+        };
+        let verify = |text: &str, key: &'static [u8]| Ticket::verify(text, |_| Some(key));
+        let text = ticket.sign(b"key").unwrap();
+        assert_eq!(verify(&text, b"key"), Some(ticket));
+        assert_eq!(verify(&text, b"other"), None);
+        assert_eq!(Ticket::verify(&text, |_| None), None);
+        for at in 0..text.len() {
+            let other = if &text[at..=at] == "A" { "B" } else { "A" };
+            assert_eq!(verify(&format!("{}{other}{}", &text[..at], &text[at + 1..]), b"key"), None, "{at}");
+            assert_eq!(verify(&text[..at], b"key"), None, "{at}");
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! A channel with every field set.
+
+use stratavore_model::channel::{
+    ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours, Service,
+};
+use stratavore_model::{Millis, Row, SecretBytes};
+
+pub(super) fn row() -> Row {
+    let secret = |text: &str| SecretBytes::new(text.into());
+    let cursor = |reminded| Cursor { event: super::EVENT, reminded: Millis(reminded) };
+    let failure = |why: &str| Some(Failure { why: why.into(), since: Millis(4) });
+    Row::from(ChannelRecord {
+        id: "c".into(),
+        owner: "u".parse().unwrap(),
+        name: "mail".into(),
+        destination: Destination {
+            service: Service::Email,
+            shown: "shown".into(),
+            secret_url: secret("url"),
+            secret_token: secret("token"),
+            to: "to".into(),
+            from: "from".into(),
+            login: "login".into(),
+        },
+        preferences: Preferences {
+            events: vec!["ends".into()],
+            projects: vec!["p".parse().unwrap()],
+            everybody: true,
+            text: Disclosure::Names,
+            min_priority: Priority::Low,
+            quiet: Some(QuietHours { from: 1, until: 2 }),
+            wake_priority: Priority::High,
+            time_zone: "UTC".into(),
+            remind_after_ms: 5,
+            buttons_ms: 6,
+        },
+        secret_key: secret("key"),
+        set_at: Millis(7),
+        progress: Progress {
+            done: cursor(8),
+            sending: Some(cursor(9)),
+            delivered: 10,
+            delivered_at: Some(Millis(11)),
+            failure: failure("out"),
+            heard: "h".into(),
+            answers_failure: failure("in"),
+        },
+    })
+}
