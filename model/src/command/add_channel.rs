@@ -47,7 +47,11 @@ impl Body for AddChannel {
 
     fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
         let Actor::User(owner) = tx.actor else {
-            return Err(Rejected::new(Code::NotAllowed, "only people have channels", "use a user's identity"));
+            return Err(Rejected::new(
+                Code::NotAllowed,
+                "only people have channels",
+                "use a user's identity",
+            ));
         };
         for project in &self.preferences.projects {
             known_project(tx.state(), project)?;
@@ -71,7 +75,9 @@ impl Body for AddChannel {
         };
         let Self { name, destination, preferences, secret_key, .. } = self.clone();
         let (owner, set_at) = (owner.clone(), tx.now());
-        tx.put(ChannelRecord { id, owner, name, destination, preferences, secret_key, set_at, progress }.into());
+        tx.put(
+            ChannelRecord { id, owner, name, destination, preferences, secret_key, set_at, progress }.into(),
+        );
         Ok(Success::done(Reply::Done))
     }
 }
@@ -83,9 +89,14 @@ impl AddChannel {
         }
         let own = state.channels().filter(|channel| channel.owner == *owner).count();
         if own >= CHANNELS_PER_PERSON_MAX || state.channels().len() >= CHANNELS_MAX {
-            let message =
-                format!("a person has at most {CHANNELS_PER_PERSON_MAX} channels, and a cluster {CHANNELS_MAX}");
-            return Err(Rejected::new(Code::TooMany, message, "remove one; `stratavore notify list` shows them"));
+            let message = format!(
+                "a person has at most {CHANNELS_PER_PERSON_MAX} channels, and a cluster {CHANNELS_MAX}"
+            );
+            return Err(Rejected::new(
+                Code::TooMany,
+                message,
+                "remove one; `stratavore notify list` shows them",
+            ));
         }
         Ok(())
     }

@@ -24,7 +24,9 @@ impl Body for NoteDelivery {
     const NEEDS_TERM: bool = true;
 
     fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
-        if let Some(mut row) = tx.state().channel(&self.channel).filter(|row| row.progress.done <= self.done).cloned() {
+        if let Some(mut row) =
+            tx.state().channel(&self.channel).filter(|row| row.progress.done <= self.done).cloned()
+        {
             let progress = &mut row.progress;
             if self.delivered && progress.done < self.done {
                 progress.delivered = progress.delivered.saturating_add(1);

@@ -28,7 +28,8 @@ impl Body for NoteListening {
             if let Some(heard) = &self.heard {
                 progress.heard = bounded(heard);
             }
-            progress.answers_failure = Failure::after(progress.answers_failure.as_ref(), &self.failure, tx.now());
+            progress.answers_failure =
+                Failure::after(progress.answers_failure.as_ref(), &self.failure, tx.now());
             tx.put(row.into());
         }
         Ok(Success::done(Reply::Done))

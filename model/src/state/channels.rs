@@ -20,4 +20,3 @@ impl State {
         self.channels().find(|channel| channel.owner == *owner && channel.name == name)
     }
 }
-

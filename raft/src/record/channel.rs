@@ -1,7 +1,8 @@
 //! Notification channels.
 
 use model::channel::{
-    ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours, Service,
+    ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
+    Service,
 };
 use stratavore_model as model;
 use stratavore_proto::raft as pb;

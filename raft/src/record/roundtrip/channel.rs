@@ -1,7 +1,8 @@
 //! A channel with every field set.
 
 use stratavore_model::channel::{
-    ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours, Service,
+    ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
+    Service,
 };
 use stratavore_model::{Millis, Row, SecretBytes};
 
