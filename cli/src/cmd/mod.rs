@@ -191,7 +191,9 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:\n  stratavore secrets\n  stratavore secrets set ANTHROPIC_API_KEY")]
     Secrets(secrets::SecretsArgs),
     /// Be told of questions, ends and failures: webhook, ntfy, Telegram, Slack or e-mail.
-    #[command(after_help = "Examples:\n  stratavore notify add telegram --chat 123456789\n  stratavore notify test telegram")]
+    #[command(
+        after_help = "Examples:\n  stratavore notify add telegram --chat 123456789\n  stratavore notify test telegram"
+    )]
     Notify(notify::NotifyArgs),
     /// Show and set how much sessions may spend.
     #[command(after_help = "Examples:\n  stratavore budget\n  stratavore budget set daily 50 --usd")]

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use jiff::tz::TimeZone;
-use stratavore_proto::v1::{AddChannelRequest, ListChannelsRequest, RemoveChannelRequest, TestChannelRequest};
+use stratavore_proto::v1::{
+    AddChannelRequest, ListChannelsRequest, RemoveChannelRequest, TestChannelRequest,
+};
 
 use super::{OK, secrets};
 use crate::app::App;
@@ -26,7 +28,8 @@ pub(crate) struct NotifyArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
     /// Add a channel. Without --events it tells of the questions, ends, failures and moves of sessions that you started.
-    #[command(after_help = "Keys come from a hidden prompt or from stdin: Telegram's bot token, Slack's webhook URL, the mail \
+    #[command(
+        after_help = "Keys come from a hidden prompt or from stdin: Telegram's bot token, Slack's webhook URL, the mail \
 password for --login, and what --ask-key asks for.
 
 Examples:
@@ -34,7 +37,8 @@ Examples:
   stratavore notify add telegram --chat 123456789
   stratavore notify add slack --text names
   stratavore notify add email --to you@example.org --url smtps://mail.example.org --login you
-  stratavore notify add webhook --url https://example.org/hook --events failures,alerts,budget.warned --everybody")]
+  stratavore notify add webhook --url https://example.org/hook --events failures,alerts,budget.warned --everybody"
+    )]
     Add(Box<AddArgs>),
     /// Show your channels, and since when and why one fails.
     #[command(after_help = "Example:\n  stratavore notify list -o wide")]
@@ -53,7 +57,9 @@ Examples:
         owner: Option<String>,
     },
     /// Send a message now, and say whether the service took it.
-    #[command(after_help = "Example:\n  stratavore notify test ntfy --message 'The release is out' --priority high")]
+    #[command(
+        after_help = "Example:\n  stratavore notify test ntfy --message 'The release is out' --priority high"
+    )]
     Test {
         #[arg(add = complete::channels())]
         name: String,
@@ -129,7 +135,8 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
     match args.action.unwrap_or(Action::List { all: false }) {
         Action::Add(args) => Box::pin(add(app, *args)).await?,
         Action::List { all } => {
-            let call = async |channel| client::notify(channel).list_channels(ListChannelsRequest { all }).await;
+            let call =
+                async |channel| client::notify(channel).list_channels(ListChannelsRequest { all }).await;
             let channels = app.client()?.read("list the channels", call).await?.channels;
             view::channel::print(app.output(), &channels, all, None)?;
         }
@@ -142,10 +149,14 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
             view::tell(&format!("channel {name} is removed"));
         }
         Action::Test { name, message, priority } => {
-            let request =
-                TestChannelRequest { name, message: message.unwrap_or_default(), priority: priority.unwrap_or_default() };
+            let request = TestChannelRequest {
+                name,
+                message: message.unwrap_or_default(),
+                priority: priority.unwrap_or_default(),
+            };
             let call = async |channel| client::notify(channel).test_channel(request.clone()).await;
-            let failure = app.client()?.read_within(TEST_PATIENCE, "send a test message", call).await?.failure;
+            let failure =
+                app.client()?.read_within(TEST_PATIENCE, "send a test message", call).await?.failure;
             if !failure.is_empty() {
                 return Err(Failure::new(Exit::Other, format!("channel {} did not take the message", request.name))
                     .cause(failure)
@@ -208,7 +219,9 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
     added.notes.iter().for_each(|note| view::tell(&format!("note: {note}")));
     if let Some(channel) = added.channel {
         if channel.text == "full" {
-            view::tell("note: what agents ask and say goes to this service; `--text names` keeps it on the farm");
+            view::tell(
+                "note: what agents ask and say goes to this service; `--text names` keeps it on the farm",
+            );
         }
         view::tell(&format!("next: stratavore notify test {}", channel.name));
     }
@@ -228,7 +241,9 @@ fn own_time_zone() -> Result<String> {
 fn signing_secret() -> Result<String> {
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| {
-        Failure::new(Exit::Other, "no signing secret can be made").cause(error.to_string()).next("give one with --ask-key")
+        Failure::new(Exit::Other, "no signing secret can be made")
+            .cause(error.to_string())
+            .next("give one with --ask-key")
     })?;
     Ok(format!("whsec_{}", data_encoding::BASE64.encode(&key)))
 }

@@ -44,14 +44,22 @@ fn state(channel: &NotifyChannel) -> String {
         ("no answers", &channel.answers_failure, channel.answers_failing_since_unix_ms),
     ];
     let failure = failures.into_iter().find(|(_, why, _)| !why.is_empty() && channel.state == "failing");
-    failure.map_or_else(|| channel.state.clone(), |(what, why, since)| format!("{what} for {}: {why}", time::age(since)))
+    failure.map_or_else(
+        || channel.state.clone(),
+        |(what, why, since)| format!("{what} for {}: {why}", time::age(since)),
+    )
 }
 
 /// `made` is a signing secret that was just made, which is shown this once.
 ///
 /// # Errors
 /// When stdout is closed.
-pub(crate) fn print(output: Output, channels: &[NotifyChannel], of_all: bool, made: Option<&str>) -> Result<()> {
+pub(crate) fn print(
+    output: Output,
+    channels: &[NotifyChannel],
+    of_all: bool,
+    made: Option<&str>,
+) -> Result<()> {
     super::list(output, "ChannelList", channels.iter().map(|channel| item(channel, made)).collect(), || {
         let heads = ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
         let wide: &[&str] = if of_all { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };

@@ -2,8 +2,8 @@
 //! Its form in the log is a line in `raft/src/record/commands.rs`.
 
 // Not declared by `commands!`: rustfmt does not follow a macro into files.
-mod add_policy;
 mod add_channel;
+mod add_policy;
 mod adopt_runner;
 mod adopt_session;
 mod answer_question;

@@ -28,7 +28,10 @@ impl Api {
         let (wants, progress) = (&row.preferences, &row.progress);
         let time = |minute: u32| format!("{:02}:{:02}", minute / 60, minute % 60);
         let parts = |failure: &Option<Failure>| {
-            failure.as_ref().map(|failure| (failure.why.clone(), id::millis(failure.since))).unwrap_or_default()
+            failure
+                .as_ref()
+                .map(|failure| (failure.why.clone(), id::millis(failure.since)))
+                .unwrap_or_default()
         };
         let (failure, failing_since_unix_ms) = parts(&progress.failure);
         let (answers_failure, answers_failing_since_unix_ms) = parts(&progress.answers_failure);
@@ -51,7 +54,10 @@ impl Api {
             everybody: wants.everybody,
             text: wants.text.as_str().into(),
             min_priority: wants.min_priority.as_str().into(),
-            quiet_hours: wants.quiet.map(|hours| format!("{}-{}", time(hours.from), time(hours.until))).unwrap_or_default(),
+            quiet_hours: wants
+                .quiet
+                .map(|hours| format!("{}-{}", time(hours.from), time(hours.until)))
+                .unwrap_or_default(),
             wake_priority: wants.wake_priority.as_str().into(),
             time_zone: wants.time_zone.clone(),
             remind_after_ms: wants.remind_after_ms,
@@ -75,7 +81,8 @@ impl Api {
             self.raft.read(|state| who.roles(state).require(UserRole::Viewer, Some(&project)))?;
         }
         let owner = person(&who)?;
-        let Settings { name, destination, preferences, notes } = Settings::of(&request, self.notifier.web_url.is_some())?;
+        let Settings { name, destination, preferences, notes } =
+            Settings::of(&request, self.notifier.web_url.is_some())?;
         let hash = canonical::hash(&(owner, id::request_id(&request.request_id)?));
         let key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
         let command = Command::AddChannel(Box::new(AddChannel {
@@ -105,9 +112,12 @@ impl Api {
             if request.all {
                 who.roles(state).require(UserRole::Admin, None)?;
             }
-            let mut rows: Vec<_> = state.channels().filter(|row| request.all || row.owner == *owner).collect();
+            let mut rows: Vec<_> =
+                state.channels().filter(|row| request.all || row.owner == *owner).collect();
             rows.sort_by_key(|row| (&row.owner, &row.name));
-            Ok(v1::ListChannelsResponse { channels: rows.iter().map(|row| self.shown_channel(state, row)).collect() })
+            Ok(v1::ListChannelsResponse {
+                channels: rows.iter().map(|row| self.shown_channel(state, row)).collect(),
+            })
         })
     }
 

@@ -162,8 +162,14 @@ impl Leader {
         );
         tasks.spawn_infallible(TaskKind::LeaderLoop, preemption::run(term.clone(), stop.clone()));
         let notifier = || self.notifier.clone();
-        tasks.spawn_infallible(TaskKind::LeaderLoop, notify::deliver::run(term.clone(), notifier(), stop.clone()));
-        tasks.spawn_infallible(TaskKind::LeaderLoop, notify::listen::run(term.clone(), notifier(), stop.clone()));
+        tasks.spawn_infallible(
+            TaskKind::LeaderLoop,
+            notify::deliver::run(term.clone(), notifier(), stop.clone()),
+        );
+        tasks.spawn_infallible(
+            TaskKind::LeaderLoop,
+            notify::listen::run(term.clone(), notifier(), stop.clone()),
+        );
         self.history.start(&self.raft, &tasks);
         let liveness = Liveness::new(term, self.renewals.clone(), self.idle_renewals_per_second);
         tasks.spawn_infallible(TaskKind::LeaderLoop, liveness.run(stop));

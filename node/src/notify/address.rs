@@ -26,7 +26,8 @@ fn is_forbidden(address: IpAddr) -> bool {
         _ if METADATA.contains(&address) || address.is_multicast() || address.is_unspecified() => true,
         IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
         IpAddr::V6(address) => {
-            address.is_unicast_link_local() || embedded(address).is_some_and(|inner| is_forbidden(inner.into()))
+            address.is_unicast_link_local()
+                || embedded(address).is_some_and(|inner| is_forbidden(inner.into()))
         }
     }
 }
@@ -88,7 +89,11 @@ mod tests {
         ];
         for host in hosts {
             for scheme in ["http", "smtp"] {
-                assert_eq!(checked(&format!("{scheme}://me@{host}:8/x")), Err(Unreachable::Forbidden), "{host}");
+                assert_eq!(
+                    checked(&format!("{scheme}://me@{host}:8/x")),
+                    Err(Unreachable::Forbidden),
+                    "{host}"
+                );
             }
         }
         assert!(METADATA.into_iter().all(is_forbidden));

@@ -71,7 +71,12 @@ impl Pass {
     }
 
     /// Gives the answer that is on the button.
-    pub(super) async fn press(&self, notifier: &Notifier, raft: &Handle, occasion: &str) -> Result<Outcome, Failed> {
+    pub(super) async fn press(
+        &self,
+        notifier: &Notifier,
+        raft: &Handle,
+        occasion: &str,
+    ) -> Result<Outcome, Failed> {
         let label = self.ticket.choice.and_then(|number| self.label(raft, number)).unwrap_or_default();
         self.answer(notifier, raft, occasion, (&label, "")).await
     }
@@ -89,20 +94,31 @@ impl Pass {
             Outcome::Refused(EXPIRED.into())
         } else {
             let hash = canonical::hash(&(&self.channel.id, &self.ticket.question, occasion));
-            let request_id = Some(uuid::Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid());
+            let request_id =
+                Some(uuid::Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid());
             let command = Command::AnswerQuestion(AnswerQuestion {
                 id: self.ticket.question.clone(),
                 choice: choice.into(),
                 text: words.into(),
                 through: "message".into(),
             });
-            let entry = Entry { actor: Actor::User(self.channel.owner.clone()), request_id, at: id::now(), term: None, command };
+            let entry = Entry {
+                actor: Actor::User(self.channel.owner.clone()),
+                request_id,
+                at: id::now(),
+                term: None,
+                command,
+            };
             match Box::pin(propose::until_committed(raft, entry, PATIENCE)).await {
                 Ok(applied) => match applied.reply.into_result() {
-                    Ok(_) => Outcome::Answered(if choice.is_empty() { "with your text" } else { choice }.into()),
+                    Ok(_) => {
+                        Outcome::Answered(if choice.is_empty() { "with your text" } else { choice }.into())
+                    }
                     Err(refusal) => Outcome::Refused(refusal.message),
                 },
-                Err(error) if propose::may_pass(&error) => return Err(Failed::new("the cluster has no leader")),
+                Err(error) if propose::may_pass(&error) => {
+                    return Err(Failed::new("the cluster has no leader"));
+                }
                 Err(error) => Outcome::Refused(error.to_string()),
             }
         };

@@ -85,7 +85,9 @@ impl Delivery {
             }
             self.send();
             self.release_events().await;
-            self.notifier.counters.set_waiting(self.channels.values().map(|channel| channel.outbox.waiting()).sum());
+            self.notifier
+                .counters
+                .set_waiting(self.channels.values().map(|channel| channel.outbox.waiting()).sum());
             self.wait().await;
         }
     }
@@ -97,8 +99,10 @@ impl Delivery {
             Some(ended) = self.attempts.join_next_with_id() => Some(ended),
         };
         while let Some(result) = ended {
-            let (task, outcome) = result.unwrap_or_else(|error| (error.id(), Err(Failed::new("a defect in the node"))));
-            let is_its = |channel: &&mut Channel| channel.attempt.as_ref().is_some_and(|attempt| attempt.id() == task);
+            let (task, outcome) =
+                result.unwrap_or_else(|error| (error.id(), Err(Failed::new("a defect in the node"))));
+            let is_its =
+                |channel: &&mut Channel| channel.attempt.as_ref().is_some_and(|attempt| attempt.id() == task);
             if let Some(channel) = self.channels.values_mut().find(is_its) {
                 (channel.attempt, channel.outcome) = (None, Some(outcome));
             }
@@ -110,7 +114,9 @@ impl Delivery {
     fn follow_state(&mut self) {
         let channels = &mut self.channels;
         self.term.raft.read(|state| {
-            channels.retain(|id, known| state.channel(id).is_some_and(|row| row.secret_key == known.row.secret_key));
+            channels.retain(|id, known| {
+                state.channel(id).is_some_and(|row| row.secret_key == known.row.secret_key)
+            });
             for row in state.channels() {
                 let person = Person::of(state, row);
                 if let Some(known) = channels.get_mut(&row.id) {
@@ -126,11 +132,13 @@ impl Delivery {
 
     /// One page for each place where channels stand, which is nearly always one place. Whether there is more.
     fn read_events(&mut self) -> bool {
-        let places: BTreeSet<_> = self.channels.values().filter_map(|channel| channel.outbox.reads_after()).collect();
+        let places: BTreeSet<_> =
+            self.channels.values().filter_map(|channel| channel.outbox.reads_after()).collect();
         let (raft, mut has_more) = (&self.term.raft, false);
         // From the newest place back, so that no channel reads twice in a round.
         for place in places.into_iter().rev() {
-            let there = self.channels.values_mut().filter(|channel| channel.outbox.reads_after() == Some(place));
+            let there =
+                self.channels.values_mut().filter(|channel| channel.outbox.reads_after() == Some(place));
             match raft.events_after(Some(place), EVENTS_READ_MAX) {
                 Ok(events) => {
                     let (is_full, now) = (events.len() == EVENTS_READ_MAX, self.term.now());
@@ -185,14 +193,17 @@ impl Delivery {
 
     /// Moves the cursors of channels that have nothing to send past full segments, which trims may then take.
     async fn release_events(&mut self) {
-        let Some(newest) = self.term.raft.read(|state| state.segments().next_back().map(|segment| segment.first)) else {
+        let Some(newest) =
+            self.term.raft.read(|state| state.segments().next_back().map(|segment| segment.first))
+        else {
             return;
         };
         let behind = self.channels.values_mut().filter(|channel| channel.outbox.done().event < newest);
         let moves: Vec<_> = behind
             .filter_map(|channel| Some((channel.outbox.passed().filter(|to| to.event >= newest)?, channel)))
             .collect();
-        let notes: Vec<_> = moves.iter().map(|(to, channel)| note(&channel.row, *to, None, false, "")).collect();
+        let notes: Vec<_> =
+            moves.iter().map(|(to, channel)| note(&channel.row, *to, None, false, "")).collect();
         if !notes.is_empty() && self.term.propose_all(notes).await.is_ok() {
             moves.into_iter().for_each(|(to, channel)| channel.outbox.pass(to));
         }
@@ -212,8 +223,20 @@ fn open_questions(state: &State) -> Vec<Open> {
     open
 }
 
-fn note(row: &ChannelRecord, done: Cursor, sending: Option<Cursor>, delivered: bool, failure: &str) -> Command {
-    Command::NoteDelivery(NoteDelivery { channel: row.id.clone(), done, sending, delivered, failure: failure.into() })
+fn note(
+    row: &ChannelRecord,
+    done: Cursor,
+    sending: Option<Cursor>,
+    delivered: bool,
+    failure: &str,
+) -> Command {
+    Command::NoteDelivery(NoteDelivery {
+        channel: row.id.clone(),
+        done,
+        sending,
+        delivered,
+        failure: failure.into(),
+    })
 }
 
 /// One attempt to send one message.
@@ -251,7 +274,8 @@ impl Attempt {
 
     /// Until it is committed, or the term is over and the task with it.
     async fn commit(&self, note: Command) {
-        while !self.term.propose(note.clone()).await.is_ok_and(|applied| applied.reply.into_result().is_ok()) {
+        while !self.term.propose(note.clone()).await.is_ok_and(|applied| applied.reply.into_result().is_ok())
+        {
             tokio::time::sleep(IDLE_LOOK).await;
         }
     }

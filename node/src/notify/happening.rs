@@ -52,8 +52,12 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
         | Kind::BudgetExhausted
         | Kind::BudgetEnforced
         | Kind::HostUnreachable => Priority::High,
-        Kind::RunnerStopped | Kind::SessionTurnEnded | Kind::BudgetWarned | Kind::ScheduleSkipped => Priority::Default,
-        Kind::RunnerLaunched | Kind::RunnerPlaced | Kind::RunnerStarted | Kind::CommandApplied => Priority::Min,
+        Kind::RunnerStopped | Kind::SessionTurnEnded | Kind::BudgetWarned | Kind::ScheduleSkipped => {
+            Priority::Default
+        }
+        Kind::RunnerLaunched | Kind::RunnerPlaced | Kind::RunnerStarted | Kind::CommandApplied => {
+            Priority::Min
+        }
         _ => Priority::Low,
     }
 }
@@ -75,7 +79,8 @@ pub(super) fn judge(state: &State, events: Vec<RecordedEvent>, is_full: bool, no
     // After a long outage the row of a runner may be gone, while its session remembers it.
     let sessions = OnceCell::new();
     let by_session = |runner: RunnerId| {
-        let index = || -> BTreeMap<_, _> { state.sessions().filter_map(|row| Some((row.runner?, row))).collect() };
+        let index =
+            || -> BTreeMap<_, _> { state.sessions().filter_map(|row| Some((row.runner?, row))).collect() };
         sessions.get_or_init(index).get(&runner).map(|row| (row.created_by.clone(), true))
     };
     let (mut events, mut judged) = (events.into_iter().peekable(), Vec::new());
@@ -88,7 +93,8 @@ pub(super) fn judge(state: &State, events: Vec<RecordedEvent>, is_full: bool, no
             let runner = state.runner(id).map(|row| (row.created_by.clone(), row.spec.session.is_some()));
             runner.or_else(|| by_session(id))
         });
-        let group = origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group(state, &event, next));
+        let group =
+            origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group(state, &event, next));
         let is_recent = (event.at..event.at.plus(QUESTION_FOLLOWS_MS)).contains(&now);
         if event.kind == EventKind::SessionWaited && group.is_some() && is_recent {
             break;
@@ -107,7 +113,8 @@ fn group(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> 
         EventKind::SessionWaited => waits_without_question(state, event).then_some(Group::Questions),
         EventKind::RunnerStopped => {
             let goes_on = |next: &RecordedEvent| {
-                (next.kind, next.runner, next.id.index) == (EventKind::RunnerRestarted, event.runner, event.id.index)
+                (next.kind, next.runner, next.id.index)
+                    == (EventKind::RunnerRestarted, event.runner, event.id.index)
             };
             (!next.is_some_and(goes_on)).then_some(Group::Ends)
         }
@@ -152,7 +159,8 @@ impl Person {
     }
 
     fn follows(&self, wants: &Preferences, project: Option<&ProjectName>) -> bool {
-        self.sees(project) && (wants.projects.is_empty() || project.is_none_or(|name| wants.projects.contains(name)))
+        self.sees(project)
+            && (wants.projects.is_empty() || project.is_none_or(|name| wants.projects.contains(name)))
     }
 
     /// Whether the channel tells of this question.
@@ -164,7 +172,8 @@ impl Person {
     pub(super) fn select(&self, wants: &Preferences, happenings: &[Happening]) -> Vec<Waiting> {
         let patterns: Vec<_> = wants.events.iter().filter(|word| !Group::is_name(word)).cloned().collect();
         let is_wanted = |Happening { event, group, started_by }: &&Happening| {
-            let is_own = wants.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
+            let is_own =
+                wants.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
             is_own
                 && (group.is_some_and(|group| wants.events.iter().any(|word| word == group.name()))
                     || (!patterns.is_empty() && pattern::fits(event, &patterns)))

@@ -81,7 +81,9 @@ impl IntoResponse for Page {
 /// The link, if it still holds.
 fn admit(api: &Api, ticket: &str) -> Result<Pass, Page> {
     match api.raft.read(|state| Pass::of(state, ticket)).filter(|pass| !pass.is_button()) {
-        None => Err(Page::refusal(StatusCode::NOT_FOUND, "This link is not valid, or its channel was removed.")),
+        None => {
+            Err(Page::refusal(StatusCode::NOT_FOUND, "This link is not valid, or its channel was removed."))
+        }
         Some(pass) if pass.has_expired(&api.raft) => Err(Page::refusal(StatusCode::GONE, EXPIRED)),
         Some(pass) => Ok(pass),
     }
@@ -99,7 +101,11 @@ async fn fetch(api: &Api, pass: &Pass) -> Result<(v1::Question, Option<String>),
         let outcome = outcome.unwrap_or_else(|| "is closed".into());
         return Err(Page::refusal(StatusCode::GONE, &format!("This question {outcome}.")));
     }
-    let whole = if question.truncated { found.problem.is_empty().then_some(found.full_text) } else { Some(question.text.clone()) };
+    let whole = if question.truncated {
+        found.problem.is_empty().then_some(found.full_text)
+    } else {
+        Some(question.text.clone())
+    };
     Ok((question, whole))
 }
 
@@ -122,7 +128,8 @@ async fn show(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result
     }
     content.push_str("</form>");
     if question.takes_text {
-        let prompt = if question.kind == OPTIONS { "Or answer in your own words" } else { "Or deny, and say why" };
+        let prompt =
+            if question.kind == OPTIONS { "Or answer in your own words" } else { "Or deny, and say why" };
         write!(
             content,
             "<form method=\"post\"><label for=\"text\">{prompt}</label>\
@@ -147,7 +154,9 @@ async fn answer(
     form: Result<Form<Given>, FormRejection>,
 ) -> Result<Page, Page> {
     let pass = admit(&api, &ticket)?;
-    let bad = || Page::refusal(StatusCode::BAD_REQUEST, "That is no answer. Go back and choose one, or write less.");
+    let bad = || {
+        Page::refusal(StatusCode::BAD_REQUEST, "That is no answer. Go back and choose one, or write less.")
+    };
     let Form(given) = form.map_err(|_| bad())?;
     let label = match given.choice {
         Some(number) => pass.label(&api.raft, number).ok_or_else(bad)?,
@@ -161,7 +170,10 @@ async fn answer(
         }
         Ok(outcome) => Err(Page::refusal(StatusCode::GONE, &outcome.to_string())),
         Err(failed) => {
-            let next = format!("Open the link again in a moment to see whether your answer counted: {}.", failed.why);
+            let next = format!(
+                "Open the link again in a moment to see whether your answer counted: {}.",
+                failed.why
+            );
             Err(Page::saying(StatusCode::SERVICE_UNAVAILABLE, "The outcome is not known", &next))
         }
     }

@@ -29,12 +29,15 @@ pub(super) struct Listener {
 /// The ids of channels that share a connection, by a hash that changes when one of them does.
 fn sources(state: &State) -> BTreeMap<[u8; 32], Vec<String>> {
     let mut shared: BTreeMap<_, Vec<&ChannelRecord>> = BTreeMap::new();
-    let has_buttons = |row: &&ChannelRecord| row.preferences.buttons_ms != 0 && row.preferences.text == Disclosure::Full;
+    let has_buttons =
+        |row: &&ChannelRecord| row.preferences.buttons_ms != 0 && row.preferences.text == Disclosure::Full;
     for row in state.channels().filter(has_buttons) {
         let to = &row.destination;
         match to.service {
             // Telegram gives a bot's updates to one caller.
-            Service::Telegram => shared.entry((to.secret_url.reveal(), to.secret_token.reveal())).or_default().push(row),
+            Service::Telegram => {
+                shared.entry((to.secret_url.reveal(), to.secret_token.reveal())).or_default().push(row)
+            }
             Service::Ntfy => shared.entry((row.id.as_bytes(), &[][..])).or_default().push(row),
             Service::Webhook | Service::Slack | Service::Email => {}
         }
@@ -76,10 +79,14 @@ impl Listener {
     async fn listen(self, ids: Vec<String>) {
         let mut failures = 0;
         loop {
-            let rows = |state: &State| -> Vec<_> { ids.iter().filter_map(|id| state.channel(id).cloned()).collect() };
+            let rows = |state: &State| -> Vec<_> {
+                ids.iter().filter_map(|id| state.channel(id).cloned()).collect()
+            };
             let (channels, began) = (self.term.raft.read(rows), Instant::now());
             let ended = match channels.first() {
-                Some(channel) if channel.destination.service == Service::Ntfy => ntfy::listen(&self, channel).await,
+                Some(channel) if channel.destination.service == Service::Ntfy => {
+                    ntfy::listen(&self, channel).await
+                }
                 _ => telegram::listen(&self, &channels).await,
             };
             if began.elapsed() >= SOUND {

@@ -76,7 +76,11 @@ impl Message {
     pub(crate) fn test(channel: &ChannelRecord, words: &str, priority: Priority, now: Millis) -> Self {
         let body = if words.is_empty() { "This channel works." } else { words };
         let message = Self::new("notification.test", now, priority, "A message from Stratavore", body);
-        Self { id: message_id(channel, &("test", now, words)), body: text::cut(&message.body, CHAT_BYTES_MAX), ..message }
+        Self {
+            id: message_id(channel, &("test", now, words)),
+            body: text::cut(&message.body, CHAT_BYTES_MAX),
+            ..message
+        }
     }
 
     pub(super) fn footer(&self) -> String {
@@ -112,7 +116,8 @@ impl Composer<'_> {
             let events = vec![json!({"type": "notification.gap"})];
             Message { events, ..Message::new("notification.gap", self.now, Priority::High, title, "") }
         });
-        let mut parts: Vec<_> = lost.into_iter().chain(kept.map(|event| self.event(event))).chain(reminders).collect();
+        let mut parts: Vec<_> =
+            lost.into_iter().chain(kept.map(|event| self.event(event))).chain(reminders).collect();
         let message = if parts.len() > 1 { join(parts) } else { parts.pop()? };
         Some(Message { id: message_id(self.channel, &batch.end), ..message })
     }
@@ -146,16 +151,20 @@ impl Composer<'_> {
             return Message { events: vec![fields], ..self.question(question, "") };
         }
         let name = name.filter(|_| disclosure >= Disclosure::Names);
-        let summary = runner.and_then(|runner| session::of_runner(self.state, runner)).map(|row| &row.summary);
+        let summary =
+            runner.and_then(|runner| session::of_runner(self.state, runner)).map(|row| &row.summary);
         let body = match (event.kind, summary) {
             _ if disclosure < Disclosure::Full => String::new(),
             (EventKind::SessionWaited | EventKind::SessionFailed, Some(summary)) => summary.detail.clone(),
             (EventKind::SessionTurnEnded, Some(summary)) => summary.last_sentence.clone(),
-            (EventKind::RunnerStopped, Some(summary)) => format!("{}\n{}", event.reason, summary.last_sentence),
+            (EventKind::RunnerStopped, Some(summary)) => {
+                format!("{}\n{}", event.reason, summary.last_sentence)
+            }
             _ => event.reason.clone(),
         };
         let title = title(event, name.as_deref(), disclosure);
-        let message = Message::new(event.kind.as_str(), event.at, happening::priority(event.kind), &title, body.trim());
+        let message =
+            Message::new(event.kind.as_str(), event.at, happening::priority(event.kind), &title, body.trim());
         let verb = if event.kind == EventKind::SessionWaited { "attach" } else { "describe" };
         let hint = event.runner.filter(|_| name.is_some()).map(|id| format!("stratavore {verb} {id}"));
         Message { hint: hint.unwrap_or_default(), events: vec![fields], ..message }
@@ -189,7 +198,8 @@ impl Composer<'_> {
         };
         let mut body = String::new();
         if !question.is_open() {
-            let outcome = if disclosure == Disclosure::Full { question.outcome() } else { "is no longer open".into() };
+            let outcome =
+                if disclosure == Disclosure::Full { question.outcome() } else { "is no longer open".into() };
             body = format!("It {outcome}.\n");
         }
         if disclosure == Disclosure::Full {
@@ -198,7 +208,8 @@ impl Composer<'_> {
             body.extend(options.map(|(label, number): (_, u8)| format!("\n{number}. {label}")));
         }
         let (kind, title) = (EventKind::QuestionOpened, format!("{prefix}{title}"));
-        let mut message = Message::new(kind.as_str(), question.asked_at, happening::priority(kind), &title, &body);
+        let mut message =
+            Message::new(kind.as_str(), question.asked_at, happening::priority(kind), &title, &body);
         let is_chat = matches!(self.channel.destination.service, Service::Ntfy | Service::Telegram);
         let bound = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };
         let is_whole = !asked.truncated && message.body.len() <= bound;
@@ -208,13 +219,23 @@ impl Composer<'_> {
         }
         let cut = if is_whole || disclosure < Disclosure::Full { "" } else { "This is only the beginning. " };
         message.hint = format!("{cut}stratavore inbox show {}", question.id);
-        message.link = self.web_url.zip(self.ticket(question, None)).map(|(url, ticket)| format!("{url}/answer/{ticket}"));
+        message.link = self
+            .web_url
+            .zip(self.ticket(question, None))
+            .map(|(url, ticket)| format!("{url}/answer/{ticket}"));
         if is_chat && disclosure == Disclosure::Full {
             // Nobody allows what they have not seen whole.
-            let offered = asked.choices.iter().zip(1..).filter(|(label, _)| is_whole || asked.kind == OPTIONS || *label == DENY);
+            let offered = asked
+                .choices
+                .iter()
+                .zip(1..)
+                .filter(|(label, _)| is_whole || asked.kind == OPTIONS || *label == DENY);
             let button = |(label, number): (&String, u8)| {
                 let label = if asked.kind == OPTIONS { format!("{number}. {label}") } else { label.clone() };
-                Some(Button { label: text::line(&label, LABEL_BYTES_MAX), ticket: self.ticket(question, Some(number))? })
+                Some(Button {
+                    label: text::line(&label, LABEL_BYTES_MAX),
+                    ticket: self.ticket(question, Some(number))?,
+                })
             };
             message.buttons = offered.filter_map(button).collect();
             message.takes_reply = !message.buttons.is_empty();
@@ -225,7 +246,8 @@ impl Composer<'_> {
     fn ticket(&self, question: &QuestionRecord, choice: Option<u8>) -> Option<String> {
         let lasts = Some(self.channel.preferences.buttons_ms).filter(|ms| *ms != 0)?;
         let (channel, question) = (self.channel.id.clone(), question.id.clone());
-        Ticket { channel, question, choice, expires: self.now.plus(lasts) }.sign(self.channel.secret_key.reveal())
+        Ticket { channel, question, choice, expires: self.now.plus(lasts) }
+            .sign(self.channel.secret_key.reveal())
     }
 }
 
@@ -257,14 +279,16 @@ fn title(event: &RecordedEvent, name: Option<&str>, disclosure: Disclosure) -> S
 /// A line for each, in their order.
 fn join(parts: Vec<Message>) -> Message {
     let line = |part: &Message| {
-        let whole = if part.body.is_empty() { part.title.clone() } else { format!("{}: {}", part.title, part.body) };
+        let whole =
+            if part.body.is_empty() { part.title.clone() } else { format!("{}: {}", part.title, part.body) };
         text::line(&whole, LINE_BYTES_MAX)
     };
     let body = parts.iter().map(line).collect::<Vec<_>>().join("\n");
     let priority = parts.iter().map(|part| part.priority).max().unwrap_or(Priority::Default);
     let at = parts.iter().map(|part| part.at).max().unwrap_or_default();
     let asks = parts.iter().any(|part| part.hint.contains("stratavore inbox"));
-    let message = Message::new("notification.joined", at, priority, &format!("{} notifications", parts.len()), &body);
+    let message =
+        Message::new("notification.joined", at, priority, &format!("{} notifications", parts.len()), &body);
     Message {
         hint: if asks { "stratavore inbox".into() } else { String::new() },
         events: parts.into_iter().flat_map(|part| part.events).collect(),

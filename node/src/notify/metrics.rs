@@ -28,7 +28,11 @@ impl Counters {
     }
 
     pub(super) fn attempt(&self, service: Service, delivered: bool) {
-        *self.lock().attempts.entry((service, if delivered { "delivered" } else { "failed" })).or_default() += 1;
+        *self
+            .lock()
+            .attempts
+            .entry((service, if delivered { "delivered" } else { "failed" }))
+            .or_default() += 1;
     }
 
     pub(super) fn answer(&self, service: Service, counted: bool) {
@@ -45,15 +49,25 @@ impl Notifier {
         let mut channels = ByService::new();
         for channel in state.channels() {
             let fails = channel.progress.failure.is_some() || channel.progress.answers_failure.is_some();
-            *channels.entry((channel.destination.service, if fails { "failing" } else { "ok" })).or_default() += 1;
+            *channels
+                .entry((channel.destination.service, if fails { "failing" } else { "ok" }))
+                .or_default() += 1;
         }
         let samples = |counts: &ByService, label: &str| -> Vec<_> {
             let pairs = counts.iter();
-            pairs.map(|((service, word), count)| (labels(&[("service", service.as_str()), (label, word)]), float(*count))).collect()
+            pairs
+                .map(|((service, word), count)| {
+                    (labels(&[("service", service.as_str()), (label, word)]), float(*count))
+                })
+                .collect()
         };
         let counts = self.counters.lock();
         vec![
-            gauge("stratavore_notification_channels", "Channels, by service and state.", samples(&channels, "state")),
+            gauge(
+                "stratavore_notification_channels",
+                "Channels, by service and state.",
+                samples(&channels, "state"),
+            ),
             total(
                 "stratavore_notification_attempts_total",
                 "Messages that this node has tried to send, by service and outcome.",

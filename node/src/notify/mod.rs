@@ -58,7 +58,10 @@ pub(crate) fn is_quiet(preferences: &Preferences, now: Millis) -> bool {
         let at = jiff::Timestamp::from_millisecond(crate::convert::id::millis(now)).ok();
         zone.zip(at).is_some_and(|(zone, at)| {
             let local = zone.to_datetime(at);
-            outbox::is_quiet(hours, u32::from(local.hour().unsigned_abs()) * 60 + u32::from(local.minute().unsigned_abs()))
+            outbox::is_quiet(
+                hours,
+                u32::from(local.hour().unsigned_abs()) * 60 + u32::from(local.minute().unsigned_abs()),
+            )
         })
     })
 }

@@ -119,7 +119,8 @@ impl Outbox {
         }
         let end = self.sending.or_else(|| self.next_end(at)).filter(|end| end.event <= self.scanned)?;
         let events = self.waiting.iter().map(|waiting| waiting.event).take_while(|event| *event <= end.event);
-        let reminded = at.open.iter().filter(|(asked, _)| (self.done.reminded.plus(1)..=end.reminded).contains(asked));
+        let reminded =
+            at.open.iter().filter(|(asked, _)| (self.done.reminded.plus(1)..=end.reminded).contains(asked));
         let batch =
             Batch { end, events: events.collect(), reminders: reminded.map(|(_, id)| id.clone()).collect() };
         // The order is kept, so what may wake the person takes along all that waits before it.
@@ -134,10 +135,14 @@ impl Outbox {
     fn next_end(&self, at: &Circumstances<'_>) -> Option<Cursor> {
         let is_paced = self.rested_at.saturating_sub(at.elapsed) >= PERIOD * BURST;
         if self.waiting.is_empty() {
-            return self.next_reminder(at).filter(|_| !is_paced).map(|reminded| Cursor { reminded, ..self.done });
+            return self
+                .next_reminder(at)
+                .filter(|_| !is_paced)
+                .map(|reminded| Cursor { reminded, ..self.done });
         }
         let asks = |waiting: &Waiting| waiting.question.as_ref().is_some_and(|id| at.is_open(id));
-        let questions = self.waiting.iter().filter(|waiting| asks(waiting)).take(QUESTIONS_APART_MAX + 1).count();
+        let questions =
+            self.waiting.iter().filter(|waiting| asks(waiting)).take(QUESTIONS_APART_MAX + 1).count();
         let apart = (1..=QUESTIONS_APART_MAX).contains(&questions);
         if is_paced && !apart {
             return None;
@@ -284,8 +289,14 @@ mod tests {
         offer(&mut outbox, 4..=4, Priority::Urgent);
         assert_eq!(drain(&mut outbox, &night), [4]);
         let hours = QuietHours { from: 22 * 60, until: 7 * 60 };
-        assert_eq!([1319, 1320, 0, 419, 420].map(|minute| is_quiet(hours, minute)), [false, true, true, true, false]);
-        assert_eq!([0, 1, 2].map(|minute| is_quiet(QuietHours { from: 1, until: 2 }, minute)), [false, true, false]);
+        assert_eq!(
+            [1319, 1320, 0, 419, 420].map(|minute| is_quiet(hours, minute)),
+            [false, true, true, true, false]
+        );
+        assert_eq!(
+            [0, 1, 2].map(|minute| is_quiet(QuietHours { from: 1, until: 2 }, minute)),
+            [false, true, false]
+        );
     }
 
     #[test]

@@ -33,8 +33,11 @@ impl Settings {
     pub(crate) fn of(request: &AddChannelRequest, has_links: bool) -> Result<Self, Rejected> {
         let service = word("service", &request.service, None, Service::from_word, Service::WORDS)?;
         let name = if request.name.is_empty() { service.as_str() } else { &request.name };
-        if name.len() > NAME_BYTES_MAX || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-            let message = format!("the name of a channel has up to {NAME_BYTES_MAX} letters, digits and hyphens");
+        if name.len() > NAME_BYTES_MAX
+            || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        {
+            let message =
+                format!("the name of a channel has up to {NAME_BYTES_MAX} letters, digits and hyphens");
             return Err(Rejected::bad_argument("name", message, "for example phone"));
         }
         let destination = destination(service, request)?;
@@ -53,7 +56,8 @@ impl Settings {
         if service == Service::Webhook {
             preferences.buttons_ms = 0;
         }
-        let needs_links = matches!(service, Service::Slack | Service::Email) || preferences.text != Disclosure::Full;
+        let needs_links =
+            matches!(service, Service::Slack | Service::Email) || preferences.text != Disclosure::Full;
         if preferences.buttons_ms != 0 && needs_links && !has_links {
             notes.push("its messages cannot be answered by a link until the nodes have `web.url`".into());
         }
@@ -93,7 +97,11 @@ fn destination(service: Service, request: &AddChannelRequest) -> Result<Destinat
             return Err(Rejected::bad_argument(field, message, "give it again"));
         }
         if !is_used && !text.is_empty() {
-            return Err(Rejected::bad_argument(field, format!("{} has no {field}", service.as_str()), "leave it out"));
+            return Err(Rejected::bad_argument(
+                field,
+                format!("{} has no {field}", service.as_str()),
+                "leave it out",
+            ));
         }
     }
     let url = match service {
@@ -129,7 +137,11 @@ fn parse_url(text: &str, schemes: [&str; 2]) -> Result<Url, Rejected> {
         return Err(Rejected::bad_argument("url", "the URL is missing or cannot be read", next));
     };
     address::check(&host).map_err(|why| {
-        Rejected::bad_argument("url", format!("nodes do not call that URL: {why}"), "use another address of the server")
+        Rejected::bad_argument(
+            "url",
+            format!("nodes do not call that URL: {why}"),
+            "use another address of the server",
+        )
     })?;
     Ok(url)
 }
@@ -139,7 +151,9 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
         let message = format!("a channel names at most {LIST_MAX} events and {LIST_MAX} projects");
         return Err(Rejected::bad_argument("events", message, "use patterns such as 'budget.*'"));
     }
-    let is_known = |event: &String| Group::is_name(event) || (event.len() <= PATTERN_BYTES_MAX && pattern::can_fit(event));
+    let is_known = |event: &String| {
+        Group::is_name(event) || (event.len() <= PATTERN_BYTES_MAX && pattern::can_fit(event))
+    };
     if let Some(unknown) = request.events.iter().find(|event| !is_known(event)) {
         let message = format!("there is no event {:?}", super::text::cut(unknown, 80));
         let next = "use questions, ends, failures, moves, alerts, or types such as budget.warned or 'host.*'";
@@ -147,12 +161,20 @@ fn preferences(request: &AddChannelRequest) -> Result<Preferences, Rejected> {
     }
     let buttons_ms = request.buttons_ms.unwrap_or(DAY_MS);
     if buttons_ms > BUTTONS_MS_MAX {
-        return Err(Rejected::bad_argument("buttons_ms", "buttons work for at most 7 days", "give a shorter time"));
+        return Err(Rejected::bad_argument(
+            "buttons_ms",
+            "buttons work for at most 7 days",
+            "give a shorter time",
+        ));
     }
     let default = || Group::ALL.iter().map(|group| group.name().to_owned()).collect();
     Ok(Preferences {
         events: if request.events.is_empty() { default() } else { request.events.clone() },
-        projects: request.projects.iter().map(|name| id::parse("projects", name)).collect::<Result<_, _>>()?,
+        projects: request
+            .projects
+            .iter()
+            .map(|name| id::parse("projects", name))
+            .collect::<Result<_, _>>()?,
         everybody: request.everybody,
         text: word("text", &request.text, Some(Disclosure::Full), Disclosure::from_word, Disclosure::WORDS)?,
         min_priority: priority("min_priority", &request.min_priority, Priority::Min)?,
@@ -170,9 +192,15 @@ fn quiet_hours(text: &str) -> Result<QuietHours, Rejected> {
         let (hour, minute): (u32, u32) = (hour.parse().ok()?, minute.parse().ok()?);
         (minute < 60 && (hour < 24 || (hour, minute) == (24, 0))).then(|| hour % 24 * 60 + minute)
     };
-    let hours = text.split_once('-').and_then(|(from, until)| Some(QuietHours { from: minute(from)?, until: minute(until)? }));
+    let hours = text
+        .split_once('-')
+        .and_then(|(from, until)| Some(QuietHours { from: minute(from)?, until: minute(until)? }));
     hours.filter(|hours| hours.from != hours.until).ok_or_else(|| {
-        Rejected::bad_argument("quiet_hours", "the quiet hours are not two different times of day", "write them like 22:00-07:00")
+        Rejected::bad_argument(
+            "quiet_hours",
+            "the quiet hours are not two different times of day",
+            "write them like 22:00-07:00",
+        )
     })
 }
 

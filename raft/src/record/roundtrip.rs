@@ -1,7 +1,7 @@
 //! Tests: every command, row and event comes back as it was stored.
 
-mod inbox;
 mod channel;
+mod inbox;
 mod people;
 mod placement;
 mod quotas;

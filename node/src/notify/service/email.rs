@@ -29,10 +29,18 @@ pub(in crate::notify) fn check(url: &Url, request: &AddChannelRequest, from: &st
     let is_plain = url.scheme() == "smtp" && url.query() == Some(WITHOUT_TLS);
     if !url.username().is_empty() || url.password().is_some() || (url.query().is_some() && !is_plain) {
         let next = format!("write it like smtps://HOST, smtp://HOST:587 or smtp://HOST:25?{WITHOUT_TLS}");
-        return Err(Rejected::bad_argument("url", "the mail server's URL has a login or an unknown option", next));
+        return Err(Rejected::bad_argument(
+            "url",
+            "the mail server's URL has a login or an unknown option",
+            next,
+        ));
     }
     if request.login.is_empty() != request.token.is_empty() {
-        return Err(Rejected::bad_argument("login", "a login and a password go together", "give both or neither"));
+        return Err(Rejected::bad_argument(
+            "login",
+            "a login and a password go together",
+            "give both or neither",
+        ));
     }
     Ok(())
 }
@@ -88,8 +96,9 @@ fn transport(
         (_, Some(WITHOUT_TLS)) => Tls::None,
         _ => Tls::Required(TlsParameters::new(host.into())?),
     };
-    let mut builder =
-        AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(server.ip().to_string()).port(server.port()).tls(tls);
+    let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(server.ip().to_string())
+        .port(server.port())
+        .tls(tls);
     if !to.login.is_empty() {
         builder = builder.credentials(Credentials::new(to.login.clone(), super::token(to).into()));
     }
@@ -104,6 +113,7 @@ fn explain(error: &lettre::transport::smtp::Error) -> Failed {
         Some(code) => format!("the server refuses the message (SMTP {code})"),
         None if error.is_timeout() => return Failed::stalled(),
         None if error.is_client() => "the server offers no STARTTLS, or no login by password".into(),
-        None => "the server cannot be reached, does not speak SMTP, or has a certificate that is not trusted".into(),
+        None => "the server cannot be reached, does not speak SMTP, or has a certificate that is not trusted"
+            .into(),
     })
 }

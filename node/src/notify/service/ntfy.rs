@@ -49,12 +49,17 @@ pub(in crate::notify) fn check(url: &Url, token: &str) -> Result<(), Rejected> {
     // The URL goes into the buttons, so it must hold no login.
     let is_bare = url.username().is_empty() && url.password().is_none() && url.query().is_none();
     if !is_bare || !(1..=TOPIC_MAX).contains(&topic(url).len()) || !is_word(topic(url)) {
-        let message =
-            format!("the URL ends in a topic of up to {TOPIC_MAX} letters, digits, - and _, and has no login or query");
+        let message = format!(
+            "the URL ends in a topic of up to {TOPIC_MAX} letters, digits, - and _, and has no login or query"
+        );
         return Err(Rejected::bad_argument("url", message, "write it like https://ntfy.sh/TOPIC"));
     }
     if !is_word(token) {
-        return Err(Rejected::bad_argument("token", "that is no access token of ntfy", "they begin with tk_"));
+        return Err(Rejected::bad_argument(
+            "token",
+            "that is no access token of ntfy",
+            "they begin with tk_",
+        ));
     }
     Ok(())
 }
@@ -106,7 +111,8 @@ pub(in crate::notify) async fn listen(listener: &Listener, channel: &ChannelReco
     let (client, to) = (listener.notifier.client()?, &channel.destination);
     let url = super::url(to)?;
     let since = Some(channel.progress.heard.as_str()).filter(|id| !id.is_empty()).unwrap_or("all");
-    let request = client.get(beside(&url, &format!("{}{REPLY_SUFFIX}/json", topic(&url)))).query(&[("since", since)]);
+    let request =
+        client.get(beside(&url, &format!("{}{REPLY_SUFFIX}/json", topic(&url)))).query(&[("since", since)]);
     let mut response = http::call(authorized(request, to)).await?;
     listener.note(&channel.id, None, "").await;
     let mut unread = Vec::new();
@@ -130,7 +136,9 @@ pub(in crate::notify) async fn listen(listener: &Listener, channel: &ChannelReco
 /// What is not signed for this channel gets no reaction at all.
 async fn act(listener: &Listener, channel: &ChannelRecord, heard: Heard) -> Result<(), Failed> {
     let pass = listener.term.raft.read(|state| Pass::of(state, heard.message.trim()));
-    let Some(pass) = pass.filter(|pass| pass.channel.id == channel.id && pass.is_button()) else { return Ok(()) };
+    let Some(pass) = pass.filter(|pass| pass.channel.id == channel.id && pass.is_button()) else {
+        return Ok(());
+    };
     let outcome = pass.press(&listener.notifier, &listener.term.raft, &heard.id).await?;
     // The app only shows that the press has reached ntfy. A refusal has to be seen, a success need not ring.
     let body = json!({"message": outcome.to_string(), "priority": if outcome.is_answered() { 1 } else { 3 }});

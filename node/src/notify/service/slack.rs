@@ -37,7 +37,6 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
         json!({"type": "section", "text": {"type": "mrkdwn", "text": text, "verbatim": true}})
     }));
     blocks.push(json!({"type": "context", "elements": [plain(&without_tags(&message.footer()))]}));
-    let body =
-        json!({"text": title, "mrkdwn": false, "blocks": blocks, "unfurl_links": false, "unfurl_media": false});
+    let body = json!({"text": title, "mrkdwn": false, "blocks": blocks, "unfurl_links": false, "unfurl_media": false});
     http::send(client.post(super::url(to)?).json(&body)).await
 }

@@ -24,7 +24,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 const NOTE_BYTES_MAX: usize = 200;
 
 pub(in crate::notify) fn check(token: &str, chat: &str) -> Result<(), Rejected> {
-    let is_secret = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let is_secret =
+        |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     if !token.split_once(':').is_some_and(|(bot, secret)| bot.parse::<u64>().is_ok() && is_secret(secret)) {
         let next = "Telegram's BotFather gives one, like 123456:ABC-def";
         return Err(Rejected::bad_argument("token", "that is no token of a bot", next));
@@ -46,7 +47,9 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
     let mut entities = vec![json!({"type": "bold", "offset": 0, "length": units(&message.title)})];
     if !message.body.is_empty() {
         // In a code block Telegram makes no links of addresses, /commands and @names.
-        entities.push(json!({"type": "pre", "offset": units(&message.title) + 1, "length": units(&message.body)}));
+        entities.push(
+            json!({"type": "pre", "offset": units(&message.title) + 1, "length": units(&message.body)}),
+        );
     }
     let mut text = format!("{}\n{}", message.title, message.text());
     if message.takes_reply {
@@ -54,7 +57,8 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
     }
     // Telegram refuses the whole message for a button whose URL it does not like, such as one in a private network.
     text.extend(message.link.iter().map(|link| format!("\n{link}")));
-    let buttons = message.buttons.iter().map(|button| json!([{"text": button.label, "callback_data": button.ticket}]));
+    let buttons =
+        message.buttons.iter().map(|button| json!([{"text": button.label, "callback_data": button.ticket}]));
     let body = json!({
         "chat_id": to.to,
         "text": text,
@@ -102,13 +106,16 @@ struct Bot<'a> {
 impl Bot<'_> {
     async fn poll(&self, offset: i64, timeout: u32) -> Result<Vec<Value>, Failed> {
         let kinds = ["message", "callback_query"];
-        let body = json!({"offset": offset, "timeout": timeout, "limit": UPDATES_MAX, "allowed_updates": kinds});
+        let body =
+            json!({"offset": offset, "timeout": timeout, "limit": UPDATES_MAX, "allowed_updates": kinds});
         let mut response = http::call(request(self.client, self.api, "getUpdates", &body)?).await?;
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await?.filter(|_| bytes.len() < UPDATES_BYTES_MAX) {
             bytes.extend_from_slice(&chunk);
         }
-        match serde_json::from_slice::<Value>(&bytes).map(|mut answer| answer.get_mut("result").map(Value::take)) {
+        match serde_json::from_slice::<Value>(&bytes)
+            .map(|mut answer| answer.get_mut("result").map(Value::take))
+        {
             Ok(Some(Value::Array(updates))) => Ok(updates),
             _ => Err(Failed::new("the server does not answer as Telegram does")),
         }
@@ -123,7 +130,9 @@ impl Bot<'_> {
 
     fn channels_in(&self, message: &Value) -> impl Iterator<Item = &ChannelRecord> + use<'_> {
         let chat = message["chat"]["id"].as_i64();
-        self.channels.iter().filter(move |channel| chat.is_some() && channel.destination.to.parse().ok() == chat)
+        self.channels
+            .iter()
+            .filter(move |channel| chat.is_some() && channel.destination.to.parse().ok() == chat)
     }
 
     /// A button counts only in the chat of its own channel, wherever its message is forwarded to.
@@ -157,12 +166,14 @@ impl Bot<'_> {
 
     /// The buttons of the message that is replied to say which question is meant.
     async fn replied(&self, message: &Value, update: i64) -> Result<(), Failed> {
-        let Some(words) = message["text"].as_str().filter(|_| self.channels_in(message).next().is_some()) else {
+        let Some(words) = message["text"].as_str().filter(|_| self.channels_in(message).next().is_some())
+        else {
             return Ok(());
         };
         let Listener { notifier, term } = self.listener;
         let asked = &message["reply_to_message"];
-        let said = match self.pass(&asked["reply_markup"]["inline_keyboard"][0][0]["callback_data"], message) {
+        let said = match self.pass(&asked["reply_markup"]["inline_keyboard"][0][0]["callback_data"], message)
+        {
             Some(pass) => {
                 let outcome = pass.answer(notifier, &term.raft, &update.to_string(), ("", words)).await?;
                 if outcome.is_answered() {
