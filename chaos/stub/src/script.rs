@@ -19,13 +19,13 @@ pub(crate) struct Answer {
 
 #[derive(Debug)]
 pub(crate) struct Call {
-    pub(crate) name: &'static str,
+    pub(crate) name: String,
     pub(crate) namespace: Option<String>,
     /// A string for tools that take free text.
     pub(crate) input: Value,
 }
 
-const CALLS: [&str; 3] = ["run", "agent", "ask"];
+const CALLS: [&str; 4] = ["tool", "run", "agent", "ask"];
 
 pub(crate) fn answer(conversation: &Conversation) -> Answer {
     // A request for a title quotes the script.
@@ -78,9 +78,9 @@ fn play<'a>(
                 Some((words.next()?.parse().ok()?, words.next().map(str::parse).transpose().ok()?));
         }
         _ => {
-            let offered = |(name, input)| {
+            let offered = |(name, input): (&str, Value)| {
                 let (_, namespace) = conversation.tools.iter().find(|(tool, _)| *tool == name)?;
-                Some(Call { name, namespace: namespace.map(str::to_owned), input })
+                Some(Call { name: String::from(name), namespace: namespace.map(str::to_owned), input })
             };
             answer.call = Some(tools_for(verb, text).into_iter().find_map(offered)?);
         }
@@ -89,8 +89,11 @@ fn play<'a>(
 }
 
 /// The tools of all programs that do what a step asks for.
-fn tools_for(verb: &str, text: &str) -> Vec<(&'static str, Value)> {
+fn tools_for<'a>(verb: &str, text: &'a str) -> Vec<(&'a str, Value)> {
     match verb {
+        "tool" => {
+            Vec::from_iter(text.split_once(' ').and_then(|(name, input)| Some((name, input.parse().ok()?))))
+        }
         "run" => {
             let shell = json!({"command": text, "description": "A step of the script"});
             let command = json!({"cmd": text, "login": false, "yield_time_ms": 30_000});

@@ -89,7 +89,7 @@ impl Reply<'_> {
                 input => json!({"type": "function_call", "arguments": input.to_string()}),
             };
             item["call_id"] = format!("call_{id}").into();
-            item["name"] = call.name.into();
+            item["name"] = call.name.clone().into();
             item["namespace"] = call.namespace.clone().into();
             items.push(item);
         }

@@ -3,6 +3,7 @@
 mod clock;
 mod dial;
 mod retry;
+mod route;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -39,6 +40,7 @@ use uuid::Uuid;
 pub(crate) use dial::{DialError, Dialer};
 pub(crate) use retry::READ_TIMEOUT;
 use retry::{Attempt, Call, Decision, Retry};
+pub(crate) use route::{Route, runner_access};
 use watched::{Verdict, Watched};
 
 use crate::errors::{Exit, Failure, Result};
@@ -82,7 +84,7 @@ impl From<Ended> for Failure {
 /// A connection to the cluster, through any of its nodes.
 #[derive(Debug)]
 pub(crate) struct Client {
-    dialer: Dialer,
+    route: Route,
     channel: RefCell<Option<Channel>>,
     /// Why the present connection was refused, if it was: with TLS 1.3 that is learnt after the handshake.
     verdict: RefCell<Verdict>,
@@ -97,9 +99,9 @@ pub(crate) struct Client {
 
 impl Client {
     /// Nothing is dialled yet. `timeout` is the user's `--timeout`.
-    pub(crate) fn new(dialer: Dialer, timeout: Option<Duration>, debug: bool) -> Self {
+    pub(crate) fn new(route: impl Into<Route>, timeout: Option<Duration>, debug: bool) -> Self {
         Self {
-            dialer,
+            route: route.into(),
             channel: RefCell::new(None),
             verdict: RefCell::default(),
             first: Cell::new(0),
@@ -209,7 +211,7 @@ impl Client {
     pub(crate) fn failed(&self, status: Status) -> Once {
         if is_reply(&status) {
             // Another node may know better than one that cannot serve now.
-            if self.dialer.endpoints().len() > 1 && status.code() == tonic::Code::Unavailable {
+            if self.route.has_choice() && status.code() == tonic::Code::Unavailable {
                 self.forget();
             }
             return Once::Refused(status);
@@ -264,21 +266,37 @@ impl Client {
     }
 
     fn attempt_timeout(&self, left: Duration) -> Duration {
-        if self.dialer.endpoints().len() > 1 { left.min(ATTEMPT_TIMEOUT) } else { left }
+        if self.route.has_choice() { left.min(ATTEMPT_TIMEOUT) } else { left }
     }
 
     async fn channel(&self) -> std::result::Result<Channel, Once> {
         if let Some(channel) = self.channel.borrow().as_ref() {
             return Ok(channel.clone());
         }
+        let dialer = match &self.route {
+            Route::Nodes(dialer) => dialer,
+            Route::Agent(access) => {
+                let stream = route::to_agent(access).await;
+                let stream =
+                    stream.map_err(|error| Once::Unreached(format!("this host's agent: {error}")))?;
+                return Box::pin(self.speak_over(stream)).await;
+            }
+        };
         let begin = Instant::now();
-        let stream = self.dialer.dial(self.first.get()).await.map_err(unconnected)?;
+        let stream = dialer.dial(self.first.get()).await.map_err(unconnected)?;
         self.debug(&format!("connected in {:?}", begin.elapsed()));
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         self.present_ca.replace(tls::present_ca(chain).map(|ca| ca.clone().into_owned()));
         let verdict = Verdict::default();
-        let mut stream = Some(TokioIo::new(Watched::new(stream, verdict.clone())));
-        self.verdict.replace(verdict);
+        self.verdict.replace(verdict.clone());
+        Box::pin(self.speak_over(Watched::new(stream, verdict))).await
+    }
+
+    async fn speak_over(
+        &self,
+        stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
+    ) -> std::result::Result<Channel, Once> {
+        let mut stream = Some(TokioIo::new(stream));
         // The stream is there already; when it is lost, the next call dials anew by itself.
         let connector = tower::service_fn(move |_| {
             let stream = stream.take().ok_or_else(|| std::io::Error::from(std::io::ErrorKind::NotConnected));

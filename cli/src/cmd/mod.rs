@@ -1,9 +1,11 @@
 //! The list of commands. Each has a file with its grammar and what it does.
 
+mod acp;
 mod again;
 mod attach;
 mod audit;
 mod budget;
+mod chat;
 mod cluster;
 mod completion;
 mod constraints;
@@ -29,6 +31,7 @@ mod launch_file;
 mod limits;
 mod login;
 mod logs;
+mod mcp;
 mod new;
 mod notify;
 mod outfit;
@@ -187,6 +190,16 @@ pub(crate) enum Command {
         stratavore cp notes.md web-1:docs/\n  \
         stratavore cp web-1:report.html .")]
     Cp(cp::CpArgs),
+    /// Serve MCP on stdin and stdout: an agent starts, asks, reads and waits for sessions.
+    #[command(
+        after_help = "Examples:\n  stratavore mcp --project web   # as the command of an MCP server; inside a runner it needs no login"
+    )]
+    Mcp(mcp::McpArgs),
+    /// Serve ACP on stdin and stdout: an editor speaks with sessions on the farm.
+    #[command(
+        after_help = "Examples:\n  stratavore acp web   # as the command of an editor's agent\n  stratavore acp web -- claude --permission-mode acceptEdits"
+    )]
+    Acp(Box<acp::AcpArgs>),
     /// Logins that runners get as variables, on every host.
     #[command(after_help = "Examples:\n  stratavore secrets\n  stratavore secrets set ANTHROPIC_API_KEY")]
     Secrets(secrets::SecretsArgs),
@@ -319,6 +332,8 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Exec(args) => Box::pin(exec::run(app, args)).await,
         Command::Forward(args) => Box::pin(forward::run(app, args)).await,
         Command::Cp(args) => Box::pin(cp::run(app, args)).await,
+        Command::Mcp(args) => Box::pin(mcp::run(app, args)).await,
+        Command::Acp(args) => Box::pin(acp::run(app, *args)).await,
         Command::Secrets(args) => Box::pin(secrets::run(app, args)).await,
         Command::Notify(args) => Box::pin(notify::run(app, args)).await,
         Command::Budget(args) => Box::pin(budget::run(app, args)).await,

@@ -32,8 +32,21 @@ pub(crate) struct PullArgs {
     conversation: bool,
 }
 
+impl PullArgs {
+    pub(super) fn of(session: &str, branch: Option<&str>) -> Self {
+        Self { session: session.into(), branch: branch.map(String::from), into: None, conversation: false }
+    }
+}
+
 pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
     let here = std::env::current_dir().map_err(cannot("tell the present directory"))?;
+    let (said, fields) = Box::pin(bring(app, &here, args)).await?;
+    view::session::outcome(app.output(), "Pulled", &said, fields)?;
+    OK
+}
+
+/// Pulls into the directory `here`; what was done, as a sentence and as fields.
+pub(super) async fn bring(app: &App, here: &Path, args: PullArgs) -> Result<(String, serde_json::Value)> {
     let session = session::get(app, &args.session).await?;
     let mut content = content::read_fresh(app, &session, args.conversation).await?;
     let (mut said, mut fields) = (
@@ -49,12 +62,12 @@ pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
         );
         let is_in_git = args.into.is_none() && here.ancestors().any(|dir| dir.join(".git").exists());
         if is_in_git
-            && let Some(pulled) = as_branch(app, &session, checkpoint.clone(), &here, args.branch).await?
+            && let Some(pulled) = as_branch(app, &session, checkpoint.clone(), here, args.branch).await?
         {
             said.push(format!("branch {} has the work of {}: {changed}", pulled.branch, session.name));
             (fields["branch"], fields["commit"]) = (pulled.branch.into(), pulled.commit.into());
         } else {
-            let dir = args.into.unwrap_or_else(|| beside(&here, &session.name));
+            let dir = args.into.unwrap_or_else(|| beside(here, &session.name));
             tree::restore(app, &session, checkpoint, &dir).await?;
             said.push(format!("{} has the work of {}: {changed}", dir.display(), session.name));
             fields["directory"] = dir.to_string_lossy().into();
@@ -67,12 +80,11 @@ pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
             .collect();
         let own_id = session::summary(&session::get(app, &session.id).await?).own_id;
         let conversation = Conversation { kind: session::kind(&session), own_id, files };
-        let command = conversation.install(&variable, &here).map_err(cannot("bring the conversation"))?;
+        let command = conversation.install(&variable, here).map_err(cannot("bring the conversation"))?;
         said.push(format!("the conversation goes on here with: {command}"));
         fields["resume"] = command.into();
     }
-    view::session::outcome(app.output(), "Pulled", &said.join("; "), fields)?;
-    OK
+    Ok((said.join("; "), fields))
 }
 
 /// None if `repository` is none.

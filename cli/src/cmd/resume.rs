@@ -123,7 +123,29 @@ fn attaches(app: &App, how: &GoOnArgs) -> bool {
     !how.detach && launch::is_watched(app)
 }
 
-async fn start(app: &App, session: &Session, mut wanted: SessionSpec, how: &GoOnArgs) -> Result<ExitCode> {
+/// Lets a resting session go on as a chat without a terminal, and prints nothing.
+pub(super) async fn as_chat(app: &App, name: &str, message: Option<&str>, no_queue: bool) -> Result<()> {
+    let session = session::adopted(app, name).await?;
+    let how = GoOnArgs { message: message.map(String::from), chat: true, detach: true, ..Default::default() };
+    let wanted = SessionSpec { origin: None, ..session::spec(&session) };
+    let mut request =
+        LaunchRunnersRequest { no_queue, ..Box::pin(request(app, &session, wanted, &how)).await? };
+    request.spec.iter_mut().for_each(|spec| (spec.tty, spec.no_stdin) = (false, false));
+    launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
+}
+
+async fn start(app: &App, session: &Session, wanted: SessionSpec, how: &GoOnArgs) -> Result<ExitCode> {
+    let doing = format!("{} {}", if wanted.id.is_empty() { "fork" } else { "resume" }, session.name);
+    let request = Box::pin(request(app, session, wanted, how)).await?;
+    launch::finish(app, launch::send(app, &doing, how.request_id, &request).await?, attaches(app, how)).await
+}
+
+async fn request(
+    app: &App,
+    session: &Session,
+    mut wanted: SessionSpec,
+    how: &GoOnArgs,
+) -> Result<LaunchRunnersRequest> {
     let (mut spec, kind, is_fork) =
         (session.spec.clone().unwrap_or_default(), session::kind(session), wanted.id.is_empty());
     if kind == Kind::Command && (how.chat || how.message.is_some()) {
@@ -161,7 +183,5 @@ async fn start(app: &App, session: &Session, mut wanted: SessionSpec, how: &GoOn
     }
     spec.session = Some(wanted);
     let (project, name) = (session.project.clone(), how.name.clone().unwrap_or_default());
-    let request = LaunchRunnersRequest { project, name, spec: Some(spec), ..Default::default() };
-    let doing = format!("{} {}", if is_fork { "fork" } else { "resume" }, session.name);
-    launch::finish(app, launch::send(app, &doing, how.request_id, &request).await?, attaches(app, how)).await
+    Ok(LaunchRunnersRequest { project, name, spec: Some(spec), ..Default::default() })
 }

@@ -10,7 +10,7 @@ use crate::errors::{Exit, Failure};
 use crate::filter;
 
 /// Commands of the surface that arrive with later releases; no project is meant by them.
-const LATER: &[&str] = &["reconcile", "daemon", "inbox", "chaos", "mcp"];
+const LATER: &[&str] = &["reconcile", "daemon", "inbox", "chaos"];
 
 /// Words that people take for commands, and where they are.
 const ELSEWHERE: [(&str, &str); 10] = [

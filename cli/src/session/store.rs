@@ -54,6 +54,10 @@ impl From<Trouble> for Failure {
 
 /// Sends the person's own settings for this kind of agent, unless the project has them; the name of their object.
 pub(crate) async fn send_home(app: &App, project: &str, kind: Kind, dir: &Path) -> Result<String> {
+    // What a runner starts gets that runner's settings from the node.
+    if app.runner_access().is_some() {
+        return Ok(String::new());
+    }
     let home = Home::collect(kind, &variable, dir).map_err(cannot("read your own settings"))?;
     if !home.left_out.is_empty() {
         view::tell(&filter::one_line(&format!(

@@ -40,6 +40,7 @@ pub(crate) fn to_json(session: &Session) -> Value {
         "closed": told.closed && !session.live,
         "parent": parent.map(|origin| json!({"id": origin.scope, "turn": origin.turn})),
         "excerpt": known(&session.excerpt), "created_by": session.created_by,
+        "parent_runner": known(&session.parent_runner), "ancestors": session.ancestors,
         "created_at": time::rfc3339(session.created_at_unix_ms), "active_at": time::rfc3339(session.active_at_unix_ms),
     })
 }

@@ -1,0 +1,165 @@
+//! JSON-RPC with the editor, one message a line.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use agent_client_protocol_schema::v1::Error;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, BufReader, Stdin};
+use tokio::sync::Notify;
+
+use crate::errors::{Exit, Failure};
+
+const LINE_BYTES_MAX: usize = 4 << 20;
+
+/// What a line of the editor means.
+#[derive(Debug)]
+pub(super) enum Message {
+    Request {
+        id: Value,
+        method: String,
+        params: Value,
+    },
+    Notification {
+        method: String,
+        params: Value,
+    },
+    /// To a request of ours; null if it is an error.
+    Response {
+        id: Value,
+        result: Value,
+    },
+    Invalid(Error),
+}
+
+impl Message {
+    fn read(line: &[u8]) -> Self {
+        let Ok(value) = serde_json::from_slice::<Value>(line) else {
+            return Self::Invalid(Error::parse_error());
+        };
+        let Value::Object(mut fields) = value else { return Self::Invalid(Error::invalid_request()) };
+        let params = fields.remove("params").unwrap_or_default();
+        match (fields.remove("id"), fields.remove("method")) {
+            (Some(id), Some(Value::String(method))) => Self::Request { id, method, params },
+            (None, Some(Value::String(method))) => Self::Notification { method, params },
+            (Some(id), None) if fields.contains_key("result") || fields.contains_key("error") => {
+                Self::Response { id, result: fields.remove("result").unwrap_or_default() }
+            }
+            _ => Self::Invalid(Error::invalid_request()),
+        }
+    }
+}
+
+pub(super) struct Input {
+    stdin: BufReader<Stdin>,
+    line: Vec<u8>,
+    /// The line was too long, and its rest is dropped.
+    skipping: bool,
+}
+
+impl Input {
+    pub(super) fn new() -> Self {
+        Self { stdin: BufReader::new(tokio::io::stdin()), line: Vec::new(), skipping: false }
+    }
+
+    /// None at the end. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<Message> {
+        loop {
+            let available = self.stdin.fill_buf().await.ok()?;
+            let piece = available.split_inclusive(|byte| *byte == b'\n').next()?;
+            let (length, is_end) = (piece.len(), piece.ends_with(b"\n"));
+            if !self.skipping {
+                self.line.extend_from_slice(piece);
+            }
+            self.stdin.consume(length);
+            self.skipping &= !is_end;
+            if self.line.len() > LINE_BYTES_MAX {
+                (self.line, self.skipping) = (Vec::new(), !is_end);
+                return Some(Message::Invalid(
+                    Error::invalid_request().data(json!("a line has at most 4 MiB")),
+                ));
+            }
+            if is_end {
+                let line = std::mem::take(&mut self.line);
+                if !line.trim_ascii().is_empty() {
+                    return Some(Message::read(&line));
+                }
+            }
+        }
+    }
+}
+
+/// The way to the editor, and its responses.
+#[derive(Default)]
+pub(super) struct Editor {
+    asked: Cell<u64>,
+    /// Of the requests that are open.
+    responses: RefCell<BTreeMap<u64, Option<Value>>>,
+    /// A response or a cancellation has come.
+    pub(super) news: Notify,
+}
+
+/// An editor that has gone shows as the end of stdin.
+fn write(mut message: Value) {
+    message["jsonrpc"] = "2.0".into();
+    let mut stdout = std::io::stdout().lock();
+    stdout.write_all(format!("{message}\n").as_bytes()).and_then(|()| stdout.flush()).ok();
+}
+
+pub(super) fn notify(method: &str, params: impl Serialize) {
+    write(json!({"method": method, "params": params}));
+}
+
+pub(super) fn reply(id: &Value, outcome: Result<Value, Error>) {
+    write(match outcome {
+        Ok(result) => json!({"id": id, "result": result}),
+        Err(error) => json!({"id": id, "error": error}),
+    });
+}
+
+/// Never `auth_required`: the editor would offer a login that this program does not have.
+pub(super) fn error(failure: &Failure) -> Error {
+    let code = match failure.exit() {
+        Exit::Usage => -32602,
+        Exit::NotFound => -32002,
+        _ => -32603,
+    };
+    let data = json!({"reason": failure.reason(), "exit_code": failure.exit().code()});
+    Error::new(code, failure.render().trim_start_matches("error: ").trim_end()).data(data)
+}
+
+impl Editor {
+    /// Gives the id of the request.
+    pub(super) fn ask(&self, method: &str, params: impl Serialize) -> u64 {
+        let id = self.asked.replace(self.asked.get() + 1);
+        self.responses.borrow_mut().insert(id, None);
+        write(json!({"id": id, "method": method, "params": params}));
+        id
+    }
+
+    /// Only the first response to an open request counts.
+    pub(super) fn hear(&self, id: &Value, result: Value) {
+        if let Some(open) = id
+            .as_u64()
+            .and_then(|id| self.responses.borrow().get(&id).is_some_and(Option::is_none).then_some(id))
+        {
+            self.responses.borrow_mut().insert(open, Some(result));
+            self.news.notify_waiters();
+        }
+    }
+
+    /// Closes the request, if it has one.
+    pub(super) fn response(&self, id: u64) -> Option<Value> {
+        let mut responses = self.responses.borrow_mut();
+        responses.get(&id)?.as_ref()?;
+        responses.remove(&id).flatten()
+    }
+
+    pub(super) fn withdraw(&self, id: u64) {
+        if self.responses.borrow_mut().remove(&id) == Some(None) {
+            notify("$/cancel_request", json!({"requestId": id}));
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! `mcp`: the Model Context Protocol on stdin and stdout, for an agent that works with other sessions.
+
+mod catalog;
+mod tools;
+
+use std::process::ExitCode;
+
+use clap::Args;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rmcp::model::{
+    CacheScope, CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, Implementation,
+    ListToolsResult, PaginatedRequestParams, ProtocolVersion, ServerCapabilities, ServerConfig,
+};
+use rmcp::service::{RequestContext, ServerInitializeError};
+use rmcp::transport::async_rw::AsyncRwTransport;
+use rmcp::{ErrorData, RoleServer, ServerHandler, ServiceExt};
+use serde_json::Value;
+use tokio::sync::{mpsc, oneshot};
+
+use self::tools::Tools;
+use super::{OK, chat};
+use crate::app::App;
+use crate::complete;
+use crate::errors::{Failure, Result};
+
+const LINE_BYTES_MAX: usize = 1 << 20;
+/// Calls at a time; further ones wait.
+const CALLS_MAX: usize = 64;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct McpArgs {
+    /// The project of calls that name none; inside a runner by default its own.
+    #[arg(long, value_name = "PROJECT", add = complete::projects())]
+    project: Option<String>,
+}
+
+/// The library's tasks must be `Send`, and the connection to the cluster is not: they hand their calls over.
+struct Server(mpsc::Sender<Job>);
+
+struct Job {
+    call: CallToolRequestParams,
+    /// Closed when the client has cancelled the call.
+    answer: oneshot::Sender<Result<Value>>,
+}
+
+impl ServerHandler for Server {
+    fn get_info(&self) -> ServerConfig {
+        ServerConfig::new(ServerCapabilities::builder().enable_tools().build())
+            .with_server_info(Implementation::new("stratavore", env!("CARGO_PKG_VERSION")))
+            .with_instructions(catalog::INSTRUCTIONS)
+    }
+
+    async fn list_tools(
+        &self,
+        _: Option<PaginatedRequestParams>,
+        context: RequestContext<RoleServer>,
+    ) -> std::result::Result<ListToolsResult, ErrorData> {
+        let mut list = ListToolsResult::with_all_items(catalog::tools());
+        if context.protocol_version().is_some_and(|version| version >= ProtocolVersion::V_2026_07_28) {
+            (list.ttl_ms, list.cache_scope) = (Some(0), Some(CacheScope::Public));
+        }
+        Ok(list)
+    }
+
+    async fn call_tool(
+        &self,
+        call: CallToolRequestParams,
+        context: RequestContext<RoleServer>,
+    ) -> std::result::Result<CallToolResponse, ErrorData> {
+        if catalog::tools().iter().all(|tool| tool.name != call.name) {
+            return Err(ErrorData::invalid_params("there is no such tool; tools/list names them", None));
+        }
+        let (answer, answered) = oneshot::channel();
+        let asked = async {
+            self.0.send(Job { call, answer }).await.ok()?;
+            answered.await.ok()
+        };
+        // A refusal is a result: the model reads it, and can act on it.
+        Ok(CallToolResponse::Complete(
+            match context.ct.run_until_cancelled(Box::pin(asked)).await.flatten() {
+                Some(Ok(value)) => CallToolResult::structured(value),
+                Some(Err(failure)) => CallToolResult::error(vec![ContentBlock::text(failure.render())]),
+                None => return Err(ErrorData::internal_error("the call was cancelled", None)),
+            },
+        ))
+    }
+}
+
+/// Serves until stdin ends.
+pub(crate) async fn run(app: &App, args: McpArgs) -> Result<ExitCode> {
+    chat::refuse_god(app)?;
+    app.prefer_runner_access();
+    let project = args.project.or_else(|| Some(app.runner_access()?.project));
+    let tools = Tools::new(app, project);
+    let (jobs, waiting) = mpsc::channel(1);
+    let transport = AsyncRwTransport::<RoleServer, _, _>::new(tokio::io::stdin(), tokio::io::stdout())
+        .with_max_line_length(LINE_BYTES_MAX);
+    let service = match Box::pin(Server(jobs).serve(transport)).await {
+        Ok(service) => service,
+        Err(ServerInitializeError::ConnectionClosed(_)) => return OK,
+        Err(error) => {
+            return Err(Failure::usage("cannot speak MCP on stdin and stdout")
+                .cause(error.to_string().chars().take(300).collect::<String>())
+                .next("let an MCP client start it, as in: claude mcp add stratavore -- stratavore mcp"));
+        }
+    };
+    tokio::select! {
+        _ = service.waiting() => {}
+        () = work(&tools, waiting) => {}
+    }
+    OK
+}
+
+async fn work(tools: &Tools<'_>, mut waiting: mpsc::Receiver<Job>) {
+    let one = async |Job { call, mut answer }: Job| {
+        let arguments = Value::Object(call.arguments.unwrap_or_default());
+        let outcome = tokio::select! {
+            outcome = Box::pin(tools.call(&call.name, arguments)) => outcome,
+            () = answer.closed() => return,
+        };
+        answer.send(outcome).ok();
+    };
+    let mut running = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            Some(job) = waiting.recv(), if running.len() < CALLS_MAX => running.push(one(job)),
+            Some(()) = running.next() => {}
+            else => return,
+        }
+    }
+}
