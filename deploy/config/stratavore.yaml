@@ -85,6 +85,13 @@ quotas:
   max_cpu: null
   max_tokens_per_day: null
 
+# stratavored: the web page for browsers without a certificate, such as a telephone's: docs/web.md.
+web:
+  listen: null              # for example 0.0.0.0:8443
+  url: null                 # what browsers type, for example https://farm.example.com:8443; the same on every node
+  cert_file: null           # without these two it is plain HTTP, for a reverse proxy
+  key_file: null
+
 # stratavored: /metrics, /healthz and /readyz over plain HTTP, so on loopback unless you say otherwise.
 metrics:
   prometheus:

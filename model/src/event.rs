@@ -151,6 +151,8 @@ kinds! {
     QuestionClosed = "question.closed",
     PolicyAdded = "policy.added",
     PolicyRemoved = "policy.removed",
+    DeviceAdmitted = "device.admitted",
+    DeviceRemoved = "device.removed",
 }
 
 impl fmt::Display for EventKind {

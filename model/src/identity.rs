@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use crate::bearer::Bearer;
 use crate::id::{HostId, IdError, NodeId, TokenId, UserName};
 use crate::role::Roles;
 use crate::time::Millis;
@@ -85,6 +86,9 @@ pub struct KeyRecord {
     /// The token that admitted it; none for the first node and admin, and for renewed keys.
     pub token: Option<TokenId>,
     pub removed: bool,
+    /// Set where this is no public key, but a secret that stands in for one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bearer: Option<Arc<Bearer>>,
 }
 
 /// A person or a program that may call the API.

@@ -15,6 +15,7 @@
 
 mod apply;
 mod audit;
+pub mod bearer;
 pub mod canonical;
 mod changes;
 pub mod channel;

@@ -101,6 +101,8 @@ codes! {
     QuestionClosed = "question_closed",
     PolicyNotFound = "policy_not_found",
     ChannelNotFound = "channel_not_found",
+    DeviceNotFound = "device_not_found",
+    WebOff = "web_off",
 }
 
 impl fmt::Display for Code {

@@ -119,10 +119,11 @@ impl UserRecord {
         if self.removed { &NONE } else { self.roles.as_deref().unwrap_or(&ADMIN) }
     }
 
-    /// Whether this person can still connect: a restore may have cut the keys of somebody whom its backup knows.
+    /// Whether this person can still connect with a certificate: a restore may have cut the keys of somebody whom its backup knows.
     #[must_use]
     pub fn is_present(&self, state: &State) -> bool {
-        !self.removed && state.keys_of(&Actor::User(self.name.clone())).any(|key| !key.removed)
+        !self.removed
+            && state.keys_of(&Actor::User(self.name.clone())).any(|key| !key.removed && key.bearer.is_none())
     }
 }
 
@@ -148,6 +149,9 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
     match command {
         Command::UseTerminal(_) | Command::RegisterKey(_) => Ok(()),
         Command::SetSecret(secret) if secret.project.is_none() => Ok(()),
+        Command::CreateBearer(link) if link.roles.is_none() => Ok(()),
+        Command::AdmitDevice(_) => Ok(()),
+        Command::RevokeBearer(own) if state.key(&own.key).is_some_and(|key| key.identity == *actor) => Ok(()),
         Command::Launch(launch) => of_launch(launch),
         Command::CreateSchedule(schedule) => of_launch(&schedule.launch),
         Command::RemoveSchedule(wish) => {

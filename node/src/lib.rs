@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Stated absences: no SQL and no message broker outside `history` (which comes later), no openraft or RocksDB, no
-//! `unsafe`, no plaintext port but the one for Prometheus on loopback.
+//! `unsafe`, no plaintext port but the one for Prometheus on loopback and, if configured so, `web` for a reverse proxy.
 
 mod address;
 mod api;
@@ -39,6 +39,7 @@ pub mod server;
 mod sessions;
 mod spending;
 mod time_zone;
+mod web;
 
 pub use address::Advertise;
 pub use program::main;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 /// Top-level sections of all programs. A name that is neither here nor in the caller's type is a mistake.
-pub const SECTIONS: [&str; 12] = [
+pub const SECTIONS: [&str; 13] = [
     "agent",
     "cli",
     "daemon",
@@ -16,6 +16,7 @@ pub const SECTIONS: [&str; 12] = [
     "quotas",
     "raft",
     "sessions",
+    "web",
 ];
 
 /// True for a section that another program reads and the caller, who knows `own`, does not.

@@ -42,12 +42,18 @@ pub(super) struct AdmittedClients {
     cluster: String,
     kinds: Kinds,
     registry: Arc<dyn Admission>,
+    is_mandatory: bool,
 }
 
 impl AdmittedClients {
     pub(super) fn new(own: &Credentials, kinds: Kinds, registry: Arc<dyn Admission>) -> Result<Self, Error> {
         let chain = WebPkiClientVerifier::builder_with_provider(own.roots()?, provider()).build()?;
-        Ok(Self { chain, cluster: own.cluster().to_owned(), kinds, registry })
+        Ok(Self { chain, cluster: own.cluster().to_owned(), kinds, registry, is_mandatory: true })
+    }
+
+    /// Lets in whoever shows no certificate, too. One that is shown must be good.
+    pub(super) fn or_anonymous(self) -> Self {
+        Self { is_mandatory: false, ..self }
     }
 
     fn judge(&self, certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
@@ -73,6 +79,10 @@ impl fmt::Debug for AdmittedClients {
 }
 
 impl ClientCertVerifier for AdmittedClients {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.chain.root_hint_subjects()
     }

@@ -23,6 +23,8 @@ pub use server_identity::ServerError;
 
 /// Protocol of the gRPC, raft and join ports.
 pub const ALPN_HTTP2: &[u8] = b"h2";
+/// What the gRPC port also speaks, for REST and WebSockets.
+pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 /// Protocol of the agents' QUIC port.
 pub const ALPN_AGENT: &[u8] = b"stratavore-agent/1";
 /// What clients give the TLS library as the server's name. It is neither sent nor checked: servers are verified by

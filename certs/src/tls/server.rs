@@ -11,14 +11,20 @@ use crate::error::Error;
 use crate::identity::Identity;
 use crate::tls::admission::{Admission, AdmittedClients, Kinds};
 use crate::tls::chains::Chains;
-use crate::tls::{ALPN_AGENT, ALPN_HTTP2, provider};
+use crate::tls::{ALPN_AGENT, ALPN_HTTP1, ALPN_HTTP2, provider};
 
-/// Users, and nodes that forward for them. Hosts have no business on the API.
+/// Users, and nodes that forward for them. Hosts have no business on the API. A client may also show no certificate
+/// at all, for REST with a token: the node must not let such a connection speak gRPC.
 ///
 /// # Errors
 /// [`Error::Tls`] or [`Error::Verifier`].
 pub fn grpc_server(own: &Credentials, registry: Arc<dyn Admission>) -> Result<Arc<ServerConfig>, Error> {
-    mutual(own, registry, |peer| matches!(peer, Identity::User { .. } | Identity::Node { .. }), ALPN_HTTP2)
+    let kinds: Kinds = |peer| matches!(peer, Identity::User { .. } | Identity::Node { .. });
+    finish(
+        own,
+        Some(Arc::new(AdmittedClients::new(own, kinds, registry)?.or_anonymous())),
+        &[ALPN_HTTP2, ALPN_HTTP1],
+    )
 }
 
 /// Nodes only.
@@ -37,13 +43,13 @@ pub fn quic_server(own: &Credentials, registry: Arc<dyn Admission>) -> Result<Ar
     mutual(own, registry, |peer| matches!(peer, Identity::Host { .. }), ALPN_AGENT)
 }
 
-/// Strangers with a token: the only port without client certificates. The chain it shows ends in the present CA itself, which
+/// Strangers with a token: the only port that asks for no client certificate. The chain it shows ends in the present CA itself, which
 /// is what a token pins.
 ///
 /// # Errors
 /// As [`grpc_server`].
 pub fn join_server(own: &Credentials) -> Result<Arc<ServerConfig>, Error> {
-    finish(own, None, ALPN_HTTP2)
+    finish(own, None, &[ALPN_HTTP2])
 }
 
 fn mutual(
@@ -52,13 +58,13 @@ fn mutual(
     kinds: Kinds,
     alpn: &[u8],
 ) -> Result<Arc<ServerConfig>, Error> {
-    finish(own, Some(Arc::new(AdmittedClients::new(own, kinds, registry)?)), alpn)
+    finish(own, Some(Arc::new(AdmittedClients::new(own, kinds, registry)?)), &[alpn])
 }
 
 fn finish(
     own: &Credentials,
     clients: Option<Arc<dyn ClientCertVerifier>>,
-    alpn: &[u8],
+    alpn: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, Error> {
     let builder =
         ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13])?;
@@ -71,7 +77,7 @@ fn finish(
             builder.with_no_client_auth().with_single_cert(chain, own.key().to_rustls())?
         }
     };
-    config.alpn_protocols = vec![alpn.to_vec()];
+    config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
     // A resumed session shows no certificate, so the registry would not be asked: a removed host would come back.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -350,10 +350,10 @@ async fn a_token_of_another_cluster_under_the_same_ca_is_refused() {
 }
 
 #[tokio::test]
-async fn a_stranger_without_certificate_enters_the_join_port_only() {
+async fn a_stranger_without_certificate_does_not_enter_the_raft_port() {
     let Cluster { node: own, .. } = Cluster::new();
     let client = tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
-    let server = tls::grpc_server(&own, saying(Verdict::Admit)).unwrap();
+    let server = tls::raft_server(&own, saying(Verdict::Admit)).unwrap();
     assert_eq!(meet(server, client).await.refusal(), Refusal::CertificateRequired);
 }
 

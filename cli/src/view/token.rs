@@ -69,7 +69,7 @@ pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
         let mut table = Table::new(&["TOKEN", "ROLE", "STATE", "CREATED", "EXPIRES", "BY", "USED BY"])
             .dispensable(&["CREATED"]);
         for token in tokens {
-            let style = if token.state == "unused" { GOOD } else { QUIET };
+            let style = if matches!(token.state.as_str(), "unused" | "active") { GOOD } else { QUIET };
             table.row(vec![
                 token.id.as_str().into(),
                 role_word(token.role()).into(),
@@ -90,6 +90,7 @@ pub(crate) fn role_word(role: v1::Role) -> &'static str {
         v1::Role::Node => "node",
         v1::Role::Host => "host",
         v1::Role::User => "user",
+        v1::Role::Api => "api",
         v1::Role::Unspecified => "unknown",
     }
 }

@@ -64,7 +64,7 @@ fn unknown(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<KeyRecord> {
     };
     let registered_at = tx.now();
     let identity = identity.clone();
-    known.then_some(KeyRecord { spki, identity, registered_at, token: None, removed: false })
+    known.then_some(KeyRecord { spki, identity, registered_at, token: None, removed: false, bearer: None })
 }
 
 const fn host_of(identity: &Actor) -> Option<HostId> {

@@ -103,7 +103,7 @@ pub(crate) fn register(
         return Err(key_in_use("spki"));
     }
     let registered_at = tx.now();
-    tx.put(Row::Key(KeyRecord { spki, identity, registered_at, token, removed: false }));
+    tx.put(Row::Key(KeyRecord { spki, identity, registered_at, token, removed: false, bearer: None }));
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 // Not declared by `commands!`: rustfmt does not follow a macro into files.
 mod add_channel;
 mod add_policy;
+mod admit_device;
 mod adopt_runner;
 mod adopt_session;
 mod answer_question;
@@ -12,6 +13,7 @@ mod change_ca;
 mod charge_usage;
 mod confirm_reboot;
 mod cordon_host;
+mod create_bearer;
 mod create_project;
 mod create_schedule;
 mod create_token;
@@ -63,6 +65,7 @@ mod reserve_node;
 mod reset_budget;
 mod reset_clock;
 mod restart;
+mod revoke_bearer;
 mod revoke_token;
 mod set_budget;
 mod set_maintenance;
@@ -292,6 +295,9 @@ commands! {
     remove_host::RemoveHost,
     create_token::CreateToken,
     revoke_token::RevokeToken,
+    create_bearer::CreateBearer,
+    admit_device::AdmitDevice,
+    revoke_bearer::RevokeBearer,
     redeem_token::RedeemToken,
     register_key::RegisterKey,
     set_node_address::SetNodeAddress,

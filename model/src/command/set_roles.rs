@@ -87,6 +87,7 @@ pub(super) fn assign(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<
         // Else a token that was kept would bring the rights back.
         let actor = Actor::User(user.name.clone());
         revoke_tokens(tx, |token| token.created_by == actor);
+        super::revoke_bearer::revoke_made_by(tx, &actor)?;
     }
     let demotions = user.demotions.saturating_add((!roles.include(user.roles())).into());
     tx.put(Row::User(UserRecord { roles: Some(Arc::new(roles)), demotions, ..user }));

@@ -86,6 +86,7 @@ fn projects(lab: &mut Lab) {
         lab.user(Command::SetResourceQuotas(set)).unwrap();
     }
     people(lab);
+    bearers(lab);
     schedules(lab);
     let remove = |name: &str| Command::RemoveProject(RemoveProject { project: name.parse().unwrap() });
     lab.user(remove("brief")).unwrap();
@@ -109,6 +110,18 @@ fn people(lab: &mut Lab) {
     let remove = Command::RemoveUser(RemoveUser { user: "leaves".parse().unwrap() });
     lab.apply(Actor::User("stays".parse().unwrap()), None, remove.clone()).reply.into_result().unwrap_err();
     lab.user(remove).unwrap();
+}
+
+fn bearers(lab: &mut Lab) {
+    use stratavore_model::command::{AdmitDevice, CreateBearer, RevokeBearer};
+    let viewer = stratavore_model::role::Roles::everywhere(UserRole::Viewer);
+    for (key, roles, name) in [([201; 32], Some(viewer.into()), ""), ([202; 32], None, "phone")] {
+        lab.user(Command::CreateBearer(CreateBearer { key, roles, ttl_ms: 0, name: name.into() })).unwrap();
+    }
+    lab.user(Command::AdmitDevice(AdmitDevice { link: [202; 32], key: [203; 32] })).unwrap();
+    for key in [[201; 32], [203; 32]] {
+        lab.user(Command::RevokeBearer(RevokeBearer { key })).unwrap();
+    }
 }
 
 fn schedules(lab: &mut Lab) {

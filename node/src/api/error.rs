@@ -83,7 +83,7 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    fn new(kind: Kind, reason: &'static str, message: String, next: &str) -> Self {
+    pub(crate) fn new(kind: Kind, reason: &'static str, message: String, next: &str) -> Self {
         Self {
             kind,
             reason: reason.into(),
@@ -242,6 +242,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::NodeNotFound
         | Reason::ChannelNotFound
         | Reason::UserNotFound
+        | Reason::DeviceNotFound
         | Reason::ScheduleNotFound
         | Reason::QuestionNotFound
         | Reason::PolicyNotFound
@@ -289,6 +290,7 @@ const fn kind_of(reason: Reason) -> Kind {
         | Reason::HostReachable
         | Reason::LastNode
         | Reason::LastAdmin
+        | Reason::WebOff
         | Reason::VersionTooOld
         | Reason::VersionNotSupported
         | Reason::SessionOwned

@@ -1,8 +1,9 @@
 //! The API, whatever it is spoken over: one file per service. A function has a caller who may, a request, and an answer, and
-//! is a few lines: what is asked, propose or read, show. The transports (`grpc`) know who calls and carry the messages.
+//! is a few lines: what is asked, propose or read, show. The transports (`grpc`, `web`) know who calls and carry the messages.
 
 mod audit;
 mod backup;
+pub(crate) mod bearers;
 mod budgets;
 pub(crate) mod caller;
 mod certificate;
@@ -103,6 +104,8 @@ pub(crate) struct Api {
     pub(crate) started: Instant,
     /// Where a backup is written before it is sent.
     pub(crate) data_dir: PathBuf,
+    /// Where browsers without a certificate find the page.
+    pub(crate) web_origin: Option<String>,
 }
 
 impl Api {

@@ -10,9 +10,9 @@ use stratavore_proto::v1::{
     RevokeTokenResponse, Role, TokenInfo,
 };
 
-use crate::api::Api;
 use crate::api::caller::{Administer, Authorized};
 use crate::api::error::ApiError;
+use crate::api::{Api, bearers};
 use crate::convert::{command, id, token, user};
 use crate::identity::join::has_changed_ca;
 
@@ -73,6 +73,9 @@ impl Api {
         who: Authorized<Administer>,
         mut request: CreateTokenRequest,
     ) -> Result<CreateTokenResponse, ApiError> {
+        if request.role() == Role::Api {
+            return self.create_api_token(who, request).await;
+        }
         let request_id = std::mem::take(&mut request.request_id);
         self.ca_settles().await;
         if request.roles.is_some() {
@@ -96,7 +99,11 @@ impl Api {
         self.confirmed().await?;
         let tokens = self.raft.read(|state| {
             let now = self.time(state);
-            state.tokens().map(|record| token::to_proto(record, now)).collect()
+            state
+                .tokens()
+                .map(|record| token::to_proto(record, now))
+                .chain(bearers::tokens(state, now))
+                .collect()
         });
         Ok(ListTokensResponse { tokens })
     }
@@ -106,6 +113,9 @@ impl Api {
         who: Authorized<Administer>,
         request: RevokeTokenRequest,
     ) -> Result<RevokeTokenResponse, ApiError> {
+        if let Some(token) = Box::pin(self.revoke_api_token(&who, &request)).await? {
+            return Ok(RevokeTokenResponse { token: Some(token) });
+        }
         let show = |state: &State, reply: &Reply| {
             shown(state, reply).map(|token| RevokeTokenResponse { token: Some(token) })
         };

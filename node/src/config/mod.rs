@@ -11,6 +11,7 @@ pub mod quotas;
 pub mod raft;
 pub mod secret;
 pub mod sessions;
+pub mod web;
 
 use std::collections::BTreeSet;
 
@@ -28,6 +29,7 @@ pub use metrics::Metrics;
 pub use quotas::Quotas;
 pub use raft::Raft;
 pub use sessions::Sessions;
+pub use web::Web;
 
 use crate::program::exit::{Code, Failure};
 
@@ -45,6 +47,7 @@ pub struct Config {
     pub quotas: Quotas,
     pub raft: Raft,
     pub sessions: Sessions,
+    pub web: Web,
 }
 
 /// A key with a value that cannot be.
@@ -74,6 +77,7 @@ impl Config {
         problems.extend(self.quotas.validate());
         problems.extend(self.raft.validate());
         problems.extend(self.sessions.validate());
+        problems.extend(self.web.validate());
         problems
     }
 

@@ -164,7 +164,7 @@ pub fn redeem(
             let addresses = NodeAddresses { grpc, quic, raft, join };
             Joiner::Node { addresses, version: request.version, max_version: request.max_version }
         }
-        Ok(v1::Role::Unspecified) | Err(_) => {
+        Ok(v1::Role::Unspecified | v1::Role::Api) | Err(_) => {
             return Err(Rejected::bad_argument(
                 "role",
                 "role is missing",

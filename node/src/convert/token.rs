@@ -41,10 +41,10 @@ pub(crate) fn role_of(number: i32) -> Result<Role, Rejected> {
         Ok(v1::Role::Node) => Ok(Role::Node),
         Ok(v1::Role::Host) => Ok(Role::Host),
         Ok(v1::Role::User) => Ok(Role::User),
-        Ok(v1::Role::Unspecified) | Err(_) => Err(Rejected::bad_argument(
+        Ok(v1::Role::Unspecified | v1::Role::Api) | Err(_) => Err(Rejected::bad_argument(
             "role",
             format!("{number} is not a role"),
-            "choose node, host or user",
+            "choose node, host, user or api",
         )),
     }
 }

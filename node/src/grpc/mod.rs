@@ -2,6 +2,7 @@
 
 pub(crate) mod from_runner;
 mod guard;
+mod not_grpc;
 mod services;
 pub(crate) mod status;
 
@@ -19,22 +20,24 @@ use tonic::{Request, Status};
 
 use self::guard::GuardLayer;
 pub(crate) use self::guard::caller;
+use self::not_grpc::NotGrpc;
 pub(crate) use self::services::routes;
 use crate::identity::join::{self, Join};
 use crate::listen::accept::Incoming;
 use crate::listen::stream::ConnectionInfo;
+use crate::web::Web;
 
 /// Calls in flight on one connection; more wait in the client.
 pub(crate) const STREAMS_MAX: u32 = 256;
 /// Calls in flight on a stranger's connection: it has one thing to ask.
 const JOIN_STREAMS_MAX: u32 = 2;
 /// Headers of one call: ours are below one KiB, details of errors below twelve.
-const HEADERS_BYTES_MAX: u32 = 16 * 1024;
+pub(crate) const HEADERS_BYTES_MAX: u32 = 16 * 1024;
 /// A dead client is noticed within half a minute.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Streams opened and reset at once (rapid reset) that are tolerated before the connection is closed.
-const RESETS_PENDING_MAX: usize = 64;
+pub(crate) const RESETS_PENDING_MAX: usize = 64;
 
 fn builder(streams_max: u32) -> Server {
     Server::builder()
@@ -48,8 +51,14 @@ fn builder(streams_max: u32) -> Server {
 }
 
 /// The API port: whoever calls is known, and may look whether anybody is there.
-pub(crate) async fn api(routes: Routes, incoming: Incoming, stop: CancellationToken) -> Result<(), Error> {
+pub(crate) async fn api(
+    routes: Routes,
+    web: Web,
+    incoming: Incoming,
+    stop: CancellationToken,
+) -> Result<(), Error> {
     builder(STREAMS_MAX)
+        .layer(tower::layer::layer_fn(move |grpc| NotGrpc { grpc, web: web.clone() }))
         .layer(GuardLayer)
         .add_routes(routes)
         .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop.cancelled_owned())

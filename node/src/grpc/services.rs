@@ -73,9 +73,8 @@ macro_rules! services {
 stratavore_proto::api_services!(services);
 
 /// All services of the API port.
-pub(crate) async fn routes(api: Api, peers: Peers) -> Routes {
+pub(crate) async fn routes(api: Arc<Api>, peers: Peers) -> Routes {
     let mut routes = Routes::builder();
-    let api = Arc::new(api);
     api.sessions.api.get_or_init(|| Arc::downgrade(&api));
     add_services(&mut routes, &Grpc(api));
     routes.add_service(

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use stratavore_certs::tls::ALPN_HTTP2;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio_rustls::LazyConfigAcceptor;
@@ -16,6 +17,7 @@ use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES, JoinGate};
 use crate::listen::strangers::{Place, Strangers};
 use crate::listen::stream::{Accepted, ConnectionInfo, Stranger};
 use crate::server::tasks::{TaskKind, Tasks};
+use crate::web::Web;
 
 /// Finished handshakes that wait for the server above; it takes them at once, so few are enough.
 const ACCEPTED_QUEUE: usize = 16;
@@ -28,6 +30,8 @@ pub(crate) const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) enum Admittance {
     /// Only peers whose certificate was verified in the handshake.
     Certified,
+    /// The same for gRPC. Whoever has no certificate or no HTTP/2 is handed to the HTTP server, which has no gRPC.
+    CertifiedOrWeb(Web),
     /// Anybody, at a limited rate and for a limited time: the join port.
     Stranger { lifetime: Duration, gate: Arc<Mutex<JoinGate>> },
 }
@@ -138,7 +142,7 @@ impl Handshake {
                 Some(accepted) => {
                     self.out.send(Ok(accepted)).await.ok();
                 }
-                None => tracing::debug!(port = name, %address, "connection not admitted"),
+                None => tracing::debug!(port = name, %address, "connection not admitted to gRPC"),
             },
         }
     }
@@ -151,9 +155,16 @@ impl Handshake {
     }
 
     fn accepted(&self, stream: TlsStream<TcpStream>, place: Place) -> Option<Accepted> {
+        let tls = stream.get_ref().1;
+        let (chain, is_http2) = (tls.peer_certificates(), tls.alpn_protocol() == Some(ALPN_HTTP2));
         let (peer, stranger) = match &self.admittance {
-            Admittance::Certified => {
-                let peer = Peer::of_chain(stream.get_ref().1.peer_certificates()?)?;
+            Admittance::CertifiedOrWeb(web) if chain.is_none() || !is_http2 => {
+                let peer = chain.and_then(Peer::of_chain);
+                web.serve(stream, peer, place);
+                return None;
+            }
+            Admittance::Certified | Admittance::CertifiedOrWeb(_) => {
+                let peer = Peer::of_chain(chain?)?;
                 place.proved();
                 (Some(peer), None)
             }

@@ -32,6 +32,7 @@ use crate::program::exit::{Code, Failure};
 use crate::program::storage;
 use crate::server::hand_over::hand_over;
 use crate::server::tasks::{TaskKind, Tasks};
+use crate::web::listener::Listener;
 
 pub use crate::listen::sockets::Addresses;
 
@@ -85,6 +86,7 @@ impl Server {
         let ports = address::ports(&options.config, None, Some(node.ports));
         let credentials = Arc::new(data_dir.credentials(&node)?);
         let sockets = Sockets::bind(&address::binds(&options.config, &node.advertise, ports).await?)?;
+        let browsers = Listener::bind(&options.config.web)?;
         if options.advertise.is_some() {
             data_dir.write_node_file(&node)?;
         }
@@ -117,7 +119,7 @@ impl Server {
         let secret = credentials.key().pkcs8_der();
         let farewell = parts.start_link(&groups, sockets.quic, secret, periods(&options.config))?;
         parts.start_leader(&groups, options.config.daemon.idle_renewals_per_second, &options.config.quotas);
-        parts.start_grpc(&groups, sockets.grpc, data_dir.path()).await;
+        parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config.web, browsers)).await;
         parts.start_raft(&groups, sockets.raft, raft_server);
         parts.start_join(&groups, sockets.join);
         parts.start_http(&groups, sockets.metrics, data_dir.path());

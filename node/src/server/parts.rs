@@ -49,6 +49,8 @@ use crate::program::exit::Failure;
 use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::sessions::Sessions;
+use crate::web::Web;
+use crate::web::listener::Listener;
 
 /// The groups of tasks, in the order in which they end.
 pub(super) struct Groups {
@@ -257,8 +259,15 @@ impl Parts {
         groups.leader.spawn(TaskKind::Leader, leader.run(groups.leader.token().clone()));
     }
 
-    pub(super) async fn start_grpc(&self, groups: &Groups, listener: TcpListener, data_dir: &Path) {
+    pub(super) async fn start_grpc(
+        &self,
+        groups: &Groups,
+        listener: TcpListener,
+        data_dir: &Path,
+        (config, browsers): (&config::Web, Option<Listener>),
+    ) {
         let api = Api {
+            web_origin: config.origin(),
             overview: crate::api::page::Overview::default(),
             diff_dir: crate::api::page::DiffDir::new(data_dir),
             project_files: self.project_files(),
@@ -287,9 +296,16 @@ impl Parts {
             quarantine: self.quarantine.clone(),
             dialer: self.dialer.clone(),
         };
+        let api = Arc::new(api);
+        let web = Web::new(api.clone(), self.connections.clone(), groups.serve.clone());
+        if let Some(browsers) = browsers {
+            let answers = axum::Router::new();
+            groups.accept.spawn(TaskKind::Accept, browsers.run(web.clone(), answers, groups.accept.clone()));
+        }
         let routes = grpc::routes(api, peers).await;
-        let acceptor = self.acceptor("grpc", listener, self.tls.grpc(), Admittance::Certified, groups);
-        let serving = grpc::api(routes, acceptor.start(), groups.serve.token().clone());
+        let acceptor =
+            self.acceptor("grpc", listener, self.tls.grpc(), Admittance::CertifiedOrWeb(web.clone()), groups);
+        let serving = grpc::api(routes, web, acceptor.start(), groups.serve.token().clone());
         groups.serve.spawn(TaskKind::Serve, serving);
     }
 

@@ -57,6 +57,8 @@ pub(crate) enum TaskKind {
     Search,
     /// The HTTP port for Prometheus and probes.
     Http,
+    /// One connection or stream of REST and the web page.
+    Web,
     /// Keeps this node's own certificate fresh.
     Certificate,
     /// Writes down which keys were removed.
@@ -102,6 +104,7 @@ impl TaskKind {
             Self::Announce => ("announce", OnError::Log),
             Self::Search => ("search", OnError::Log),
             Self::Http => ("http", OnError::Fatal),
+            Self::Web => ("web", OnError::Log),
             Self::Certificate => ("certificate", OnError::Log),
             Self::RemovedKeys => ("removed keys", OnError::Log),
             Self::Subscription => ("subscription", OnError::Log),

@@ -57,6 +57,9 @@ commands! {
     RemoveHost { host, force }
     CreateToken { id, role, ttl_ms, labels, secret_sha256, roles }
     RevokeToken { id }
+    CreateBearer { key, roles, ttl_ms, name }
+    AdmitDevice { link, key }
+    RevokeBearer { key }
     RedeemToken { token, secret_sha256, spki, joiner }
     RegisterKey { present, new }
     SetNodeAddress { node: node_id, addresses, version, max_version }

@@ -20,6 +20,7 @@ numbered!(model::session::Workspace as Workspace, "workspace", [Auto, Path, Work
 numbered!(model::parking::Reason as ParkReason, "reason of parking", [Preempted, Memory, Budget]);
 numbered!(model::Fence as Fence, "fence", [Unknown, PidNamespace, Cgroup, Weak]);
 numbered!(model::Role as TokenRole, "token role", [Node, Host, User]);
+numbered!(model::bearer::BearerKind as BearerKind, "kind of bearer", [Token, Link, Device]);
 numbered!(model::role::UserRole as UserRole, "role", [Viewer, Developer, Operator, Admin]);
 numbered!(model::HostState as HostState, "host state", [Joined, Ready, Unreachable, Removed]);
 numbered!(

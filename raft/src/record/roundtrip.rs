@@ -389,6 +389,12 @@ fn small_rows() -> Vec<Row> {
             max_version: 3,
         }),
         Row::Key(model::KeyRecord {
+            bearer: Some(Arc::new(model::bearer::Bearer {
+                kind: model::bearer::BearerKind::Device,
+                name: "n".into(),
+                created_by: Actor::System,
+                expires_at: Millis(9),
+            })),
             spki: [1; 32],
             identity: Actor::Host(host()),
             registered_at: Millis(2),

@@ -39,7 +39,8 @@ message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms 
 message!(model::ClockRecord as ClockRow { now: now_ms, age: age_ms, dedup_floor: dedup_floor_ms });
 message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at: joined_at_ms, removed, max_version });
 message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed, roles, demotions });
-message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed });
+message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed, bearer });
+message!(model::bearer::Bearer as Bearer { kind, name, created_by, expires_at: expires_at_ms });
 message!(model::schedule::ScheduleRecord as ScheduleRow {
     id, project, count, name, spec, no_queue, created_by, cron, time_zone, next_at: next_at_ms, runners, skipped
 });

@@ -1,0 +1,55 @@
+//! A browser opens the link of `stratavore ui --phone`.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use crate::audit::Arguments;
+use crate::bearer::{Bearer, BearerKind, DEVICE_MS, id_of};
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::identity::{KeyRecord, SpkiHash};
+use crate::reply::{Code, Rejected};
+use crate::row::Row;
+use crate::tx::Tx;
+
+/// Uses up a link and registers the device's own secret, in the name of the link's person.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct AdmitDevice {
+    pub link: SpkiHash,
+    pub key: SpkiHash,
+}
+
+impl Body for AdmitDevice {
+    const NAME: &'static str = "admit_device";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.add("link", id_of(&self.link));
+        audit.add("device", id_of(&self.key));
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let (now, state) = (tx.now(), tx.state());
+        let link =
+            state.key(&self.link).filter(|link| link.identity == *tx.actor && state.key(&self.key).is_none());
+        let found = link.and_then(|link| Some((link.clone(), link.valid_bearer(now)?.clone())));
+        let Some((link, bearer)) = found.filter(|(_, bearer)| bearer.kind == BearerKind::Link) else {
+            let next = "run `stratavore ui --phone` for a new one";
+            return Err(Rejected::new(Code::TokenUsed, "this link was used already, or has expired", next));
+        };
+        let bearer = Bearer { kind: BearerKind::Device, expires_at: now.plus(DEVICE_MS), ..bearer };
+        let id = id_of(&self.key);
+        tx.event(EventKind::DeviceAdmitted, &format!("device {id} of {}", link.identity));
+        let device =
+            KeyRecord { spki: self.key, registered_at: now, bearer: Some(Arc::new(bearer)), ..link.clone() };
+        tx.put(Row::Key(device));
+        tx.put(Row::Key(KeyRecord { removed: true, ..link }));
+        Ok(Success::token(id))
+    }
+}

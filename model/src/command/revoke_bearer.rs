@@ -1,0 +1,65 @@
+//! `stratavore token revoke` of an API token, and `stratavore users devices --remove`.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use super::RemoveUser;
+use crate::audit::Arguments;
+use crate::bearer::{self, Bearer, BearerKind, id_of};
+use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::event::EventKind;
+use crate::identity::{Actor, KeyRecord, SpkiHash};
+use crate::reply::{Code, Rejected};
+use crate::row::Row;
+use crate::tx::Tx;
+
+/// Ends an API token, a device or a link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RevokeBearer {
+    pub key: SpkiHash,
+}
+
+impl Body for RevokeBearer {
+    const NAME: &'static str = "revoke_bearer";
+    const WHO: Who = Who::People;
+    const SINCE: u32 = REVISED_SINCE;
+
+    fn payload_hash(&self) -> Option<[u8; 32]> {
+        hash::<Self>(self)
+    }
+
+    fn tell(&self, audit: &mut Arguments) {
+        audit.add("id", id_of(&self.key));
+    }
+
+    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+        let id = id_of(&self.key);
+        let found = tx.state().key(&self.key).and_then(|key| Some((key.clone(), key.bearer.clone()?)));
+        let Some((key, bearer)) = found else {
+            let next = "list them with `stratavore token list` or `stratavore users devices`";
+            return Err(Rejected::new(Code::TokenUnknown, format!("there is no token or device {id}"), next));
+        };
+        if key.removed {
+            return Ok(Success::token(id));
+        }
+        if let (BearerKind::Token, Actor::User(user)) = (bearer.kind, &key.identity) {
+            tx.event(EventKind::TokenRevoked, &format!("token {id}"));
+            // With it go the secrets and join tokens that were made with it.
+            RemoveUser { user: user.clone() }.apply(tx)?;
+        } else {
+            tx.event(EventKind::DeviceRemoved, &format!("device {id} of {}", key.identity));
+        }
+        let bearer = Bearer { expires_at: bearer.expires_at.min(tx.now()), ..Bearer::clone(&bearer) };
+        tx.put(Row::Key(KeyRecord { removed: true, bearer: Some(Arc::new(bearer)), ..key }));
+        Ok(Success::token(id))
+    }
+}
+
+/// Revokes the API tokens that `admin` has made.
+pub(super) fn revoke_made_by(tx: &mut Tx<'_>, admin: &Actor) -> Result<(), Rejected> {
+    let made = bearer::all(tx.state(), BearerKind::Token)
+        .filter(|(key, made)| !key.removed && made.created_by == *admin);
+    let made: Vec<_> = made.map(|(key, _)| RevokeBearer { key: key.spki }).collect();
+    made.iter().try_for_each(|revoke| revoke.apply(tx).map(drop))
+}

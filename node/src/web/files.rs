@@ -1,0 +1,90 @@
+//! The web page's files, which are part of the program. They hold nothing of a cluster, so anybody may have them.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use data_encoding::HEXLOWER;
+use flate2::Compression;
+use http::request::Parts;
+use http::{Method, StatusCode, header};
+use rust_embed::RustEmbed;
+use sha2::{Digest, Sha256};
+
+use super::reply::{self, Problem};
+
+#[derive(RustEmbed)]
+#[folder = "ui/dist"]
+#[allow_missing = true]
+struct Dist;
+
+struct File {
+    plain: Bytes,
+    gzip: Option<Bytes>,
+    etag: String,
+}
+
+/// Compressed once, when the first browser comes.
+static FILES: LazyLock<BTreeMap<Cow<'static, str>, File>> = LazyLock::new(|| {
+    let file = |name: Cow<'static, str>| {
+        let embedded = Dist::get(&name)?;
+        // Weak, since it stands for both encodings.
+        let etag = format!("W/\"{}\"", HEXLOWER.encode(&embedded.metadata.sha256_hash()[..8]));
+        let plain = Bytes::from_owner(embedded.data);
+        let gzip = reply::gzip(&plain, Compression::default()).filter(|gzip| gzip.len() < plain.len());
+        Some((name, File { plain, gzip, etag }))
+    };
+    Dist::iter().filter_map(file).collect()
+});
+
+/// Changes with the files, so that a page that stayed open over an upgrade notices it.
+pub(super) fn version() -> &'static str {
+    static VERSION: LazyLock<String> = LazyLock::new(|| {
+        let mut all = Sha256::new();
+        Dist::iter()
+            .filter_map(|name| Dist::get(&name))
+            .for_each(|file| all.update(file.metadata.sha256_hash()));
+        HEXLOWER.encode(&all.finalize()[..8])
+    });
+    &VERSION
+}
+
+fn media_type(name: &str) -> &'static str {
+    match name.rsplit('.').next().unwrap_or_default() {
+        "html" => "text/html; charset=utf-8",
+        "js" => "text/javascript; charset=utf-8",
+        "css" => "text/css; charset=utf-8",
+        "txt" => "text/plain; charset=utf-8",
+        "json" | "webmanifest" => reply::JSON,
+        "svg" => "image/svg+xml",
+        "png" => "image/png",
+        "woff2" => "font/woff2",
+        _ => "application/octet-stream",
+    }
+}
+
+pub(super) fn serve(parts: &Parts) -> Result<Response, Problem> {
+    let name = match parts.uri.path().trim_start_matches('/') {
+        "" => "index.html",
+        name => name,
+    };
+    let file = FILES.get(name).ok_or_else(Problem::no_path)?;
+    if !matches!(parts.method, Method::GET | Method::HEAD) {
+        return Err(Problem::other_method("GET, HEAD".to_owned()));
+    }
+    let headers = [
+        (header::CONTENT_TYPE, media_type(name)),
+        (header::ETAG, file.etag.as_str()),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::VARY, "accept-encoding"),
+    ];
+    if super::text(parts, header::IF_NONE_MATCH).split(',').any(|known| known.trim() == file.etag) {
+        return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
+    }
+    Ok(match file.gzip.clone().filter(|_| reply::accepts_gzip(parts)) {
+        Some(gzip) => (headers, [(header::CONTENT_ENCODING, "gzip")], gzip).into_response(),
+        None => (headers, file.plain.clone()).into_response(),
+    })
+}

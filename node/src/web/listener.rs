@@ -1,0 +1,132 @@
+//! The port of the section `web`: with the operator's own certificate, or plain behind a reverse proxy.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rustls::ServerConfig;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+
+use super::Web;
+use super::access::Site;
+use crate::config;
+use crate::listen::accept::ACCEPT_ERROR_PAUSE;
+use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES};
+use crate::listen::strangers::{Place, Strangers};
+use crate::listen::{self, Port};
+use crate::program::exit::{Code, Failure};
+use crate::server::tasks::{TaskKind, Tasks};
+
+const PORT: Port = Port { name: "web", flag: "STRATAVORE_WEB_LISTEN", key: "web.listen" };
+
+/// Public certificates are renewed every few weeks, by a program that knows nothing of this one.
+const READ_AGAIN: Duration = Duration::from_secs(60);
+
+pub(crate) struct Listener {
+    socket: TcpListener,
+    address: SocketAddr,
+    origin: String,
+    tls: Option<Tls>,
+}
+
+struct Tls {
+    files: (PathBuf, PathBuf),
+    config: Arc<ServerConfig>,
+    read_at: Instant,
+}
+
+fn load(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, String> {
+    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain =
+        chain.map_err(|error| format!("cannot read web.cert_file {}: {error}", certificate.display()))?;
+    let key = PrivateKeyDer::from_pem_file(key)
+        .map_err(|error| format!("cannot read web.key_file {}: {error}", key.display()))?;
+    let mut config =
+        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+            .map_err(|error| format!("cannot use web.cert_file with web.key_file: {error}"))?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+impl Tls {
+    fn current(&mut self) -> TlsAcceptor {
+        if self.read_at.elapsed() >= READ_AGAIN {
+            self.read_at = Instant::now();
+            match load(&self.files.0, &self.files.1) {
+                Ok(config) => self.config = config,
+                Err(error) => tracing::warn!("{error}; the certificate from before stays in use"),
+            }
+        }
+        self.config.clone().into()
+    }
+}
+
+impl Listener {
+    /// None where the section names no port.
+    ///
+    /// # Errors
+    /// The port is taken, or the certificate cannot be used.
+    pub(crate) fn bind(config: &config::Web) -> Result<Option<Self>, Failure> {
+        let (Some(address), Some(origin)) = (config.address(), config.origin()) else { return Ok(None) };
+        let tls = config.cert_file.clone().zip(config.key_file.clone()).map(|files| {
+            let next = "name PEM files that the node's account can read: the certificate with its chain, and its key";
+            let config = load(&files.0, &files.1).map_err(|error| Failure::saying(Code::Usage, error, next))?;
+            Ok::<_, Failure>(Tls { files, config, read_at: Instant::now() })
+        });
+        let tls = tls.transpose()?;
+        if tls.is_none() && !address.ip().is_loopback() {
+            tracing::warn!(
+                "web.listen {address} speaks plain HTTP: let only a reverse proxy or a VPN reach it"
+            );
+        }
+        Ok(Some(Self { socket: listen::tcp(PORT, address)?, address, origin, tls }))
+    }
+
+    /// Accepts until `tasks` end.
+    pub(crate) async fn run(
+        mut self,
+        web: Web,
+        answers: axum::Router,
+        tasks: Tasks,
+    ) -> Result<(), Infallible> {
+        let web =
+            Web { site: Some(Arc::new(Site { origin: self.origin, listen: self.address, answers })), ..web };
+        let strangers = Strangers::new(HANDSHAKES);
+        while let Some(accepted) = tasks.token().run_until_cancelled(self.socket.accept()).await {
+            let Ok((tcp, address)) = accepted
+                .inspect_err(|error| tracing::warn!(port = "web", %error, "cannot accept a connection"))
+            else {
+                tokio::time::sleep(ACCEPT_ERROR_PAUSE).await;
+                continue;
+            };
+            tcp.set_nodelay(true).ok();
+            let place = strangers.enter(address.ip());
+            match self.tls.as_mut().map(Tls::current) {
+                Some(tls) => {
+                    tasks.spawn_infallible(TaskKind::Handshake, handshake(web.clone(), tls, tcp, place))
+                }
+                None => web.serve(tcp, None, place),
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}
+
+async fn handshake(web: Web, tls: TlsAcceptor, tcp: TcpStream, place: Place) {
+    let shaken = tokio::select! {
+        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)) => shaken,
+        () = place.gives_way().cancelled() => return,
+        () = web.tasks.token().cancelled() => return,
+    };
+    if let Ok(Ok(stream)) = shaken {
+        web.serve(stream, None, place);
+    }
+}

@@ -1,0 +1,175 @@
+//! HTTP: the API as REST, server-sent events and WebSockets, and the web page's files.
+//!
+//! Requests come from the API port, with or without a certificate, and from the port of the section `web`. Routes, JSON
+//! and the OpenAPI document are made from the descriptors of the .proto files, and every call ends in the function of
+//! [`Api`] that gRPC calls too.
+
+mod access;
+mod call;
+mod connection;
+mod files;
+mod json;
+pub(crate) mod listener;
+mod openapi;
+mod reply;
+mod routes;
+mod streams;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, header};
+use tower::ServiceExt;
+
+use self::access::{Caller, Site};
+use self::connection::Connection;
+use self::reply::Problem;
+use self::streams::Streams;
+use crate::api::error::Kind;
+use crate::api::{Api, REQUEST_BYTES_MAX};
+use crate::identity::admission::{Connections, Peer};
+use crate::server::tasks::Tasks;
+
+/// What all paths of the API begin with.
+const PREFIX: &str = "/api/v1/";
+
+/// Bytes are a third longer as base64, and a request may be written with blanks.
+const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
+/// What is read of somebody who has not said who he is.
+const STRANGER_BODY_BYTES_MAX: usize = 64 * 1024;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
+                      font-src 'self'; connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'self'; \
+                      frame-ancestors 'none'";
+
+/// The HTTP server of one port.
+#[derive(Clone)]
+pub(crate) struct Web {
+    api: Arc<Api>,
+    connections: Connections,
+    streams: Arc<Streams>,
+    /// Those that serve connections.
+    tasks: Tasks,
+    /// None on the API port.
+    site: Option<Arc<Site>>,
+}
+
+impl std::fmt::Debug for Web {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Web").finish_non_exhaustive()
+    }
+}
+
+impl Web {
+    /// For the API port.
+    pub(crate) fn new(api: Arc<Api>, connections: Connections, tasks: Tasks) -> Self {
+        Self { api, connections, streams: Arc::default(), tasks, site: None }
+    }
+
+    /// Answers a request on a connection that the gRPC server keeps.
+    pub(crate) async fn answer_certified(self, request: Request<Body>, peer: Option<Peer>) -> Response {
+        self.answer(request, Arc::new(Connection::kept_elsewhere(peer))).await
+    }
+
+    async fn answer(self, request: Request<Body>, connection: Arc<Connection>) -> Response {
+        connection.heard();
+        let mut response =
+            Box::pin(self.route(request, &connection)).await.unwrap_or_else(Problem::into_response);
+        let headers = response.headers_mut();
+        for (name, value) in [
+            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::REFERRER_POLICY, "same-origin"),
+            (header::CACHE_CONTROL, "no-store"),
+            (header::HeaderName::from_static("stratavore-page"), files::version()),
+        ] {
+            headers.entry(name).or_insert(HeaderValue::from_static(value));
+        }
+        response
+    }
+
+    async fn route(&self, request: Request<Body>, connection: &Connection) -> Result<Response, Problem> {
+        let (parts, body) = request.into_parts();
+        if is_grpc(&parts.headers) {
+            let next = "call the API port with a certificate (`stratavore login`); tokens are for /api/v1/";
+            return Err(Problem::new(
+                Kind::Unauthenticated,
+                "unauthenticated",
+                "gRPC needs a certificate",
+                next,
+            ));
+        }
+        if let Some(site) = &self.site {
+            site.check_host(&parts)?;
+            if parts.uri.path().starts_with("/answer/") {
+                let body = read(&parts, body, STRANGER_BODY_BYTES_MAX).await?;
+                let Ok(response) =
+                    site.answers.clone().oneshot(Request::from_parts(parts, Body::from(body))).await;
+                return Ok(response);
+            }
+        }
+        let Some(path) = parts.uri.path().strip_prefix(PREFIX).map(str::to_owned) else {
+            return files::serve(&parts);
+        };
+        access::check_origin(&parts, self.site.as_deref())?;
+        match (&parts.method, path.as_str()) {
+            (&Method::GET, "openapi.json") => return Ok(reply::json(&parts, openapi::document())),
+            (&Method::POST, "login") => {
+                return self.login(&read(&parts, body, STRANGER_BODY_BYTES_MAX).await?).await;
+            }
+            _ => {}
+        }
+        let caller = self.identify(&parts, connection).await?;
+        let body = read(&parts, body, BODY_BYTES_MAX).await?;
+        match (&parts.method, path.as_str(), path.strip_prefix("channels/")) {
+            (&Method::GET, "whoami", _) => Ok(reply::json(&parts, self.whoami(&caller).to_string().into())),
+            (&Method::POST, "logout", _) => self.logout(&caller).await,
+            (&Method::POST, _, Some(channel)) => self.streams.feed(&caller, channel, &body).await,
+            _ => Box::pin(self.call(parts, &path, caller, &body)).await,
+        }
+    }
+
+    async fn call(&self, parts: Parts, path: &str, caller: Caller, body: &[u8]) -> Result<Response, Problem> {
+        let found = routes::find(&parts.method, path)?;
+        let request = json::request(&found, &parts, body)?;
+        if found.rpc.is_server_streaming() {
+            return self.stream(parts, caller, found.rpc, request).await;
+        }
+        self.check_still_admitted(&caller)?;
+        let answer = call::unary(self.api.clone(), caller.peer, &found.rpc, request).await?;
+        Ok(reply::json(&parts, json::text(found.rpc.output(), &answer)?.into()))
+    }
+}
+
+pub(crate) fn is_grpc(headers: &http::HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// A header's text; empty if it is missing or not ASCII.
+fn text(parts: &Parts, name: impl header::AsHeaderName) -> &str {
+    parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// The query's names and values, decoded.
+fn query(parts: &Parts) -> url::form_urlencoded::Parse<'_> {
+    url::form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes())
+}
+
+fn parameter(parts: &Parts, name: &str) -> Option<String> {
+    query(parts).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+}
+
+async fn read(parts: &Parts, body: Body, limit: usize) -> Result<Bytes, Problem> {
+    if text(parts, header::CONTENT_LENGTH).parse().is_ok_and(|length: usize| length > limit) {
+        return Err(Problem::too_large(limit));
+    }
+    let late = |_| Problem::bad("body", "the request's body did not arrive within 30 s", "send it again");
+    let read = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(body, limit)).await.map_err(late)?;
+    // The other cause is a broken connection, where nobody reads the answer.
+    read.map_err(|_| Problem::too_large(limit))
+}

@@ -1,0 +1,143 @@
+//! Answers and refusals as HTTP has them.
+
+use std::io::Write;
+
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use http::request::Parts;
+use http::{HeaderValue, StatusCode, header};
+use serde_json::json;
+use stratavore_model::Rejected;
+
+use crate::api::error::{ApiError, Kind, Refusal};
+
+pub(super) const JSON: &str = "application/json";
+
+/// Smaller answers fit a few packets anyway.
+const COMPRESSED_FROM_BYTES: usize = 16 * 1024;
+
+/// A message may quote the request, which can be large.
+const MESSAGE_CHARS_MAX: usize = 1024;
+
+/// A refusal with its status.
+#[derive(Debug)]
+pub(super) struct Problem {
+    status: StatusCode,
+    refusal: Box<Refusal>,
+    /// With 405: the methods that the path has.
+    allow: String,
+}
+
+/// The name of the gRPC code, and the status.
+const fn of_kind(kind: Kind) -> (&'static str, StatusCode) {
+    match kind {
+        Kind::InvalidArgument => ("INVALID_ARGUMENT", StatusCode::BAD_REQUEST),
+        Kind::OutOfRange => ("OUT_OF_RANGE", StatusCode::BAD_REQUEST),
+        Kind::Unauthenticated => ("UNAUTHENTICATED", StatusCode::UNAUTHORIZED),
+        Kind::PermissionDenied => ("PERMISSION_DENIED", StatusCode::FORBIDDEN),
+        Kind::NotFound => ("NOT_FOUND", StatusCode::NOT_FOUND),
+        Kind::AlreadyExists => ("ALREADY_EXISTS", StatusCode::CONFLICT),
+        Kind::FailedPrecondition => ("FAILED_PRECONDITION", StatusCode::CONFLICT),
+        Kind::Aborted => ("ABORTED", StatusCode::CONFLICT),
+        Kind::ResourceExhausted => ("RESOURCE_EXHAUSTED", StatusCode::TOO_MANY_REQUESTS),
+        Kind::Internal => ("INTERNAL", StatusCode::INTERNAL_SERVER_ERROR),
+        Kind::Unimplemented => ("UNIMPLEMENTED", StatusCode::NOT_IMPLEMENTED),
+        Kind::Unavailable => ("UNAVAILABLE", StatusCode::SERVICE_UNAVAILABLE),
+        Kind::DeadlineExceeded => ("DEADLINE_EXCEEDED", StatusCode::GATEWAY_TIMEOUT),
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        Self { status: of_kind(refusal.kind).1, refusal: Box::new(refusal), allow: String::new() }
+    }
+}
+
+impl From<ApiError> for Problem {
+    fn from(error: ApiError) -> Self {
+        Refusal::from(error).into()
+    }
+}
+
+impl From<Rejected> for Problem {
+    fn from(rejected: Rejected) -> Self {
+        ApiError::from(rejected).into()
+    }
+}
+
+impl Problem {
+    pub(super) fn new(kind: Kind, reason: &'static str, message: impl Into<String>, next: &str) -> Self {
+        Refusal::new(kind, reason, message.into(), next).into()
+    }
+
+    pub(super) fn bad(field: &str, message: impl Into<String>, next: &str) -> Self {
+        Rejected::bad_argument(field, message.into(), next).into()
+    }
+
+    pub(super) fn too_large(limit: usize) -> Self {
+        let problem = Self::bad("body", format!("the request has more than {limit} bytes"), "send less");
+        Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..problem }
+    }
+
+    pub(super) fn no_path() -> Self {
+        Self::new(Kind::NotFound, "unknown_path", "there is no such path", "/api/v1/openapi.json lists them")
+    }
+
+    pub(super) fn other_method(allow: String) -> Self {
+        let problem = Self::new(
+            Kind::InvalidArgument,
+            "unknown_method",
+            "this path has another method",
+            &format!("use {allow}"),
+        );
+        Self { status: StatusCode::METHOD_NOT_ALLOWED, allow, ..problem }
+    }
+
+    /// `{"error": {…}}`, on one line.
+    pub(super) fn text(&self) -> String {
+        let Refusal { kind, reason, message, next, field, .. } = &*self.refusal;
+        let clipped = |text: &str| text.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
+        let error = json!({
+            "code": of_kind(*kind).0, "reason": reason, "message": clipped(message), "next_step": clipped(next),
+            "field": clipped(field),
+        });
+        json!({ "error": error }).to_string()
+    }
+
+    pub(super) fn into_response(self) -> Response {
+        let mut response = (self.status, [(header::CONTENT_TYPE, JSON)], self.text()).into_response();
+        let (name, value) = match self.status {
+            StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, "Bearer"),
+            StatusCode::METHOD_NOT_ALLOWED => (header::ALLOW, self.allow.as_str()),
+            StatusCode::SERVICE_UNAVAILABLE => (header::RETRY_AFTER, "1"),
+            _ => return response,
+        };
+        response.headers_mut().extend(HeaderValue::from_str(value).map(|value| (name, value)));
+        response
+    }
+}
+
+pub(super) fn accepts_gzip(parts: &Parts) -> bool {
+    super::text(parts, header::ACCEPT_ENCODING).split(',').any(|coding| {
+        let (name, weight) = coding.split_once(";q=").unwrap_or((coding, "1"));
+        name.trim() == "gzip" && weight.trim().parse().is_ok_and(|weight: f32| weight > 0.0)
+    })
+}
+
+pub(super) fn gzip(bytes: &[u8], level: Compression) -> Option<Bytes> {
+    let mut encoder = GzEncoder::new(Vec::new(), level);
+    encoder.write_all(bytes).ok()?;
+    encoder.finish().ok().map(Bytes::from)
+}
+
+pub(super) fn json(parts: &Parts, text: Bytes) -> Response {
+    let is_worth_it = text.len() >= COMPRESSED_FROM_BYTES && accepts_gzip(parts);
+    match is_worth_it.then(|| gzip(&text, Compression::fast())).flatten() {
+        Some(packed) => {
+            ([(header::CONTENT_TYPE, JSON), (header::CONTENT_ENCODING, "gzip")], packed).into_response()
+        }
+        None => ([(header::CONTENT_TYPE, JSON)], text).into_response(),
+    }
+}

@@ -1,0 +1,160 @@
+//! Which path is which RPC. Every RPC is `POST rpc/NAME`; the table adds the paths that people expect.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use http::Method;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+
+use super::call::SERVICES;
+use super::reply::Problem;
+
+/// Method, path below `/api/v1/`, RPC, and other names for fields of its request. The first that fits counts.
+pub(super) type Route = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]);
+
+pub(super) const ROUTES: &[Route] = &[
+    // What the predecessor's users know.
+    ("GET", "health", "CheckHealth", &[]),
+    ("GET", "status", "GetStatus", &[]),
+    // Every loop wakes at every change, so there is nothing to set off: the answer is the state that they work on.
+    ("POST", "reconcile", "GetStatus", &[]),
+    ("GET", "runners/list", "ListRunners", &[("project_name", "project")]),
+    ("GET", "runners/get", "GetRunner", &[("id", "runner"), ("runner_id", "runner")]),
+    ("POST", "runners/launch", "LaunchRunners", &[("project_name", "project")]),
+    ("POST", "runners/stop", "KillRunners", &[("id", "runners"), ("runner_id", "runners")]),
+    ("GET", "projects/list", "ListProjects", &[]),
+    ("POST", "projects/create", "CreateProject", &[]),
+    // Resources.
+    ("GET", "projects", "ListProjects", &[]),
+    ("POST", "projects", "CreateProject", &[]),
+    ("GET", "projects/{project}", "ListProjects", &[("project", "name")]),
+    ("PATCH", "projects/{project}", "UpdateProject", &[]),
+    ("DELETE", "projects/{project}", "RemoveProject", &[]),
+    ("PUT", "projects/{project}/quota", "SetQuota", &[]),
+    ("GET", "runners", "ListRunners", &[]),
+    ("POST", "runners", "LaunchRunners", &[]),
+    ("GET", "runners/{runner}", "GetRunner", &[]),
+    ("DELETE", "runners/{runner}", "KillRunners", &[("runner", "runners")]),
+    ("POST", "runners/{runner}/restart", "RestartRunner", &[]),
+    ("GET", "runners/{runner}/explanation", "ExplainRunner", &[]),
+    ("GET", "runners/{runner}/logs", "ReadLogs", &[]),
+    ("GET", "runners/{runner}/screen", "GetScreen", &[]),
+    ("POST", "runners/{runner}/input", "SendInput", &[]),
+    ("GET", "runners/{runner}/terminal", "Attach", &[("runner", "open.runner")]),
+    ("GET", "sessions", "ListSessions", &[]),
+    ("GET", "sessions/{session}", "GetSession", &[]),
+    ("DELETE", "sessions/{session}", "DeleteSession", &[]),
+    ("POST", "sessions/{session}/move", "MoveSession", &[]),
+    ("GET", "questions", "ListQuestions", &[]),
+    ("GET", "questions/{question}", "GetQuestion", &[]),
+    ("POST", "questions/{question}/answer", "AnswerQuestion", &[]),
+    ("GET", "hosts", "ListHosts", &[]),
+    ("DELETE", "hosts/{host}", "RemoveHost", &[]),
+    ("PUT", "hosts/{host}/cordon", "SetHostCordon", &[]),
+    ("POST", "hosts/{host}/drain", "DrainHost", &[]),
+    ("GET", "schedules", "ListSchedules", &[]),
+    ("POST", "schedules", "CreateSchedule", &[]),
+    ("DELETE", "schedules/{schedule}", "RemoveSchedule", &[]),
+    ("GET", "budgets", "ListBudgets", &[]),
+    ("PUT", "budgets", "SetBudget", &[]),
+    ("GET", "bill", "GetBill", &[]),
+    ("GET", "events", "SubscribeEvents", &[]),
+    ("GET", "history", "ListHistory", &[]),
+    ("GET", "audit", "ListAudit", &[]),
+    ("GET", "users", "ListUsers", &[]),
+    ("PUT", "users/{user}/roles", "SetRoles", &[]),
+    ("DELETE", "users/{user}", "RemoveUser", &[]),
+    ("GET", "devices", "ListDevices", &[]),
+    ("DELETE", "devices/{device}", "RemoveDevice", &[]),
+    ("GET", "tokens", "ListTokens", &[]),
+    ("DELETE", "tokens/{token_id}", "RevokeToken", &[]),
+];
+
+/// Every RPC of the API, by name.
+pub(super) static RPCS: LazyLock<BTreeMap<String, MethodDescriptor>> = LazyLock::new(|| {
+    let pool =
+        DescriptorPool::decode(stratavore_proto::DESCRIPTORS).expect("the build has checked the descriptors");
+    let services = SERVICES.iter().filter_map(|name| pool.get_service_by_name(name));
+    let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>());
+    methods.map(|method| (method.name().to_owned(), method)).collect()
+});
+
+/// What a request is for.
+#[derive(Debug)]
+pub(super) struct Found {
+    pub(super) rpc: MethodDescriptor,
+    /// Names and values from the path.
+    pub(super) named: Vec<(&'static str, String)>,
+    pub(super) renames: &'static [(&'static str, &'static str)],
+}
+
+/// The name of `{name}`.
+pub(super) fn placeholder(segment: &str) -> Option<&str> {
+    segment.strip_prefix('{')?.strip_suffix('}')
+}
+
+fn fit(template: &'static str, path: &str) -> Option<Vec<(&'static str, String)>> {
+    let (mut named, mut segments) = (Vec::new(), path.split('/'));
+    for wanted in template.split('/') {
+        let segment = segments.next().filter(|segment| !segment.is_empty())?;
+        match placeholder(wanted) {
+            Some(name) => named.push((name, decoded(segment))),
+            None if wanted == segment => {}
+            None => return None,
+        }
+    }
+    segments.next().is_none().then_some(named)
+}
+
+/// As a query's value, but for the two signs that mean nothing in a path.
+fn decoded(segment: &str) -> String {
+    let pair = format!("={}", segment.replace('+', "%2B").replace('&', "%26"));
+    url::form_urlencoded::parse(pair.as_bytes()).map(|(_, value)| value).collect()
+}
+
+pub(super) fn find(method: &Method, path: &str) -> Result<Found, Problem> {
+    if let Some(name) = path.strip_prefix("rpc/") {
+        let rpc = RPCS.get(name).ok_or_else(Problem::no_path)?.clone();
+        // Browsers open streams by GET only.
+        return match (method.as_str(), rpc.is_server_streaming()) {
+            ("POST", _) | ("GET", true) => Ok(Found { rpc, named: Vec::new(), renames: &[] }),
+            (_, true) => Err(Problem::other_method("GET, POST".to_owned())),
+            (_, false) => Err(Problem::other_method("POST".to_owned())),
+        };
+    }
+    let mut others = Vec::new();
+    for (verb, template, rpc, renames) in ROUTES {
+        let (Some(named), Some(rpc)) = (fit(template, path), RPCS.get(*rpc)) else { continue };
+        if *verb == method.as_str() {
+            return Ok(Found { rpc: rpc.clone(), named, renames });
+        }
+        if !others.contains(verb) {
+            others.push(*verb);
+        }
+    }
+    Err(if others.is_empty() { Problem::no_path() } else { Problem::other_method(others.join(", ")) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::web::json::fields;
+
+    #[test]
+    fn every_route_names_an_rpc_and_fields_of_its_request() {
+        for (_, template, rpc, renames) in ROUTES {
+            let request = RPCS.get(*rpc).unwrap_or_else(|| panic!("there is no {rpc}")).input();
+            for name in
+                template.split('/').filter_map(placeholder).chain(renames.iter().map(|(from, _)| *from))
+            {
+                assert!(fields(&request, renames, name).is_some(), "{template}: {rpc} has no {name}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_segment_is_decoded_once_and_stays_one_value() {
+        let found = find(&Method::GET, "runners/a+b&c=d%2Fe%2541").unwrap();
+        assert_eq!(found.named, [("runner", "a+b&c=d/e%41".to_owned())]);
+    }
+}
