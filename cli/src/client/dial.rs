@@ -69,6 +69,13 @@ impl Dialer {
         Self { endpoints, tls }
     }
 
+    /// The same with another protocol.
+    pub(crate) fn speaking(&self, protocol: &[u8]) -> Self {
+        let mut tls = rustls::ClientConfig::clone(&self.tls);
+        tls.alpn_protocols = vec![protocol.to_vec()];
+        Self::new(self.endpoints.clone(), Arc::new(tls))
+    }
+
     /// The endpoints, in the order they are tried.
     pub(crate) fn endpoints(&self) -> &[String] {
         &self.endpoints

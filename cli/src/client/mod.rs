@@ -207,6 +207,14 @@ impl Client {
         }
     }
 
+    /// A connection of its own that speaks HTTP/1.1, to the node that calls go to if that answers.
+    ///
+    /// # Errors
+    /// When every endpoint failed.
+    pub(crate) async fn dial_http1(&self) -> std::result::Result<dial::Connection, DialError> {
+        self.dialer.speaking(tls::ALPN_HTTP1).dial(self.first.get()).await
+    }
+
     /// Judges the status a call or a stream ended with; a lost connection is let go.
     pub(crate) fn failed(&self, status: Status) -> Once {
         if is_reply(&status) {

@@ -59,6 +59,7 @@ mod token;
 mod tokens;
 mod top;
 mod tuning;
+mod ui;
 #[cfg(target_os = "linux")]
 mod up;
 mod users;
@@ -228,6 +229,11 @@ pub(crate) enum Command {
     /// The farm on one screen: see who waits, answer, attach, move and kill.
     #[command(after_help = "Examples:\n  stratavore top        # ? shows the keys\n  stratavore top web")]
     Top(top::TopArgs),
+    /// Open the web page: sessions, questions, terminals and diffs.
+    #[command(
+        after_help = "Examples:\n  stratavore ui\n  stratavore ui --no-open --port 8080   # for ssh -L 8080:127.0.0.1:8080\n  stratavore ui --phone --name tablet"
+    )]
+    Ui(ui::UiArgs),
     /// Runners, live.
     #[command(after_help = "Examples:\n  stratavore watch web\n  stratavore watch --live -o json")]
     Watch(watch::WatchArgs),
@@ -364,6 +370,7 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
         Command::Cluster(args) => cluster::run(app, args).await,
         Command::Token(args) => token::run(app, args).await,
         Command::Users(args) => Box::pin(users::run(app, args)).await,
+        Command::Ui(args) => Box::pin(ui::run(app, args)).await,
         Command::Login(args) => Box::pin(login::run(app, args)).await,
         Command::Doctor => doctor::run(app).await,
         Command::Context(args) => context::run(app, args),

@@ -1,4 +1,4 @@
-//! `token`: lets nodes, hosts and people join.
+//! `token`: lets nodes, hosts and people join, and programs call the REST API.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
 use crate::errors::Result;
-use crate::token::{TokenRole, Wanted, create};
+use crate::token::{TokenRole, Wanted, create, create_for_api};
 use crate::view;
 use crate::view::json::{self, List};
 use crate::view::token::TokenJson;
@@ -25,20 +25,21 @@ pub(crate) struct TokenArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token for one join, and print it with the line to run on the other side.
+    /// Make a token for one join, and print it with the line to run on the other side; or one for REST calls.
     #[command(after_help = "Examples:\n  \
         stratavore token create --role host --label gpu=yes\n  \
-        stratavore token create --role user --as developer --project web")]
+        stratavore token create --role user --as developer --project web\n  \
+        stratavore token create --role api --as viewer --ttl 90d")]
     Create {
         #[arg(long, value_enum, ignore_case = true)]
         role: TokenRole,
-        /// What a user may do (default developer; admin in a cluster that the first release has made).
+        /// What a user may do (default developer; admin in a cluster that the first release has made), or an API token.
         #[arg(long = "as", value_name = "ROLE", ignore_case = true, value_parser = ["viewer", "developer", "operator", "admin"])]
         user_role: Option<String>,
         /// Only in these projects.
         #[arg(long = "project", value_name = "PROJECT", value_delimiter = ',', add = crate::complete::projects())]
         projects: Vec<String>,
-        /// How long it may be used (default 300s).
+        /// How long it may be used (default 300s; an API token 30d).
         #[arg(long, value_name = "DURATION", value_parser = value::duration)]
         ttl: Option<Duration>,
         /// Given to the host that joins with it.
@@ -108,6 +109,9 @@ fn roles(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
 }
 
 async fn print_created(app: &App, wanted: Wanted) -> Result<ExitCode> {
+    if wanted.role == TokenRole::Api {
+        return print_for_api(app, wanted).await;
+    }
     let (role, is_default) = (wanted.role, wanted.roles.is_none());
     let (token, answer) = create(app, wanted).await?;
     let text = token.reveal();
@@ -130,6 +134,21 @@ async fn print_created(app: &App, wanted: Wanted) -> Result<ExitCode> {
     OK
 }
 
+async fn print_for_api(app: &App, wanted: Wanted) -> Result<ExitCode> {
+    let (token, info) = create_for_api(app, wanted).await?;
+    if app.output() == Output::Json {
+        json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&token, "")]))?;
+        return OK;
+    }
+    view::print(&format!("{token}\n"))?;
+    let until = view::time::rfc3339(info.expires_at_unix_ms).unwrap_or_default();
+    view::tell(&format!(
+        "token {} is valid until {until}, and shown only now. Send it as `Authorization: Bearer TOKEN`.",
+        info.id
+    ));
+    OK
+}
+
 /// The line to run on the other side, the token by stdin, where no list of processes shows it.
 fn join_line(role: TokenRole, token: &str, addresses: &[String]) -> String {
     let servers = if addresses.is_empty() { "NODE:50054".to_owned() } else { addresses.join(",") };
@@ -144,7 +163,7 @@ fn join_line(role: TokenRole, token: &str, addresses: &[String]) -> String {
                 "stratavore-agent join --data-dir /var/lib/stratavore-agent --server {servers} --token-file -"
             )
         }
-        TokenRole::User => format!("stratavore login --server {servers} --token-file -"),
+        TokenRole::User | TokenRole::Api => format!("stratavore login --server {servers} --token-file -"),
     };
     format!("echo '{token}' | {join}")
 }

@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use stratavore_proto::v1::{ListUsersRequest, RemoveUserRequest, SetRolesRequest};
+use stratavore_proto::v1::{
+    ListDevicesRequest, ListUsersRequest, RemoveDeviceRequest, RemoveUserRequest, SetRolesRequest,
+};
 use uuid::Uuid;
 
 use super::{OK, sure};
@@ -41,6 +43,15 @@ enum UsersCommand {
         /// Idempotency key.
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
+    },
+    /// Show the browsers that `ui --phone` has admitted: yours, or as an admin everybody's.
+    #[command(
+        after_help = "Examples:\n  stratavore users devices\n  stratavore users devices --remove 3f2a9c1b7e"
+    )]
+    Devices {
+        /// Shut this one out.
+        #[arg(long, value_name = "DEVICE")]
+        remove: Option<String>,
     },
     /// Shut somebody out for good, and delete their secrets. Their runners and sessions stay.
     #[command(after_help = "Example:\n  stratavore users remove NAME")]
@@ -80,6 +91,19 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
                 app.output(),
                 app.client()?.mutate(&doing, request_id, call).await?.user.as_slice(),
             )?;
+        }
+        UsersCommand::Devices { remove: None } => {
+            let call = async |channel| client::users(channel).list_devices(ListDevicesRequest {}).await;
+            view::device::print(app.output(), &app.client()?.read("list the devices", call).await?.devices)?;
+        }
+        UsersCommand::Devices { remove: Some(device) } => {
+            let call = async |channel, request_id| {
+                client::users(channel)
+                    .remove_device(RemoveDeviceRequest { request_id, device: device.clone() })
+                    .await
+            };
+            app.client()?.mutate(&format!("remove device {device}"), None, call).await?;
+            view::tell(&format!("device {device} is removed"));
         }
         UsersCommand::Remove { user, yes, request_id } => {
             sure(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;

@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod channel;
 pub(crate) mod cluster;
+pub(crate) mod device;
 pub(crate) mod event;
 pub(crate) mod fold;
 pub(crate) mod format;

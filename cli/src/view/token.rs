@@ -37,7 +37,7 @@ impl TokenJson {
     #[must_use]
     pub(crate) fn with_secret(mut self, token: &str, join: &str) -> Self {
         self.token = Some(token.to_owned());
-        self.join = Some(join.to_owned());
+        self.join = known(join);
         self
     }
 }

@@ -15,13 +15,13 @@ use stratavore_proto::v1::RemoveDeviceRequest;
 use tokio::time::{Duration, Instant};
 use uuid::Uuid;
 
-use super::connection::Connection;
+use super::connection::{Connection, node_is_full, reached};
 use super::reply::{JSON, Problem};
 use super::{Web, files, text};
 use crate::api::bearers::Holder;
 use crate::api::error::{ApiError, Kind};
 use crate::convert::{id, user};
-use crate::identity::admission::Peer;
+use crate::identity::admission::{ConnectionPlace, Peer};
 
 /// Before the digits of an API token, so that people and scanners know one when they see it.
 const TOKEN_PREFIX: &str = "sva1.";
@@ -122,7 +122,7 @@ fn unknown(message: &str, next: &str) -> Problem {
     Problem::new(Kind::Unauthenticated, "unauthenticated", message, next)
 }
 
-pub(super) fn no_longer_admitted() -> Problem {
+fn no_longer_admitted() -> Problem {
     unknown("this token or device is unknown, revoked or expired", HOW_TO_GET_IN)
 }
 
@@ -158,8 +158,24 @@ impl Web {
         Ok(caller)
     }
 
-    /// A caller can take its time over the body.
-    pub(super) fn check_still_admitted(&self, caller: &Caller) -> Result<(), Problem> {
+    /// A place among the node's connections for one call, so that it is cut like them. The caller may have taken its time
+    /// over the body, so it is looked at once more.
+    pub(super) fn enter(&self, caller: &Caller) -> Result<ConnectionPlace, Problem> {
+        let place = self.connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
+        self.check_still_admitted(caller).map(|()| place)
+    }
+
+    /// Resolves when a call must end, with the reason.
+    pub(super) async fn cut_off(&self, caller: &Caller, place: &ConnectionPlace) -> Problem {
+        tokio::select! {
+            () = place.token().cancelled() => {}
+            () = reached(caller.until) => {}
+            () = self.tasks.token().cancelled() => {}
+        }
+        self.check_still_admitted(caller).err().unwrap_or_else(Problem::interrupted)
+    }
+
+    fn check_still_admitted(&self, caller: &Caller) -> Result<(), Problem> {
         let is_removed =
             self.api.raft.read(|state| state.key(&caller.peer.spki).is_none_or(|key| key.removed));
         if is_removed || caller.until.is_some_and(|until| until <= Instant::now()) {

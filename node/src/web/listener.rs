@@ -22,7 +22,7 @@ use crate::listen::{self, Port};
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
-const PORT: Port = Port { name: "web", flag: "STRATAVORE_WEB_LISTEN", key: "web.listen" };
+const PORT: Port = Port { name: "web", flag: "STRATAVORE_WEB__LISTEN", key: "web.listen" };
 
 /// Public certificates are renewed every few weeks, by a program that knows nothing of this one.
 const READ_AGAIN: Duration = Duration::from_secs(60);

@@ -140,8 +140,12 @@ impl Web {
         if found.rpc.is_server_streaming() {
             return self.stream(parts, caller, found.rpc, request).await;
         }
-        self.check_still_admitted(&caller)?;
-        let answer = call::unary(self.api.clone(), caller.peer, &found.rpc, request).await?;
+        // Some calls wait for news, and their connection may be another person's too.
+        let place = self.enter(&caller)?;
+        let answer = tokio::select! {
+            answer = call::unary(self.api.clone(), caller.peer.clone(), &found.rpc, request) => answer?,
+            why = self.cut_off(&caller, &place) => return Err(why),
+        };
         Ok(reply::json(&parts, json::text(found.rpc.output(), &answer)?.into()))
     }
 }

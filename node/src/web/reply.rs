@@ -16,7 +16,7 @@ use crate::api::error::{ApiError, Kind, Refusal};
 pub(super) const JSON: &str = "application/json";
 
 /// Smaller answers fit a few packets anyway.
-const COMPRESSED_FROM_BYTES: usize = 16 * 1024;
+const COMPRESSED_FROM_BYTES: usize = 4 * 1024;
 
 /// A message may quote the request, which can be large.
 const MESSAGE_CHARS_MAX: usize = 1024;
@@ -79,6 +79,11 @@ impl Problem {
     pub(super) fn too_large(limit: usize) -> Self {
         let problem = Self::bad("body", format!("the request has more than {limit} bytes"), "send less");
         Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..problem }
+    }
+
+    pub(super) fn interrupted() -> Self {
+        let message = "the call was ended: the node stops, or your roles have changed";
+        Self::new(Kind::Unavailable, "interrupted", message, "call again")
     }
 
     pub(super) fn no_path() -> Self {

@@ -22,9 +22,8 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::access::{Caller, Through, no_longer_admitted};
+use super::access::{Caller, Through};
 use super::call::{Call, Replies};
-use super::connection::{node_is_full, reached};
 use super::reply::Problem;
 use super::{BODY_BYTES_MAX, Web, json};
 use crate::api::error::{ApiError, Kind};
@@ -151,8 +150,7 @@ impl Stream {
         up: Up,
         channel: Option<String>,
     ) -> Result<Self, Problem> {
-        let place = web.connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
-        web.check_still_admitted(&caller)?;
+        let place = web.enter(&caller)?;
         let (mut open, key) = (web.streams.open(), caller.peer.spki);
         let count = open.counts.get(&key).copied().unwrap_or(0);
         if count >= STREAMS_MAX && caller.through != Through::Certificate {
@@ -180,9 +178,8 @@ impl Stream {
             let why = tokio::select! {
                 biased;
                 () = out.closed() => return,
-                () = self.place.token().cancelled() => self.web.check_still_admitted(&self.caller).err().unwrap_or_else(again),
-                () = reached(self.caller.until) => no_longer_admitted(),
-                () = self.web.api.tasks.token().cancelled() => again(),
+                why = self.web.cut_off(&self.caller, &self.place) => why,
+                () = self.web.api.tasks.token().cancelled() => Problem::interrupted(),
                 () = self.pass_on(replies, from, &out) => return,
             };
             timeout(LAST_WORD, out.send(Frame::Failure(why))).await.ok();
@@ -203,7 +200,7 @@ impl Stream {
                 _ = heartbeat.tick() => Frame::Heartbeat { id: None },
                 reply = replies.next() => match reply {
                     Some(reply) => reply.and_then(|reply| self.message(&reply)).unwrap_or_else(|error| Frame::Failure(error.into())),
-                    None if self.web.api.tasks.token().is_cancelled() => Frame::Failure(again()),
+                    None if self.web.api.tasks.token().is_cancelled() => Frame::Failure(Problem::interrupted()),
                     None => Frame::End,
                 },
             };
@@ -216,11 +213,6 @@ impl Stream {
         let id = events.and_then(|events| events.events.last()?.id).map(id::event_id_of);
         Ok(Frame::Message { json: json::text(self.rpc.output(), reply)?, id })
     }
-}
-
-fn again() -> Problem {
-    let message = "the stream was closed: the node stops, or your roles have changed";
-    Problem::new(Kind::Unavailable, "stream_closed", message, "open it again")
 }
 
 impl Web {

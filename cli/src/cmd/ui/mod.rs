@@ -1,0 +1,143 @@
+//! `ui`: the web page, through a proxy on this machine's loopback that shows the person's certificate.
+
+mod gate;
+mod phone;
+mod proxy;
+
+use std::io::{BufRead, IsTerminal};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rustix::event::{PollFd, PollFlags, poll};
+use stratavore_proto::v1::ListDevicesRequest;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+
+use self::gate::Gate;
+use self::proxy::Proxy;
+use crate::app::App;
+use crate::args::Output;
+use crate::errors::{Exit, Failure, Result};
+use crate::session::cannot;
+use crate::view::json::{self, Object};
+use crate::{client, view};
+
+/// A browser opens six, and WebSockets do not count here. More wait to be accepted.
+const CONNECTIONS_MAX: usize = 256;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct UiArgs {
+    /// Show a QR code that admits one telephone, once, with your roles.
+    #[arg(long, conflicts_with_all = ["port", "no_open", "files"])]
+    phone: bool,
+    /// What `users devices` calls that telephone (default phone).
+    #[arg(long, requires = "phone")]
+    name: Option<String>,
+    /// The port on 127.0.0.1 (default: any free one).
+    #[arg(long)]
+    port: Option<u16>,
+    /// Only print the link; start no browser.
+    #[arg(long)]
+    no_open: bool,
+    /// Take the page's files from this directory, to try changes to them.
+    #[arg(long, value_name = "DIR", hide = true)]
+    files: Option<PathBuf>,
+}
+
+/// Serves until it is interrupted.
+pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
+    if args.phone {
+        return phone::run(app, args.name.as_deref().unwrap_or("phone")).await;
+    }
+    // Here a cluster that is away or too old can be explained; in a browser it could not. Without a quorum the page helps.
+    let client = app.client()?;
+    let call = async |channel| match client::users(channel).list_devices(ListDevicesRequest {}).await {
+        Err(status) if client::is_reply(&status) && status.code() == tonic::Code::Unavailable => {
+            Ok(tonic::Response::new(()))
+        }
+        answer => answer.map(|answer| answer.map(drop)),
+    };
+    client.read("open the page", call).await?;
+    let listener =
+        TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or(0))).await.map_err(|error| {
+            Failure::new(Exit::Conflict, "cannot listen on this machine")
+                .cause(error.to_string())
+                .next("choose another --port")
+        })?;
+    let proxy = Proxy { client, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
+    let link = show_link(app, &proxy.gate)?;
+    view::tell("the link admits one browser; Enter prints another, Ctrl-C ends the page");
+    if !args.no_open {
+        open_browser(&link);
+    }
+    let (mut asked, mut open) = (lines(), FuturesUnordered::new());
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if open.len() < CONNECTIONS_MAX => {
+                let (stream, from) = accepted.map_err(cannot("accept a connection"))?;
+                open.push(proxy.converse(stream, from));
+            }
+            Some(()) = open.next() => {}
+            Some(()) = asked.recv() => drop(show_link(app, &proxy.gate)?),
+        }
+    }
+}
+
+fn show_link(app: &App, gate: &Gate) -> Result<String> {
+    let url = gate.new_link();
+    match app.output() {
+        Output::Table => view::print(&format!("{url}\n"))?,
+        Output::Json => json::print_line(&Object::new("Page", serde_json::json!({ "url": url })))?,
+    }
+    Ok(url)
+}
+
+/// Where there is a screen. Without one `xdg-open` would start a text browser in this terminal.
+fn open_browser(link: &str) {
+    let has = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let program = match cfg!(target_os = "macos") {
+        true => "open",
+        false if has("DISPLAY") || has("WAYLAND_DISPLAY") => "xdg-open",
+        false => {
+            return view::tell(
+                "no screen here: from another machine, forward the link's port with ssh -L PORT:127.0.0.1:PORT",
+            );
+        }
+    };
+    let mut command = Command::new(program);
+    command.arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    // A browser that this starts must outlive Ctrl-C.
+    std::os::unix::process::CommandExt::process_group(&mut command, 0);
+    let opening = move || {
+        if !command.status().is_ok_and(|status| status.success()) {
+            view::tell(&format!("{program} opened no browser: open the link yourself"));
+        }
+    };
+    std::thread::Builder::new().spawn(opening).ok();
+}
+
+/// One message for each line on stdin.
+fn lines() -> mpsc::Receiver<()> {
+    let (sender, lines) = mpsc::channel(1);
+    let reading = move || {
+        let stdin = std::io::stdin();
+        while poll(&mut [PollFd::new(&stdin, PollFlags::IN)], None).is_ok() {
+            // Reading its terminal would stop a job in the background.
+            let is_ours =
+                || rustix::termios::tcgetpgrp(&stdin).is_ok_and(|group| group == rustix::process::getpgrp());
+            if stdin.is_terminal() && !is_ours() {
+                std::thread::sleep(Duration::from_millis(500));
+            } else if !matches!(stdin.lock().skip_until(b'\n'), Ok(1..)) || sender.blocking_send(()).is_err()
+            {
+                return;
+            }
+        }
+    };
+    std::thread::Builder::new().spawn(reading).ok();
+    lines
+}

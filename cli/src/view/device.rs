@@ -1,0 +1,50 @@
+//! Admitted browsers, as table and as JSON.
+
+use serde::Serialize;
+use stratavore_proto::v1;
+
+use super::table::Table;
+use super::time;
+use crate::args::Output;
+use crate::errors::Result;
+
+#[derive(Debug, Serialize)]
+struct DeviceJson {
+    id: String,
+    user: String,
+    label: String,
+    state: &'static str,
+    created_at: Option<String>,
+    expires_at: Option<String>,
+}
+
+const fn state(device: &v1::Device) -> &'static str {
+    if device.admitted { "admitted" } else { "invited" }
+}
+
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn print(output: Output, devices: &[v1::Device]) -> Result<()> {
+    let json = |device: &v1::Device| DeviceJson {
+        id: device.id.clone(),
+        user: device.user.clone(),
+        label: device.name.clone(),
+        state: state(device),
+        created_at: time::rfc3339(device.created_at_unix_ms),
+        expires_at: time::rfc3339(device.expires_at_unix_ms),
+    };
+    super::list(output, "DeviceList", devices.iter().map(json).collect(), || {
+        let mut table = Table::new(&["DEVICE", "USER", "STATE", "AGE", "EXPIRES IN", "NAME"]);
+        for device in devices {
+            table.row(vec![
+                device.id.as_str().into(),
+                device.user.as_str().into(),
+                state(device).into(),
+                time::age(device.created_at_unix_ms).into(),
+                time::until(device.expires_at_unix_ms).into(),
+                device.name.as_str().into(),
+            ]);
+        }
+        table
+    })
+}
