@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# The tools of the web page. Building the programs needs none of them: node/ui/dist is in the repository.
+#   deploy/page.sh install   fetch the versions of the lock file into ~/.cache/stratavore, and link them into node/ui
+#   deploy/page.sh build     format the sources, and build node/ui/dist
+#   deploy/page.sh lint      check types and formatting
+#   deploy/page.sh compare   build again, and fail if that differs from node/ui/dist
+set -euo pipefail
+cd "$(dirname "$0")/../node/ui"
+
+fail() { printf 'error: %s\nnext: %s\n' "$1" "$2" >&2; exit 1; }
+
+install() {
+  local tools
+  tools=$HOME/.cache/stratavore/page/$(sha256sum package-lock.json | cut -c 1-16)
+  mkdir -p "$tools"
+  exec 9>"$tools/lock"
+  flock 9
+  if [ ! -e "$tools/whole" ]; then
+    command -v npm >/dev/null || fail "npm is missing" "deploy/packages.sh agents"
+    echo "Installing the tools of the web page into $tools" >&2
+    cp .npmrc package.json package-lock.json "$tools"
+    (cd "$tools" && npm ci --loglevel=error >&2)
+    touch "$tools/whole"
+  fi
+  if [ "$(readlink node_modules)" != "$tools/node_modules" ]; then
+    rm -rf node_modules
+    ln -s "$tools/node_modules" node_modules
+  fi
+  exec 9>&-
+}
+
+PATH=$PWD/node_modules/.bin:$PATH
+sources=(src test index.html vite.config.js)
+case "${1:-}" in
+  install) install ;;
+  build) install && prettier --log-level warn --write "${sources[@]}" && tsc && vite build --logLevel warn ;;
+  lint) install && tsc && prettier --log-level warn --check "${sources[@]}" ;;
+  compare)
+    install
+    built=$(mktemp -d)
+    trap 'rm -rf "$built"' EXIT
+    vite build --logLevel warn --emptyOutDir --outDir "$built"
+    diff -rq dist "$built" >&2 || fail "node/ui/dist is not what its sources give" "make page, and commit the result"
+    ;;
+  *) fail "unknown argument '${1:-}'" "deploy/page.sh install|build|lint|compare" ;;
+esac

@@ -1,0 +1,202 @@
+// The frame around every view: navigation, the state of the connection, and who is admitted.
+
+import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { Failure, outdated, refusal, request } from "./api/http";
+import { capital, compact, span } from "./format";
+import { Keys, PLACES, showsKeys } from "./keyboard";
+import { Dialog } from "./parts/Dialog";
+import { Icon } from "./parts/Icon";
+import { Empty, Loading, Problem, Prose } from "./parts/small";
+import { grouped } from "./state/groups";
+import { loaded, rows, staleness } from "./state/live";
+import { me, startFailure } from "./state/me";
+import { useAction } from "./state/query";
+import { openQuestions } from "./state/questions";
+import { route } from "./state/route";
+import { dark, toggleTheme } from "./state/screen";
+import { Audit } from "./views/Audit";
+import { Budgets } from "./views/Budgets";
+import { Cluster } from "./views/Cluster";
+import { Hosts } from "./views/Hosts";
+import { Inbox } from "./views/Inbox";
+import { Queue } from "./views/Queue";
+import { Session } from "./views/session/Session";
+import { Sessions } from "./views/Sessions";
+import { Start } from "./views/Start";
+
+const VIEWS = new Map(
+  Object.entries({
+    sessions: Sessions,
+    inbox: Inbox,
+    hosts: Hosts,
+    queue: Queue,
+    budgets: Budgets,
+    cluster: Cluster,
+    audit: Audit,
+    new: Start,
+  }),
+);
+
+export function App() {
+  const [place = "sessions", id] = route.value.path;
+  const session = place === "sessions" ? id : undefined;
+  const main = useRef<HTMLElement>(null);
+  // As after a page load, Tab and screen readers go on from the new content.
+  useLayoutEffect(() => {
+    if (!main.current?.contains(document.activeElement)) main.current?.focus();
+  }, [place, session]);
+  if (refusal.value || !me.value) return <Gate />;
+  return (
+    <div class={`frame ${session ? "in-session" : ""}`}>
+      <Title place={place} session={session} />
+      <header class="brand">
+        <a href="#/sessions">
+          <img src="icon.svg" alt="" width="24" height="24" />
+          Stratavore
+        </a>
+      </header>
+      <Navigation place={place} />
+      <Account />
+      <main ref={main} tabIndex={-1}>
+        <Notices />
+        <View key={`${place}/${session}`} place={place} session={session} />
+      </main>
+      {showsKeys.value && <Keys />}
+    </div>
+  );
+}
+
+function View({ place, session }: { place: string; session?: string }) {
+  const [error] = useErrorBoundary((error) => console.error(error));
+  if (error) return <Problem failure={Failure.of(error)} />;
+  if (session) return <Session id={session} />;
+  const Known = VIEWS.get(place);
+  return Known ? (
+    <Known />
+  ) : (
+    <Empty icon="search" title="There is no such page">
+      <a class="button" href="#/sessions">
+        See the sessions
+      </a>
+    </Empty>
+  );
+}
+
+function Title({ place, session }: { place: string; session?: string }) {
+  const waiting = openQuestions.value.length;
+  const name = (session && rows.value.get(session)?.name) || (place === "new" ? "New session" : capital(place));
+  useEffect(() => void (document.title = `${waiting ? `(${waiting}) ` : ""}${name} · Stratavore`), [waiting, name]);
+  return null;
+}
+
+function Navigation({ place }: { place: string }) {
+  const counts: Record<string, number> = { inbox: openQuestions.value.length, queue: grouped.value.queued.length };
+  return (
+    <nav aria-label="Main">
+      {PLACES.map((name) => (
+        <a key={name} href={`#/${name}`} aria-current={name === place ? "page" : undefined}>
+          <Icon name={name} />
+          <span>{capital(name)}</span>
+          {Boolean(counts[name]) && <span class={`count ${name}`}>{compact(counts[name]!)}</span>}
+        </a>
+      ))}
+      <span class="unseen" role="status">
+        {counts.inbox ? `Open questions: ${counts.inbox}` : ""}
+      </span>
+    </nav>
+  );
+}
+
+function Account() {
+  const [leaving, setLeaving] = useState(false);
+  const action = useAction();
+  const stale = staleness.value;
+  const leave = () => action.run(() => request("logout", {}).then(() => location.reload()));
+  return (
+    <footer class="account">
+      <span class={`connection ${stale ? "failed" : loaded.value ? "good" : "resting"}`}>
+        {stale ? stale.what : loaded.value ? "Live" : "Connecting"}
+      </span>
+      <span class="name">{me.value?.name}</span>
+      <button class="plain wide-only" title="Keys" aria-label="Keys" onClick={() => (showsKeys.value = true)}>
+        <Icon name="keys" />
+      </button>
+      <button
+        class="plain"
+        title="Dark colours"
+        aria-label="Dark colours"
+        aria-pressed={dark.value}
+        onClick={toggleTheme}
+      >
+        <Icon name="theme" />
+      </button>
+      <button class="plain" title="Sign out" aria-label="Sign out" onClick={() => setLeaving(true)}>
+        <Icon name="leave" />
+      </button>
+      {leaving && (
+        <Dialog title="Sign out?" onClose={() => setLeaving(false)}>
+          <p>
+            Sessions go on. This browser needs a new link from <code>stratavore ui</code> to come back.
+          </p>
+          <Problem failure={action.failure} />
+          <div class="buttons">
+            <button onClick={() => setLeaving(false)}>Cancel</button>
+            <button class="primary" onClick={leave}>
+              Sign out
+            </button>
+          </div>
+        </Dialog>
+      )}
+    </footer>
+  );
+}
+
+function Notices() {
+  const stale = staleness.value;
+  return (
+    <>
+      {stale && (
+        <p class="banner failed">
+          <strong role="alert">{stale.what}.</strong> {loaded.value && `What you see is ${span(stale.ms)} old. `}The
+          page keeps trying. {stale.why && <Prose text={`${capital(stale.why.message)}: ${stale.why.next}.`} />}
+        </p>
+      )}
+      {outdated.value && (
+        <p class="banner working" role="status">
+          The cluster has another version of this page.{" "}
+          <button class="link" onClick={() => location.reload()}>
+            Reload
+          </button>
+        </p>
+      )}
+    </>
+  );
+}
+
+function Gate() {
+  if (!refusal.value && !startFailure.value)
+    return (
+      <main>
+        <Loading />
+      </main>
+    );
+  return (
+    <main class="gate">
+      <img src="icon.svg" alt="" width="44" height="44" />
+      <h1>{refusal.value ? "This browser is not signed in" : "Waiting for the cluster"}</h1>
+      {refusal.value ? (
+        <>
+          <p class="quiet">{capital(refusal.value.message)}</p>
+          <p>
+            On a computer, run <code>stratavore ui</code>.
+          </p>
+          <p>
+            For a telephone, run <code>stratavore ui --phone</code> and scan the code.
+          </p>
+        </>
+      ) : (
+        <Problem failure={startFailure.value} />
+      )}
+    </main>
+  );
+}

@@ -1,0 +1,21 @@
+import { render } from "preact";
+import { App } from "./App";
+import { follow, topic } from "./state/live";
+import { admit, readMe } from "./state/me";
+import { followQuestions } from "./state/questions";
+import "./style/base.css";
+import "./style/frame.css";
+import "./style/views.css";
+import "./style/session.css";
+
+render(<App />, document.getElementById("app")!);
+
+// A new login link in a tab that is already open may be another person's: nothing of the old one may stay.
+addEventListener("hashchange", () => location.hash.startsWith("#login=") && location.reload());
+
+admit().then(() => {
+  follow();
+  followQuestions();
+  // Roles change. A failure here also shows in every other request.
+  for (const name of ["user", "all"]) topic(name).subscribe((news) => void (news > 0 && readMe().catch(() => {})));
+});

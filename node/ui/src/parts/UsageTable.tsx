@@ -1,0 +1,37 @@
+import type { BillLine } from "../api/types";
+import { compact, dollars, number } from "../format";
+import { Table } from "./small";
+
+const LINES_MAX = 100;
+
+/** Lines of a bill with one column, the most expensive first. */
+export function UsageTable({ column, lines }: { column: string; lines: BillLine[] }) {
+  const sorted = lines.toSorted((a, b) => b.usage.micro_usd - a.usage.micro_usd);
+  return (
+    <>
+      <Table
+        label={`Spending by ${column.toLowerCase()}`}
+        columns={[column, "Requests", "Input", "Output", "Cache", "Cost"]}
+        numbersFrom={1}
+        rows={sorted
+          .slice(0, LINES_MAX)
+          .map(({ group, subscription, usage, unpriced_tokens }) => [
+            `${group[0] || "unknown"}${subscription ? " (subscription)" : ""}`,
+            number(usage.requests),
+            compact(usage.input),
+            compact(usage.output),
+            compact(usage.cache_read + usage.cache_write),
+            unpriced_tokens > 0 && usage.micro_usd === 0 ? "no price" : dollars(usage.micro_usd),
+          ])}
+      />
+      {lines.length > LINES_MAX && (
+        <p class="quiet">
+          These are the first {LINES_MAX} of {number(lines.length)}. All of them: <code>stratavore tokens</code>
+        </p>
+      )}
+      {lines.some((line) => line.subscription) && (
+        <p class="quiet">For a subscription, the cost is what the same use would have cost by the token.</p>
+      )}
+    </>
+  );
+}

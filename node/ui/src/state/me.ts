@@ -1,0 +1,47 @@
+// Who uses the page. Roles only decide what is offered; the node decides what is allowed.
+
+import { signal } from "@preact/signals";
+import { Failure, login, refusal, request, sleep } from "../api/http";
+import type { Me } from "../api/types";
+
+export const me = signal<Me | undefined>(undefined);
+/** Why it is not known yet who that is. */
+export const startFailure = signal<Failure | undefined>(undefined);
+
+/** In this project, or in any. */
+export function isDeveloper(project?: string): boolean {
+  const { global = "", projects = {} } = me.value?.roles ?? {};
+  const roles = Object.entries(projects).filter(([name]) => project === undefined || name === project);
+  return [global, ...roles.map(([, role]) => role)].some((role) => ["developer", "operator", "admin"].includes(role));
+}
+
+export async function readMe(): Promise<void> {
+  me.value = await request<Me>("whoami");
+  refusal.value = undefined;
+}
+
+/** Uses the secret of a login link, if the address has one, and waits until the node has said who this is. */
+export async function admit(): Promise<void> {
+  let secret = /^#login=(.+)/.exec(location.hash)?.[1];
+  let spent: Failure | undefined;
+  if (secret) history.replaceState(null, "", "#/");
+  for (;;) {
+    try {
+      if (secret) await login(secret);
+      secret = undefined;
+      return await readMe();
+    } catch (error) {
+      const failure = Failure.of(error);
+      if (failure.passing) {
+        startFailure.value = failure;
+        await sleep(2000);
+      } else if (secret) {
+        // This browser may be admitted all the same, by an earlier use of the link.
+        [spent, secret, refusal.value] = [failure, undefined, undefined];
+      } else {
+        refusal.value = spent ?? failure;
+        return;
+      }
+    }
+  }
+}

@@ -1,0 +1,32 @@
+// The open questions of all sessions.
+
+import { computed, effect, signal } from "@preact/signals";
+import { call, Failure, refusal } from "../api/http";
+import type { Question } from "../api/types";
+import { topic } from "./live";
+import { isDeveloper } from "./me";
+import { refresher } from "./refresher";
+
+/** Oldest first; absent until the first answer. */
+export const questions = signal<Question[] | undefined>(undefined);
+export const questionsFailure = signal<Failure | undefined>(undefined);
+export const openQuestions = computed(() => (questions.value ?? []).filter((question) => question.state === "open"));
+
+export const refreshQuestions = refresher(async () => {
+  if (refusal.peek()) return;
+  try {
+    questions.value = (await call("ListQuestions", {})).questions;
+    questionsFailure.value = undefined;
+  } catch (error) {
+    questionsFailure.value = Failure.of(error);
+  }
+}, 30);
+
+export function followQuestions(): void {
+  effect(() => {
+    for (const name of ["all", "question", "session"]) void topic(name).value;
+    if (isDeveloper()) refreshQuestions();
+  });
+  // Not every way in which a question ends has an event.
+  setInterval(() => (questions.value?.length || questionsFailure.value) && refreshQuestions(), 5000);
+}

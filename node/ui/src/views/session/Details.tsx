@@ -1,0 +1,59 @@
+import type { Session } from "../../api/types";
+import { joinCommand, moment, person, revealed } from "../../format";
+import { Explanation } from "../../parts/Explanation";
+import { Problem, Table } from "../../parts/small";
+import type { Item } from "../../state/live";
+import { useQuery } from "../../state/query";
+
+export function Details({ row, session }: { row: Item; session?: Session }) {
+  const { data, failure } = useQuery("GetRunner", row.runner ? { runner: row.runner } : undefined, { after: row });
+  const spec = session?.spec ?? data?.runner.spec;
+  const facts = {
+    Command: spec && (joinCommand(spec.command) || "the host's shell"),
+    Directory: session?.summary.tree || spec?.workdir,
+    Model: session?.summary.model,
+    Problem: session?.summary.problem,
+    Id: row.id,
+    "In your terminal": `stratavore ${row.live ? "attach" : row.session ? "resume" : "logs"} ${row.name}`,
+    "Fetch its work": row.session && `stratavore pull ${row.name}`,
+  };
+  return (
+    <div class="pane stack" tabIndex={0} role="group" aria-label="Details">
+      <dl class="card padded facts">
+        {Object.entries(facts).map(
+          ([name, value]) =>
+            value && (
+              <div>
+                <dt class="quiet">{name}</dt>
+                <dd>
+                  <code>{revealed(value)}</code>
+                </dd>
+              </div>
+            ),
+        )}
+      </dl>
+      {row.live && (
+        <section class="card padded">
+          <h2>Placement</h2>
+          <Explanation runner={row.runner} />
+        </section>
+      )}
+      {/* The runner of a session that has rested for long is forgotten. */}
+      {failure?.code !== "NOT_FOUND" && <Problem failure={failure} />}
+      {data && data.events.length > 0 && (
+        <Table
+          label="Events"
+          columns={["Time", "Event", "By", "Reason"]}
+          rows={data.events
+            .toReversed()
+            .map((event) => [
+              <span class="unbroken quiet">{moment(event.time_unix_ms)}</span>,
+              <span class="unbroken">{event.type}</span>,
+              <span class="unbroken">{event.actor.startsWith("host/") ? event.host : person(event.actor)}</span>,
+              event.reason.replace(row.id, "").trim(),
+            ])}
+        />
+      )}
+    </div>
+  );
+}
