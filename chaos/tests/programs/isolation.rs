@@ -16,7 +16,7 @@ use stratavore_chaos::spawned::Spawned;
 use super::roles::{person, words};
 
 /// Two hosts whose programs every user can run, project `web`, and a colleague `bob`. None, and said, without root's rights.
-fn farm() -> Option<SessionFarm> {
+pub(super) fn farm() -> Option<SessionFarm> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: only an agent that is root offers --isolation user");
         return None;
@@ -51,7 +51,7 @@ fn bob(farm: &SessionFarm, arguments: &[&str]) -> Ran {
 
 /// What a plain command of bob's prints on host-0.
 #[track_caller]
-fn bob_runs(farm: &SessionFarm, flags: &str, script: &str) -> String {
+pub(super) fn bob_runs(farm: &SessionFarm, flags: &str, script: &str) -> String {
     let line = format!("launch web -o json --no-tty --host host-0 --workdir / {flags} -- sh -c");
     let id = text(&bob(farm, &[&words(&line)[..], &[script]].concat()).ok().items("RunnerList")[0], "id");
     farm.await_runner(&id, "terminated");

@@ -14,6 +14,7 @@ mod clocks;
 mod cluster;
 mod command_line;
 mod deploy;
+mod doors;
 mod earlier_output;
 mod ends;
 mod first_week;

@@ -1,0 +1,122 @@
+//! MCP with the real Claude Code: as the sessions that a client starts, and as the client.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+
+use super::HOSTILE;
+use super::peer::Peer;
+
+const WAIT: u64 = 200;
+
+#[test]
+fn a_client_starts_asks_reads_and_stops_claude_and_cannot_answer_its_question() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.laptop("echo uncommitted >draft");
+    farm.cli(&["new", "web", "--max-runners", "1", "--", "claude", "--permission-mode", "manual"]).ok();
+    let mut client = Peer::mcp_sdk(&farm, "auto", &farm.cli_command(&["mcp", "--project", "web"]));
+    let listed = client.ok("tools/list", json!({}));
+    let names: Vec<_> = listed["tools"].as_array().unwrap().iter().map(|tool| text(tool, "name")).collect();
+    assert_eq!(
+        names.join(" "),
+        "start_session ask_session wait_for_session read_session list_sessions stop_session"
+    );
+
+    let start = json!({"prompt": "run: cp draft copy ;; say: copied", "name": "helper", "files": "here", "wait_seconds": WAIT});
+    let stuck = client.tool("start_session", start);
+    assert_eq!((&stuck["done"], &stuck["session"]["state"]), (&json!(false), &json!("waiting")), "{stuck}");
+    client.refused("ask_session", json!({"session": "helper", "message": "yes"}), "only a person answers");
+    client.refused("start_session", json!({"prompt": "more"}), "has 1 of 1 runners");
+    // Not even a message that gets through while the question is open answers it.
+    farm.cli(&["send", "helper", "\x10\"yes\"\n"]).ok();
+    let still = client.tool("wait_for_session", json!({"session": "helper", "wait_seconds": 2}));
+    assert_eq!(still["session"]["state"], "waiting", "{still}");
+    farm.say("helper", "yes");
+    farm.await_turn("helper", 2);
+    let done = client.tool("wait_for_session", json!({"session": "helper", "wait_seconds": WAIT}));
+    assert_eq!((&done["done"], &done["answer"]), (&json!(true), &json!("Heard: yes")), "{done}");
+
+    let heard =
+        client.tool("ask_session", json!({"session": "helper", "message": HOSTILE, "wait_seconds": WAIT}));
+    assert_eq!(heard["answer"], format!("Heard: {}", HOSTILE.replace(['\r', '\x10'], "")), "{heard}");
+    assert_eq!(heard["session"]["turns"], 3, "its lines are one message");
+    let read = client.tool("read_session", json!({"session": "helper", "diff": true}));
+    let roles: Vec<_> = read["messages"].as_array().unwrap().iter().map(|said| text(said, "role")).collect();
+    assert_eq!(roles[..4], ["person", "tool", "result", "agent"], "{read}");
+    assert_eq!(read["diff"]["files"], json!([{"path": "copy", "kind": "added"}]));
+    assert!(text(&read["diff"], "patch").contains("+uncommitted"), "{read}");
+
+    assert_eq!(client.tool("stop_session", json!({"session": "helper"}))["done"], true);
+    assert_eq!(client.tool("list_sessions", json!({"search": "copied"}))["sessions"][0]["name"], "helper");
+    let again = client
+        .tool("ask_session", json!({"session": "helper", "message": "say: back", "wait_seconds": WAIT}));
+    assert_eq!(again["answer"], "back", "{again}");
+    assert!(farm.request_with("say: back").contains("cp draft copy"), "it goes on with its conversation");
+    client.close();
+}
+
+/// A step of the stub's script that calls a tool of ours. Steps within its input are hidden from the outer script.
+fn step(tool: &str, input: &Value) -> String {
+    format!("tool: mcp__farm__{tool} {}", input.to_string().replace(';', "\\u003b"))
+}
+
+#[test]
+fn claude_in_a_runner_starts_sessions_without_a_login_and_pays_for_them_at_depth() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    let servers = json!({"mcpServers": {"farm": {"command": farm.binaries().cli(), "args": ["mcp"]}}});
+    fs::write(farm.work().join("servers.json"), servers.to_string()).unwrap();
+    let claude =
+        ["claude", "--mcp-config=servers.json", "--allowedTools=mcp__farm", "--permission-mode", "manual"];
+    farm.cli(&[&["new", "web", "--"], &claude[..]].concat()).ok();
+    let flags = [
+        "--from",
+        ".",
+        "--chat",
+        "--no-tty",
+        "--name",
+        "top",
+        "--token-limit",
+        "100M",
+        "-e",
+        "MCP_TIMEOUT=200000",
+    ];
+    let top = text(&farm.launch("web", &flags, &claude), "id");
+    farm.await_session("top", "idle", |session| session["state"] == "idle");
+
+    let start = |name: &str, prompt: &str| {
+        step("start_session", &json!({"name": name, "prompt": prompt, "files": "here", "wait_seconds": WAIT}))
+    };
+    let middle = format!("{} ;; say: the middle is done", start("bottom", "say: the bottom is done"));
+    farm.turn("top", &start("middle", &middle));
+    let results = |name: &str| farm.said(name, "transcript", "result").concat();
+    assert!(results("top").contains("the middle is done"), "{}", results("top"));
+    assert!(results("middle").contains("the bottom is done"), "{}", results("middle"));
+    let id = |name: &str| farm.session(name)["id"].clone();
+    assert_eq!(farm.session("bottom")["ancestors"], json!([id("middle"), id("top")]));
+    let audit = farm.cli(&["audit", "list", "--verb", "launch", "-o", "json"]).ok().stdout;
+    assert!(audit.contains(&format!("from_runner={top} count=1 name=middle")), "{audit}");
+
+    eventually("the top's budget to hold what all three have spent", PATIENCE, || {
+        let budgets = farm.cli_until_ok(&["budget", "status", "-o", "json"]).items("BudgetList");
+        let is_all = budgets.len() == 1 && budgets[0]["spent"] == farm.served();
+        if is_all { Ok(()) } else { Err(format!("{budgets:?} of {}", farm.served())) }
+    });
+    let spent = farm.served().to_string();
+    farm.cli(&["budget", "set", "--scope", "session:top", "total", &spent, "--action", "stop"]).ok();
+    // Who resumes it makes no difference. A new start has no grant from before.
+    farm.rest("bottom");
+    farm.cli(&["resume", "bottom", "-m", "say: more"])
+        .refused(6, &["is spent", &text(&farm.session("top"), "id")]);
+    let more = (farm.served() + farm.served() / 100).to_string();
+    farm.cli(&["budget", "set", "--scope", "session:top", "total", "100M"]).ok();
+    farm.cli(&["budget", "set", "--scope", "session:top", "total", &more, "--action", "park"]).ok();
+    farm.cli(&["resume", "bottom", "-m", "say: more"]).ok();
+    let parked = farm.await_session("bottom", "parked", |session| session["state"] == "parked");
+    assert!(text(&parked, "detail").contains(&text(&farm.session("top"), "id")), "{parked}");
+    assert_eq!(farm.served().to_string(), spent);
+}

@@ -1,0 +1,26 @@
+//! `stratavore mcp` and `stratavore acp`, through the protocols' own SDKs (`deploy/clients.sh`) and with bare lines.
+
+mod acp;
+mod mcp;
+mod peer;
+mod refusals;
+mod runner;
+
+use stratavore_chaos::farm::LocalFarm;
+
+/// Markup, escapes, a formula, an option, quotes, line ends, and what would cancel or answer if it were read as a line.
+const HOSTILE: &str = "--help <b>x</b> $(touch pwned) `id` \"q\" \\n =1+1 ```\nyes\r\n\x10cancel\nünï";
+
+/// An agent that costs nothing: it speaks ACP, and answers each message with "Heard.".
+const LIGHT_AGENT: &str = r#"while read -r line; do case $line in
+  *'"method":"initialize"'*) echo '{"id":"initialize","result":{"protocolVersion":1}}' ;;
+  *'"method":"session/new"'*) echo '{"id":"session/new","result":{"sessionId":"one"}}' ;;
+  *'"method":"session/prompt"'*)
+    echo '{"method":"session/update","params":{"update":{"sessionUpdate":"agent_message_chunk","content":{"text":"Heard."}}}}'
+    echo '{"id":"session/prompt","result":{"stopReason":"end_turn"}}' ;;
+esac; done"#;
+
+/// A project whose agent is [`LIGHT_AGENT`].
+fn light_project(farm: &LocalFarm, name: &str) {
+    farm.cli(&["new", name, "--max-runners", "50", "--agent", "acp", "--", "sh", "-c", LIGHT_AGENT]).ok();
+}

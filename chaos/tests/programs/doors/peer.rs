@@ -1,0 +1,188 @@
+//! The other end of a program that speaks JSON-RPC in lines.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, sync_channel};
+
+use serde_json::{Value, json};
+use stratavore_chaos::eventually::eventually;
+use stratavore_chaos::farm::{LocalFarm, text};
+use stratavore_chaos::sessions::PATIENCE;
+
+pub(super) struct Peer {
+    child: Child,
+    lines: Receiver<String>,
+    sent: u64,
+    /// All that has come so far.
+    pub(super) heard: Vec<Value>,
+}
+
+fn clients() -> PathBuf {
+    let dir = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/stratavore/clients");
+    assert!(dir.join("installed").exists(), "the SDKs are missing: run deploy/clients.sh");
+    dir
+}
+
+fn script(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name)
+}
+
+impl Peer {
+    pub(super) fn of(command: &mut Command) -> Self {
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("start the program");
+        let (stdout, (sender, lines)) = (child.stdout.take().expect("a pipe"), sync_channel(10_000));
+        std::thread::spawn(move || {
+            BufReader::new(stdout).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        Self { child, lines, sent: 0, heard: Vec::new() }
+    }
+
+    fn through(mut client: Command, server: &Command) -> Self {
+        Self::of(client.arg(server.get_program()).args(server.get_args()))
+    }
+
+    /// The Python SDK as the client of `server`; `mode` is auto or legacy.
+    pub(super) fn mcp_sdk(farm: &LocalFarm, mode: &str, server: &Command) -> Self {
+        let mut client = farm.command(&clients().join("bin/python"));
+        client.arg(script("mcp_client.py")).arg(mode);
+        Self::through(client, server)
+    }
+
+    /// Bare lines, after the handshake.
+    pub(super) fn mcp(server: &mut Command) -> Self {
+        let mut peer = Self::of(server);
+        let about = json!({"name": "tests", "version": "1"});
+        peer.ok(
+            "initialize",
+            json!({"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": about}),
+        );
+        peer.send(json!({"method": "notifications/initialized"}));
+        peer
+    }
+
+    /// The TypeScript SDK as the editor of `agent`, after the handshake.
+    pub(super) fn acp_sdk(farm: &LocalFarm, agent: &Command) -> Self {
+        let mut client = farm.command(Path::new("node"));
+        client.arg(script("acp_client.mjs")).arg(clients());
+        let mut peer = Self::through(client, agent);
+        let said = peer.ok("initialize", json!({"protocolVersion": 1}));
+        assert_eq!(
+            (&said["protocolVersion"], &said["agentCapabilities"]["loadSession"]),
+            (&json!(1), &json!(true))
+        );
+        peer
+    }
+
+    pub(super) fn write(&mut self, line: &[u8]) {
+        let stdin = self.child.stdin.as_mut().expect("an open pipe");
+        stdin.write_all(&[line, b"\n"].concat()).expect("the program reads");
+    }
+
+    pub(super) fn send(&mut self, mut message: Value) {
+        message["jsonrpc"] = "2.0".into();
+        self.write(message.to_string().as_bytes());
+    }
+
+    /// The next message that fits. Any line that is no JSON-RPC fails the test.
+    #[track_caller]
+    pub(super) fn until(&mut self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
+        loop {
+            let Ok(line) = self.lines.recv_timeout(PATIENCE) else {
+                panic!(
+                    "no {what} after: {:.2000}",
+                    Value::from_iter(self.heard.iter().rev().take(12).cloned()).to_string()
+                )
+            };
+            let message: Value =
+                serde_json::from_str(&line).unwrap_or_else(|_| panic!("no protocol: {line}"));
+            assert!(
+                message
+                    .get("method")
+                    .or_else(|| message.get("result"))
+                    .or_else(|| message.get("error"))
+                    .is_some(),
+                "{line}"
+            );
+            self.heard.push(message.clone());
+            if fits(&message) {
+                return message;
+            }
+        }
+    }
+
+    /// Sends a request; its id.
+    pub(super) fn begin(&mut self, method: &str, params: Value) -> u64 {
+        self.sent += 1;
+        self.send(Value::from_iter([
+            ("id", self.sent.into()),
+            ("method", method.into()),
+            ("params", params),
+        ]));
+        self.sent
+    }
+
+    #[track_caller]
+    pub(super) fn response(&mut self, id: u64) -> Value {
+        self.until("response", |message| message["id"] == id && message.get("method").is_none())
+    }
+
+    #[track_caller]
+    pub(super) fn call(&mut self, method: &str, params: Value) -> Value {
+        let id = self.begin(method, params);
+        self.response(id)
+    }
+
+    #[track_caller]
+    pub(super) fn ok(&mut self, method: &str, params: Value) -> Value {
+        let mut response = self.call(method, params);
+        assert!(response.get("error").is_none(), "{method}: {response}");
+        response["result"].take()
+    }
+
+    /// The result of an MCP tool, or its refusal.
+    #[track_caller]
+    pub(super) fn try_tool(&mut self, name: &str, arguments: Value) -> Result<Value, String> {
+        let mut result =
+            self.ok("tools/call", Value::from_iter([("name", name.into()), ("arguments", arguments)]));
+        if result["isError"] == true {
+            Err(text(&result["content"][0], "text"))
+        } else {
+            Ok(result["structuredContent"].take())
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn tool(&mut self, name: &str, arguments: Value) -> Value {
+        match self.try_tool(name, arguments) {
+            Ok(result) => result,
+            Err(refusal) => panic!("{name}: {refusal}"),
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn refused(&mut self, name: &str, arguments: Value, words: &str) {
+        let outcome = self.try_tool(name, arguments);
+        assert!(
+            outcome.as_ref().is_err_and(|said| said.contains(words) && said.contains("next: ")),
+            "{name}: {outcome:?}"
+        );
+    }
+
+    /// Closes its stdin, at which it has to end well.
+    #[track_caller]
+    pub(super) fn close(mut self) {
+        self.child.stdin = None;
+        let status =
+            eventually("its end", PATIENCE, || self.child.try_wait().ok().flatten().ok_or("it runs"));
+        assert!(status.success(), "{status}");
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}

@@ -1,0 +1,154 @@
+//! What a runner can do without a login, and what it cannot.
+
+use std::process::Command;
+
+use serde_json::json;
+use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::farm::{LocalFarm, text};
+use stratavore_chaos::ran::run;
+use stratavore_chaos::sessions::PATIENCE;
+
+use super::light_project;
+use super::peer::Peer;
+use crate::roles::{person, words};
+
+const VARIABLE: &str = "STRATAVORE_RUNNER_ACCESS";
+const TELL: &str = "echo $STRATAVORE_RUNNER_ACCESS; exec cat";
+
+/// What the present start of a runner has printed of itself.
+fn access(farm: &LocalFarm, runner: &str) -> String {
+    eventually("its access", SOON, || {
+        Some(farm.cli(&["logs", runner]).stdout).filter(|said| said.ends_with('\n')).ok_or("none")
+    })
+    .trim()
+    .into()
+}
+
+/// The command line as it runs inside that runner: on its machine, under its user, and with no login.
+fn inside(farm: &LocalFarm, access: &str, line: &[&str]) -> Command {
+    let mut command = farm.bare_command(line);
+    command.env(VARIABLE, access).env("XDG_CONFIG_HOME", farm.path("no-login"));
+    command
+}
+
+#[test]
+fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present_role_while_it_lives() {
+    let mut farm = LocalFarm::start();
+    ["web", "other"].iter().for_each(|name| light_project(&farm, name));
+    let bob = person(&farm, "bob", "--as operator");
+    let line = words("launch web --name parent --no-tty --workspace scratch -e MINE=1 -o json -- sh -c");
+    let launched = run(&mut farm.cli_command_as(&bob, &[&line[..], &[TELL]].concat())).ok();
+    let parent = text(&launched.items("RunnerList")[0], "id");
+    for line in ["launch web --name stranger --no-tty", "launch other --name foreign --no-tty"] {
+        farm.cli(&words(line)).ok();
+    }
+    let own = access(&farm, "parent");
+    let mut mcp = Peer::mcp(&mut inside(&farm, &own, &["mcp"]));
+    let started = mcp.tool("start_session", json!({"prompt": "one", "name": "child", "wait_seconds": 200}));
+    assert_eq!(
+        (&started["answer"], &started["session"]["created_by"]),
+        (&json!("Heard."), &json!("user/bob"))
+    );
+    assert_eq!(farm.cli(&words("exec child -- printenv MINE")).ok().stdout, "1\n");
+
+    // The agent keeps its key, and the connection is made again.
+    farm.kill_agent(0);
+    farm.start_agent(0);
+    eventually("the new agent to vouch", PATIENCE, || mcp.try_tool("list_sessions", json!({})));
+    let ask = |session: &str| json!({"session": session, "message": "two", "wait_seconds": 200});
+    assert_eq!(mcp.tool("ask_session", ask("child"))["session"]["turns"], 2);
+    assert_eq!(mcp.tool("stop_session", json!({"session": "child"}))["done"], true);
+    assert_eq!(mcp.tool("ask_session", ask("child"))["session"]["turns"], 3);
+    eventually("the audit to name person and runner", SOON, || {
+        let audit = farm.cli(&words("audit list --actor bob -o json")).ok().stdout;
+        let lines =
+            ["from_runner=", "message from runner ", "stop from runner "].map(|how| format!("{how}{parent}"));
+        if lines.iter().all(|line| audit.contains(line)) { Ok(()) } else { Err(audit) }
+    });
+
+    assert_eq!(
+        mcp.tool("wait_for_session", json!({"session": "stranger", "wait_seconds": 200}))["done"],
+        true
+    );
+    assert_eq!(mcp.tool("list_sessions", json!({}))["total"], 3);
+    mcp.refused("ask_session", ask("stranger"), "which it has not started");
+    mcp.refused("stop_session", json!({"session": "stranger"}), "which it has not started");
+    mcp.refused("stop_session", json!({"session": "parent"}), "which it has not started");
+    mcp.refused("ask_session", json!({"session": "child", "message": "/permissions"}), "slash");
+    mcp.refused("read_session", json!({"session": "foreign"}), "outside of its project");
+    mcp.refused("list_sessions", json!({"project": "other"}), "outside of its project");
+    mcp.refused("start_session", json!({"prompt": "x", "project": "other"}), "outside of its project");
+    no_other_command_gets_further(&farm, &own);
+
+    farm.cli(&words("quotas set web max-runners 3")).ok();
+    mcp.refused("start_session", json!({"prompt": "x"}), "has 3 of 3 runners");
+    run(&mut inside(&farm, &own, &words("launch web --no-tty"))).refused(6, &["has 3 of 3 runners"]);
+    farm.cli(&words("quotas set web max-runners 9")).ok();
+    farm.cli(&words("budget set --scope session:parent total 0 --action stop")).ok();
+    mcp.refused("start_session", json!({"prompt": "x"}), "is spent");
+
+    farm.cli(&words("users set bob --as viewer")).ok();
+    mcp.refused("list_sessions", json!({}), "takes the role developer");
+    farm.cli(&words("users set bob --as developer --project other")).ok();
+    mcp.refused("list_sessions", json!({}), "takes the role developer in project web");
+    farm.cli(&words("users set bob --as developer --project web")).ok();
+    mcp.tool("list_sessions", json!({}));
+
+    let stranger = farm.runner("stranger");
+    let runner = own.split(':').nth(2).unwrap();
+    let forged =
+        own.replace(runner, &format!("{}-{}", text(&stranger, "id"), runner.split_once('-').unwrap().1));
+    run(&mut inside(&farm, &forged, &["sessions"])).refused(4, &["did not give"]);
+    farm.cli(&["restart", "parent"]).ok();
+    let next = eventually("its next start", PATIENCE, || {
+        Some(access(&farm, "parent")).filter(|it| *it != own).ok_or("the old")
+    });
+    mcp.refused("list_sessions", json!({}), "started again");
+    run(&mut inside(&farm, &next, &["sessions"])).ok();
+    farm.cli(&["kill", "parent"]).ok();
+    run(&mut inside(&farm, &next, &["sessions"])).refused(4, &["has ended"]);
+    mcp.close();
+}
+
+/// Its person is an operator, and could do all of this.
+fn no_other_command_gets_further(farm: &LocalFarm, access: &str) {
+    let lines = [
+        ("launch web --god=now", "--god"),
+        ("launch web --priority 1", "priority"),
+        ("launch web -- sh", "anything but an agent"),
+        ("launch web -- claude --dangerously-skip-permissions", "without options"),
+        ("launch web -e CLAUDE_CONFIG_DIR=/", "variables"),
+        ("fork stranger", "a runner may not"),
+        ("send child yes -k enter", "answer its questions"),
+        ("send parent yes -k enter", "not started"),
+        ("inbox answer 1234 allow", "may not call inboxservice"),
+        ("attach child", "may not call"),
+        ("exec child -- true", "may not call"),
+        ("logs child", "may not call"),
+        ("kill all", "a runner may not"),
+        ("secrets list", "may not call"),
+        ("budget set daily 5", "may not call"),
+        ("quotas set web max-runners 99", "may not call"),
+        ("hosts", "may not call"),
+    ];
+    for (line, said) in lines {
+        run(&mut inside(farm, access, &words(line))).refused(4, &[said]);
+    }
+}
+
+#[test]
+fn under_accounts_the_access_of_a_colleagues_runner_is_of_no_use() {
+    let Some(farm) = crate::isolation::farm() else { return };
+    farm.laptop(&format!(
+        "cd {}/bin; ln {1} . || cp {1} .",
+        farm.disk(0).display(),
+        farm.binaries().cli().display()
+    ));
+    let flags = "--isolation user --no-tty --host host-0 --workdir /";
+    let admins = access(&farm, &farm.running("web", &words(flags), &["sh", "-c", TELL]));
+    let script = format!(
+        "stratavore sessions; echo own: $?; {VARIABLE}={admins} stratavore sessions 2>&1; echo other: $?"
+    );
+    let said = crate::isolation::bob_runs(&farm, "--isolation user", &script);
+    assert!(said.contains("own: 0") && said.contains("did not give") && said.contains("other: 4"), "{said}");
+}
