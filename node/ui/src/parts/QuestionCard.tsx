@@ -29,6 +29,7 @@ export function outcome(question: Question): string {
 }
 
 function wish({ kind, tool }: Question): string {
+  if (kind === "terminal") return "waits in its terminal";
   return kind === "options" ? "asks" : kind === "plan" ? "proposes a plan" : `wants to use ${tool || "a tool"}`;
 }
 
@@ -100,6 +101,11 @@ export function QuestionCard({ question, gone }: { question: Question; gone: boo
                 {(isTool && TOOL_CHOICES[choice]) || revealed(choice)}
               </button>
             ))}
+            {question.kind === "terminal" && (
+              <a class="button" href={`#/sessions/${question.session}/terminal`}>
+                Answer in the terminal
+              </a>
+            )}
             {question.takes_text && (
               <form onSubmit={(event) => (event.preventDefault(), text.trim() && answer({ text }))}>
                 <input

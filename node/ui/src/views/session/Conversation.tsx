@@ -107,33 +107,39 @@ export function Conversation({ row, session }: { row: Item; session?: Session })
   );
 }
 
+/** Whether the program shows its own screen, and not lines of text. */
+const hasScreen = ({ spec, summary }: Session) =>
+  spec.tty && !spec.session?.chat && spec.session?.agent !== "acp" && !summary.task;
+
 async function type(row: Item, session: Session, text: string): Promise<void> {
-  const send = (text: string) =>
-    change("SendInput", { runner: row.runner, data: toBase64(new TextEncoder().encode(text)) });
+  const encode = (text: string) => new TextEncoder().encode(text);
+  const send = (text: string) => change("SendInput", { runner: row.runner, data: toBase64(encode(text)) });
   const plain = text.replace(/[\0-\x08\x0b-\x1f\x7f-\x9f]/g, "");
-  const { tty, session: how } = session.spec;
-  if (tty && !how?.chat && how?.agent !== "acp" && !session.summary.task) {
+  if (hasScreen(session)) {
     // Pasted, so that line ends stay in the message. An Enter right behind it would count as a part of the paste.
     await send(`\x1b[200~${plain}\x1b[201~`);
     await sleep(300);
     await send("\r");
-  } else if (tty && new TextEncoder().encode(plain).length > LINE_BYTES_MAX) {
+    return;
+  }
+  // In this form a chat takes a line for a message, and never for the answer to a question.
+  const line = `\x10${JSON.stringify(plain)}\n`;
+  if (session.spec.tty && encode(line).length > LINE_BYTES_MAX) {
     throw new Failure(
       `this session takes messages of at most ${number(LINE_BYTES_MAX)} bytes`,
       "send it in parts",
       "INVALID_ARGUMENT",
     );
-  } else {
-    await send(`${plain.replaceAll("\n", " ")}\n`);
   }
+  await send(line);
 }
 
 function Composer({ row, session }: { row: Item; session: Session }) {
   const [text, setText] = useState("");
   const action = useAction();
-  // A message is typed into the terminal, where it would answer a question that is open or comes up at that moment.
+  // On a program's own screen, Enter would answer a question that is open or comes up at that moment.
   const state = stateOf(row);
-  const mayType = !row.live || state === "idle" || state === "failed";
+  const mayType = !row.live || state === "idle" || state === "failed" || (state === "working" && !hasScreen(session));
   const send = () => {
     if (!mayType || !text.trim()) return;
     action.run(async () => {

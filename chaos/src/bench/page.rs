@@ -1,0 +1,37 @@
+//! The web page in Chromium, through `stratavore ui`. `node/ui/test/bench.mjs` measures.
+
+use serde_json::Value;
+
+use crate::bench::{Figure, launch, output};
+use crate::farm::Plan;
+use crate::sessions::SessionFarm;
+
+/// Loading, typing and being asked; then a list of 10,000 runners.
+#[must_use]
+pub fn in_a_browser() -> Vec<Figure> {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    let chat = farm.asking_script();
+    farm.cli(&["new", "bench", "--path", "/", "--max-runners", launch::MAX_RUNNERS]).ok();
+    let runner = farm.running("bench", &[], &["sh", "-c", "stty raw -echo; echo ready; exec cat"]);
+    let attach = {
+        let client = farm.terminal(&["attach", &runner], 24, 80);
+        client.shows("ready");
+        output::echo_samples(&client).p50()
+    };
+    // The page must find the keyboard free, and the word on the screen.
+    farm.cli_until_ok(&["send", &runner, "ready"]);
+    let printed = crate::page::drive(&farm, &farm.endpoints(), "bench", &[&runner, &chat]);
+    let figures: Value = printed.lines().find_map(|line| serde_json::from_str(line).ok()).expect("a line of figures");
+    let of = |name: &str| figures[name].as_f64().expect("a figure");
+    vec![
+        Figure::new("page_first_load", of("first_ms"), "ms", "< 1000 ms"),
+        Figure::new("page_first_load_size", of("first_kb"), "kB", "< 300 kB"),
+        Figure::new("page_question_shown_p50", of("question"), "ms", "< 200 ms"),
+        Figure::new("page_echo_p50", of("echo"), "ms", "within 10 ms of attach"),
+        Figure::new("reference_attach_echo_p50", attach, "ms", ""),
+        Figure::new("page_10000_longest_frame_scrolling", of("scroll"), "ms", "< 100 ms"),
+        Figure::new("page_10000_longest_frame_filtering", of("filter"), "ms", "< 100 ms"),
+        Figure::new("page_10000_first_load", of("full_ms"), "ms", ""),
+        Figure::new("page_10000_first_load_size", of("full_kb"), "kB", ""),
+    ]
+}

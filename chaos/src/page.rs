@@ -1,0 +1,38 @@
+//! Runs the scripts in `node/ui/test`, which drive the web page in Chromium.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use crate::farm::LocalFarm;
+use crate::spawned::Spawned;
+
+const PATIENCE: Duration = Duration::from_secs(540);
+/// For whoever works on the page; `node/ui/test/browser.mjs` says what they do.
+const PASSED_ON: [&str; 2] = ["STRATAVORE_PAGE_PICTURES", "STRATAVORE_PAGE_FILES"];
+
+fn in_repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+}
+
+/// `deploy/page.sh`, which must succeed.
+#[track_caller]
+pub fn tools(verb: &str) {
+    let output = Command::new(in_repository("deploy/page.sh")).arg(verb).output().expect("start deploy/page.sh");
+    assert!(output.status.success(), "deploy/page.sh {verb}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Runs a script as the farm's administrator, through the nodes in this order. It must succeed; what it has printed.
+#[track_caller]
+pub fn drive(farm: &LocalFarm, endpoints: &str, script: &str, arguments: &[&str]) -> String {
+    tools("install");
+    let (program, context) = (farm.binaries().cli(), farm.admin_context());
+    let cli = serde_json::json!([program, "--context", context, "--cluster", endpoints]);
+    let mut command = farm.command(Path::new("node"));
+    command.arg(in_repository(&format!("node/ui/test/{script}.mjs"))).args(arguments);
+    command.env("STRATAVORE_PAGE_CLI", cli.to_string());
+    command.envs(PASSED_ON.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+    let mut node = Spawned::start("node", &mut command, &farm.path(&format!("logs/{script}.log")));
+    assert!(node.wait_for(PATIENCE).success(), "{script}.mjs:\n{}", node.log());
+    node.log()
+}

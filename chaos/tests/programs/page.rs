@@ -1,0 +1,81 @@
+//! The web page in a real browser. The steps and most assertions are in `node/ui/test`.
+
+use serde_json::Value;
+use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::farm::{LocalFarm, Plan};
+use stratavore_chaos::page::{drive, tools};
+use stratavore_chaos::sessions::SessionFarm;
+use stratavore_chaos::terminal::{Cell, Grid, Look};
+
+const SHELL: [&str; 3] = ["env", "PS1=$ ", "sh"];
+
+#[test]
+fn the_built_files_are_what_the_sources_give() {
+    tools("compare");
+}
+
+#[test]
+fn a_newcomer_starts_claude_code_answers_it_reads_its_diff_and_sees_the_farm() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    let on_host = farm.disk(0).join("repository");
+    farm.laptop(&format!(
+        "git init -qb main {0}; cd {0}; echo first >README; git add .; git commit -qm first",
+        on_host.display()
+    ));
+    let viewer = crate::roles::person(&farm, "guest", "--as viewer");
+    drive(&farm, &farm.endpoints(), "tour", &[&farm.path("repository").to_string_lossy(), &viewer.to_string_lossy()]);
+}
+
+#[test]
+fn nothing_is_answered_by_accident() {
+    let farm = LocalFarm::start();
+    farm.project("web");
+    drive(&farm, &farm.endpoints(), "accidents", &["sh", concat!(env!("CARGO_MANIFEST_DIR"), "/asking-agent.sh")]);
+}
+
+#[test]
+fn the_terminal_works_on_a_telephone_and_behind_proxies_and_has_the_cells_of_attach() {
+    let farm = LocalFarm::start();
+    farm.project("web");
+    let (runner, file) = (farm.running("web", &[], &SHELL), farm.path("cells.json"));
+    drive(&farm, &farm.endpoints(), "terminal", &[&runner, &file.to_string_lossy()]);
+    let page = grid(&serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap());
+    assert!(page.lines().iter().any(|line| line == "bold red underlined inverse true colour"), "{page}");
+    let [rows, cols] = [page.rows.len(), page.rows[0].len()].map(|count| count.try_into().unwrap());
+    let attach = farm.terminal(&["attach", &runner, "--observe"], rows, cols);
+    eventually("the same cells", SOON, || attach.grid().difference(&page).map_or(Ok(()), Err));
+}
+
+#[test]
+fn an_open_page_outlives_a_leader_an_outage_and_thousands_of_runners() {
+    let farm = Plan::default().nodes(3).start();
+    farm.project("web");
+    let (runner, leader) = (farm.running("web", &[], &SHELL), farm.leader());
+    let endpoints: Vec<_> = (0..3).map(|step| farm.nodes[(leader + step) % 3].endpoint()).collect();
+    let pid = farm.node_pids()[leader].to_string();
+    drive(&farm, &endpoints.join(","), "recovery", &[&runner, &pid]);
+}
+
+fn grid(shown: &Value) -> Grid {
+    let byte = |value: &Value| u8::try_from(value.as_u64().unwrap()).unwrap();
+    let colour = |value: &Value| match value {
+        Value::Null => vt100::Color::Default,
+        Value::Array(parts) => vt100::Color::Rgb(byte(&parts[0]), byte(&parts[1]), byte(&parts[2])),
+        index => vt100::Color::Idx(byte(index)),
+    };
+    let cell = |cell: &Value| Cell {
+        text: cell["text"].as_str().unwrap().into(),
+        look: Look {
+            foreground: colour(&cell["foreground"]),
+            background: colour(&cell["background"]),
+            bold: cell["bold"] == true,
+            underline: cell["underline"] == true,
+            inverse: cell["inverse"] == true,
+        },
+    };
+    let row = |row: &Value| row.as_array().unwrap().iter().map(cell).collect();
+    Grid {
+        rows: shown["rows"].as_array().unwrap().iter().map(row).collect(),
+        cursor: (byte(&shown["cursor"][0]).into(), byte(&shown["cursor"][1]).into()),
+    }
+}
