@@ -71,6 +71,7 @@ test: export PATH := $(CACHE)/bin:$(PATH)
 test: cargo runner ## every test; make test ONLY='test(/^survive_/)' for some (a filter of cargo-nextest)
 	@deploy/packages.sh test
 	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh
+	@deploy/schemathesis.sh
 	cargo build --workspace --bins --tests
 	cargo nextest run --workspace --tests $(if $(ONLY),-E '$(ONLY)')
 
@@ -83,6 +84,7 @@ test-long: LOOKS := --config profile.dev.package.validit.debug-assertions=true
 test-long: cargo runner ## what only repetition shows; PART=1 to 6 for a sixth of it
 	@deploy/packages.sh test
 	@deploy/agents.sh && deploy/agents.sh --newest && deploy/archives.sh && deploy/clients.sh
+	@deploy/schemathesis.sh
 	cargo build $(LOOKS) --workspace --bins --tests
 	cargo nextest run $(LOOKS) --workspace --tests --profile long $(if $(PART),--partition slice:$(PART)/$(PARTS))
 	$(if $(filter-out 1,$(PART)),,STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin cargo nextest run $(LOOKS) --workspace --tests -E 'package(stratavore-stub)')

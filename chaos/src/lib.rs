@@ -19,6 +19,7 @@ pub mod ports;
 pub mod processes;
 pub mod ran;
 pub mod release;
+pub mod rest;
 pub mod services;
 pub mod sessions;
 pub mod spawned;

@@ -12,6 +12,7 @@ pub mod history;
 pub mod idle_agents;
 pub mod launch;
 pub mod memory;
+pub mod open_pages;
 pub mod output;
 pub mod placed;
 pub mod proxy;
@@ -80,7 +81,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; those of a cluster of three nodes behind those of one.
-pub const ALL: [Benchmark; 28] = [
+pub const ALL: [Benchmark; 29] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -99,6 +100,7 @@ pub const ALL: [Benchmark; 28] = [
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
     Benchmark { name: "crowd", run: |_| crowd::ten_thousand() },
+    Benchmark { name: "open-pages", run: open_pages::thousand },
     Benchmark { name: "waiting", run: |_| waiting::million() },
     Benchmark { name: "durable", run: durable::writes },
     Benchmark { name: "batched", run: batched::reports },

@@ -39,6 +39,7 @@ mod queue;
 mod quotas;
 mod releases;
 mod request_id;
+mod rest;
 mod restart_policy;
 mod roles;
 mod sessions;

@@ -23,7 +23,7 @@ const TURN: Duration = Duration::from_millis(100);
 const HALF: usize = 1_000;
 
 /// The usual limit is for programs that connect to less.
-fn raise_file_limit() {
+pub(super) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).ok();
 }

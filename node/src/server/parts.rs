@@ -299,7 +299,7 @@ impl Parts {
         let api = Arc::new(api);
         let web = Web::new(api.clone(), self.connections.clone(), groups.serve.clone());
         if let Some(browsers) = browsers {
-            let answers = axum::Router::new();
+            let answers = crate::notify::links::router(api.clone());
             groups.accept.spawn(TaskKind::Accept, browsers.run(web.clone(), answers, groups.accept.clone()));
         }
         let routes = grpc::routes(api, peers).await;

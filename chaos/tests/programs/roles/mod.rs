@@ -1,6 +1,7 @@
 //! Who may do what.
 
 mod people;
+mod rest;
 mod spending;
 mod table;
 

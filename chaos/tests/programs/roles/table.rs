@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use prost::encoding::{message, string};
-use prost_types::{DescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, FileDescriptorSet, MethodDescriptorProto};
 use stratavore_chaos::api;
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, text};
@@ -107,10 +107,47 @@ fn request(shape: &DescriptorProto, session: &str, schedule: &str) -> Vec<u8> {
     out
 }
 
+/// Somebody who is logged in with one role.
+pub(super) struct Person {
+    pub(super) context: std::path::PathBuf,
+    /// Of `token create`.
+    pub(super) options: String,
+    /// Whatever `options` say.
+    pub(super) has_no_role: bool,
+}
+
+pub(super) struct Outcome {
+    pub(super) is_denied: bool,
+    pub(super) said: String,
+}
+
+/// Sends an encoded request to a method of a service.
+pub(super) type Ask = Box<dyn Fn(&str, &MethodDescriptorProto, Vec<u8>) -> Outcome>;
+
 #[test]
 fn every_request_is_open_to_the_roles_that_the_manual_names_and_to_no_other() {
-    let farm = LocalFarm::start();
-    let session = project_with_session(&farm, "web");
+    let runtime = api::runtime();
+    walk(&LocalFarm::start(), |person| {
+        let (channel, runtime) = (runtime.block_on(api::connect(&person.context)).unwrap(), runtime.clone());
+        let ask: Ask = Box::new(move |service, method, request| {
+            let path = format!("/stratavore.v1.{service}/{}", method.name());
+            // Whoever has just lost a role loses the connection, too.
+            let answer = eventually(&path, SOON, || {
+                match runtime.block_on(api::open(channel.clone(), &path, request.clone().into())) {
+                    Err(broken) if std::error::Error::source(&broken).is_some() => Err(broken),
+                    answer => Ok(answer),
+                }
+            });
+            let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
+            Outcome { is_denied, said: format!("{:?}", answer.map_err(|status| status.message().to_owned())) }
+        });
+        vec![("gRPC", ask)]
+    });
+}
+
+/// Asks everything in every role, in each of the ways that `ways` gives a person.
+pub(super) fn walk(farm: &LocalFarm, ways: impl Fn(&Person) -> Vec<(&'static str, Ask)>) {
+    let session = project_with_session(farm, "web");
     farm.project("other");
     farm.cli(&words("launch web --name waits --label nowhere=yes -- cat")).ok();
     let files = FileDescriptorSet::decode(stratavore_proto::DESCRIPTORS).unwrap().file;
@@ -127,7 +164,7 @@ fn every_request_is_open_to_the_roles_that_the_manual_names_and_to_no_other() {
     let methods: Vec<_> = services
         .flat_map(|service| service.method.iter().map(move |method| (service.name(), method)))
         .collect();
-    let (table, runtime, mut wrong) = (table(), api::runtime(), Vec::new());
+    let (table, mut wrong) = (table(), Vec::new());
     let missing: Vec<_> =
         methods.iter().map(|(_, method)| method.name()).filter(|name| !table.contains_key(name)).collect();
     assert!(
@@ -142,35 +179,22 @@ fn every_request_is_open_to_the_roles_that_the_manual_names_and_to_no_other() {
             format!("{role}-{held_in}"),
             if held_in == "all" { String::new() } else { format!("--project {held_in}") },
         );
-        let context = person(&farm, &name, &format!("--as {} {only}", role.replace("none", "viewer")));
+        let options = format!("--as {} {only}", role.replace("none", "viewer"));
+        let context = person(farm, &name, &options);
         if role == "none" {
             farm.cli(&["users", "set", &name, "--as", "none"]).ok();
         }
         let schedule =
             text(&farm.cli(&words("launch web --at 9d -o json -- cat")).ok().items("ScheduleList")[0], "id");
-        let channel = runtime.block_on(api::connect(&context)).unwrap();
-        for (service, method) in &methods {
-            let (needed, place) = table[method.name()];
-            let reaches = held_in == "all" || place == "any" || (place, held_in) == ("project", "web");
-            let path = format!("/stratavore.v1.{service}/{}", method.name());
-            // Whoever has just lost a role loses the connection, too.
-            let answer = eventually(&path, SOON, || {
-                match runtime.block_on(api::open(
-                    channel.clone(),
-                    &path,
-                    request(shape(method.input_type()), &session, &schedule).into(),
-                )) {
-                    Err(broken) if std::error::Error::source(&broken).is_some() => Err(broken),
-                    answer => Ok(answer),
+        for (way, ask) in ways(&Person { context, options, has_no_role: role == "none" }) {
+            for (service, method) in &methods {
+                let (needed, place) = table[method.name()];
+                let reaches = held_in == "all" || place == "any" || (place, held_in) == ("project", "web");
+                let Outcome { is_denied, said } =
+                    ask(service, method, request(shape(method.input_type()), &session, &schedule));
+                if is_denied == (reaches && rank(role) >= Some(needed)) {
+                    wrong.push(format!("{name} by {way}, {}: {said}", method.name()));
                 }
-            });
-            let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
-            if is_denied == (reaches && rank(role) >= Some(needed)) {
-                wrong.push(format!(
-                    "{name}, {}: {:?}",
-                    method.name(),
-                    answer.map_err(|status| status.message().to_owned())
-                ));
             }
         }
     }

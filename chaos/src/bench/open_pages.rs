@@ -1,0 +1,74 @@
+//! What a thousand open web pages cost their node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::bench::{Effort, Figure};
+use crate::eventually::{SOON, eventually_true};
+use crate::farm::Plan;
+use crate::processes::{cpu_time, memory_kib};
+use crate::{api, rest};
+
+const PAGES: u64 = 1000;
+const DEVICES: usize = 20;
+const RUNNERS: usize = 200;
+/// Every page hears of each.
+const CHANGE_EVERY: Duration = Duration::from_millis(500);
+
+/// An open page is one call of `GetOverview` that waits for news, again and again, on a connection of its own.
+async fn page(client: reqwest::Client, browser: rest::Rest, answers: Arc<AtomicU64>) -> reqwest::Result<()> {
+    let mut cursor = json!("");
+    loop {
+        let request =
+            client.post(format!("{}/api/v1/rpc/GetOverview", browser.base)).headers(browser.headers.clone());
+        let answer = request.json(&json!({"cursor": cursor, "wait_ms": 20_000})).send().await?;
+        cursor = answer.error_for_status()?.json::<Value>().await?["cursor"].take();
+        answers.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// The node's processor time and memory while two runners a second are launched.
+#[must_use]
+pub fn thousand(effort: Effort) -> Vec<Figure> {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+    rustix::process::setrlimit(
+        rustix::process::Resource::Nofile,
+        rustix::process::Rlimit { current: limit.maximum, ..limit },
+    )
+    .ok();
+    let (farm, nobody) = rest::farm_with_web(Plan::default().agents(0));
+    farm.project("web");
+    let admit = |_| nobody.admitted(&rest::device_link(&farm, &farm.admin_context()));
+    let browsers: Vec<_> = (0..DEVICES).map(admit).collect();
+    let launch = |count| {
+        browsers[0]
+            .post("runners", &json!({"project": "web", "count": count, "spec": {"command": ["cat"]}}))
+            .ok()
+    };
+    launch(RUNNERS);
+    let (runtime, answers, node) = (api::runtime(), Arc::new(AtomicU64::new(0)), farm.node_pids()[0]);
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().expect("an HTTP client");
+    let open = |browser: &rest::Rest| runtime.spawn(page(client.clone(), browser.clone(), answers.clone()));
+    let pages: Vec<_> = browsers.iter().cycle().take(PAGES as usize).map(open).collect();
+    eventually_true("every page's first answer", SOON, || answers.load(Ordering::Relaxed) >= PAGES);
+    let (began, before, heard) = (Instant::now(), cpu_time(node), answers.load(Ordering::Relaxed));
+    while began.elapsed() < Duration::from_secs(effort.seconds(10)) {
+        launch(1);
+        std::thread::sleep(CHANGE_EVERY);
+    }
+    let seconds = began.elapsed().as_secs_f64();
+    assert!(pages.iter().all(|page| !page.is_finished()), "a page was refused or cut off");
+    vec![
+        Figure::new("open_pages_cpu", (cpu_time(node) - before).as_secs_f64() / seconds, "cores", "< 1 core"),
+        Figure::new("open_pages_rss", memory_kib(node).0 as f64 / 1024.0, "MiB", "< 200 MiB"),
+        Figure::new(
+            "open_pages_answers",
+            (answers.load(Ordering::Relaxed) - heard) as f64 / seconds,
+            "1/s",
+            "",
+        ),
+    ]
+}

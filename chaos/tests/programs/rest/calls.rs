@@ -1,0 +1,149 @@
+//! Paths, JSON and refusals.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use stratavore_chaos::api;
+use stratavore_chaos::farm::{LocalFarm, Plan, text};
+use stratavore_chaos::ran::run;
+use stratavore_chaos::rest::{self, Answer, Rest};
+
+use super::HOSTILE;
+
+fn admin(farm: &LocalFarm) -> Rest {
+    Rest::certified(farm, &farm.admin_context(), true)
+}
+
+#[test]
+fn curl_gets_the_same_by_certificate_and_by_token_in_both_versions_of_http() {
+    let farm = Plan::default().agents(0).start();
+    let (context, (id, token)) =
+        (api::context(&farm.admin_context()).unwrap(), rest::api_token(&farm, "--as viewer"));
+    for (name, pem) in
+        [("ca.pem", &context.ca), ("cert.pem", &context.certificate), ("key.pem", &context.key)]
+    {
+        std::fs::write(farm.work().join(name), pem).unwrap();
+    }
+    let (bearer, url) = (
+        format!("Authorization: Bearer {token}"),
+        format!("https://{}/api/v1/whoami", farm.nodes[0].endpoint()),
+    );
+    let ways = [
+        (vec!["--cert", "cert.pem", "--key", "key.pem"], "admin".to_owned()),
+        (vec!["-H", &bearer], format!("api-{id}")),
+    ];
+    for (flags, name) in &ways {
+        for version in ["1.1", "2"] {
+            let mut curl = farm.command("curl".as_ref());
+            curl.args([
+                "-sSf",
+                "--cacert",
+                "ca.pem",
+                "-w",
+                "\n%{http_version}",
+                &format!("--http{version}"),
+                &url,
+            ]);
+            let said = run(curl.args(flags)).ok().stdout;
+            let (body, spoken) = said.rsplit_once('\n').unwrap();
+            assert_eq!((&text(&serde_json::from_str(body).unwrap(), "name"), spoken), (name, version));
+        }
+    }
+}
+
+#[test]
+fn a_runner_lives_and_ends_by_the_predecessors_paths_and_by_resources() {
+    let farm = LocalFarm::start();
+    let api = admin(&farm);
+    assert_eq!(api.get("health").ok()["components"][0]["health"], "HEALTH_WELL");
+    assert_eq!(api.get("status").ok()["quorum"], true);
+    assert_eq!(api.post("reconcile", &json!({})).ok()["quorum"], true);
+    api.post("projects/create", &json!({"name": "web", "path": farm.work(), "command": ["cat"]})).ok();
+    api.post("projects", &json!({"name": "web"})).refused(409, "project_exists");
+    assert_eq!(api.get("projects/list").ok()["projects"], api.get("projects/web").ok()["projects"]);
+
+    let once = api.with("idempotency-key", &uuid::Uuid::new_v4().to_string());
+    let launch =
+        || text(&once.post("runners/launch", &json!({"project_name": "web"})).ok()["runners"][0], "id");
+    let first = launch();
+    assert_eq!(launch(), first, "the same key is the same launch");
+    let second = text(&api.post("runners", &json!({"project": "web"})).ok()["runners"][0], "id");
+    for id in [&first, &second] {
+        farm.await_runner(id, "running");
+    }
+    let runner = api.get(&format!("runners/get?id={first}")).ok()["runner"].take();
+    assert_eq!(runner["state"], "RUNNER_STATE_RUNNING");
+    assert!(
+        runner["created_at_unix_ms"].is_u64() && runner["restarts"] == 0 && runner.get("exit").is_none(),
+        "{runner}"
+    );
+    let listed = |path: &str| api.get(path).ok()["runners"].as_array().unwrap().len();
+    assert_eq!(listed("runners/list?project=web"), 2);
+    assert_eq!(listed("runners?states=running&states=pending&page_size=1&read.stale=true"), 1);
+
+    api.post("runners/stop", &json!({"runner_id": first, "force": true})).ok();
+    Answer::to(api.request(Method::DELETE, &format!("runners/{second}?force=true"))).ok();
+    for id in [&first, &second] {
+        farm.await_runner(id, "terminated");
+    }
+    assert_eq!((listed("runners"), listed("runners?include_ended=true")), (0, 2));
+    Answer::to(api.request(Method::DELETE, "projects/web")).ok();
+    api.get(&format!("runners/{first}")).refused(404, "runner_not_found");
+}
+
+#[test]
+fn texts_stay_text_and_what_is_no_request_is_refused_with_a_reason() {
+    let farm = Plan::default().agents(0).start();
+    let api = Rest::certified(&farm, &farm.admin_context(), false);
+    farm.project("web");
+    api.post("runners", &json!({"project": "web", "spec": {"command": ["echo", HOSTILE]}})).ok();
+    let mut watch = api.events("rpc/WatchRunners");
+    let (_, shown) = watch.find(|(name, _)| name != "heartbeat").unwrap();
+    assert_eq!(shown["runners"][0]["spec"]["command"][1], HOSTILE);
+
+    let escaped: String = HOSTILE.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let as_json = api.post("rpc/GetRunner", &json!({"runner": HOSTILE})).json;
+    for path in [format!("runners/{escaped}"), format!("runners/get?id={escaped}")] {
+        let answer = api.get(&path);
+        assert_eq!((answer.status, &answer.json), (404, &as_json), "{path}");
+        assert_eq!(answer.headers["content-type"], "application/json");
+        assert_eq!(answer.headers["x-content-type-options"], "nosniff");
+        assert!(!answer.headers.contains_key("set-cookie"));
+    }
+    api.get(&format!("runners?{escaped}=1")).refused(400, "bad_argument");
+    api.with("idempotency-key", "<b>")
+        .post("runners", &json!({"project": "web"}))
+        .refused(400, "bad_argument");
+    api.with("last-event-id", "<b>").get("events").refused(400, "bad_argument");
+
+    let raw = |body: String| Answer::to(api.request(Method::POST, "runners").body(body));
+    for body in ["{", "[]", r#"{"colour":1}"#, r#"{"count":-1}"#, r#"{"count":"many"}"#, &"[".repeat(100_000)]
+    {
+        raw(body.to_owned()).refused(400, "bad_argument");
+    }
+    raw(json!({"name": "x".repeat(1 << 20)}).to_string()).refused(413, "bad_argument");
+    for path in ["nothing", "runners/a/b", "rpc/Renew", "rpc/Join", "/answer/x", "/../Cargo.toml"] {
+        api.get(path).refused(404, "unknown_path");
+    }
+    let other = api.get("rpc/KillRunners?all=true");
+    assert_eq!((other.status, other.headers["allow"].to_str().unwrap()), (405, "POST"));
+    assert_eq!(api.get("runners").ok()["runners"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn the_page_comes_compressed_with_its_policy_and_is_not_sent_twice() {
+    let farm = Plan::default().agents(0).start();
+    let nobody = Rest::anonymous(&farm);
+    let page = nobody.request(Method::GET, "/").send().unwrap();
+    let headers = page.headers().clone();
+    assert_eq!(page.text().unwrap(), include_str!("../../../../node/ui/dist/index.html"));
+    assert!(headers["content-security-policy"].to_str().unwrap().contains("script-src 'self';"));
+    assert_eq!(nobody.with("if-none-match", headers["etag"].to_str().unwrap()).get("/").status, 304);
+    for path in ["/", "openapi.json"] {
+        assert_eq!(nobody.with("accept-encoding", "br, gzip").get(path).headers["content-encoding"], "gzip");
+        assert!(
+            !nobody.with("accept-encoding", "gzip;q=0").get(path).headers.contains_key("content-encoding")
+        );
+    }
+    let version: Value = headers["stratavore-page"].to_str().unwrap().into();
+    assert_eq!(admin(&farm).get("whoami").ok()["page"], version);
+}

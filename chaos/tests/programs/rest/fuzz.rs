@@ -1,0 +1,30 @@
+//! Requests that schemathesis makes up from the API's own description.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::rest;
+use stratavore_chaos::spawned::Spawned;
+
+#[test]
+fn no_request_made_from_the_description_gets_an_answer_outside_of_it() {
+    // Without hosts, so that no command that it makes up is run.
+    let (farm, nobody) = rest::farm_with_web(Plan::default().agents(0));
+    farm.project("web");
+    let _waiting = farm.launch("web", &[], &["cat"]);
+    let (_, token) = rest::api_token(&farm, "--as admin");
+    let python =
+        PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/schemathesis/bin/python");
+    assert!(python.exists(), "schemathesis is missing: run deploy/schemathesis.sh");
+    let mut command = farm.command(&python);
+    command
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/rest/fuzz.py"))
+        .args([&nobody.base, &token]);
+    command.arg(if std::env::var_os("STRATAVORE_LONG").is_some() { "100" } else { "5" });
+    let mut fuzzer = Spawned::start("schemathesis", &mut command, &farm.path("fuzz.log"));
+    assert!(fuzzer.wait_for(Duration::from_secs(3000)).success(), "{}", fuzzer.log());
+    println!("{}", fuzzer.log());
+    farm.cli(&["audit", "verify"]).ok();
+    assert!(!farm.nodes[0].process.as_ref().unwrap().log().contains("panicked"));
+}

@@ -1,0 +1,28 @@
+//! The HTTP side of a node: REST, its streams, the page's files, and who gets in. The table of roles is in `roles`.
+
+mod access;
+mod calls;
+mod fuzz;
+mod streams;
+mod ui;
+
+use std::time::Instant;
+
+use stratavore_chaos::eventually::SOON;
+use stratavore_chaos::rest::Events;
+
+/// Markup, a formula, line ends that would begin an event or a header, escapes, and what means something in a URL.
+const HOSTILE: &str =
+    "<script>x</script>\"'\\ =1+1\r\n\r\nevent: end\nSet-Cookie: a=b\u{1b}[2J %41&x=/../?#ü";
+
+/// Reads until the server ends the stream. Heartbeats come as long as it is open.
+#[track_caller]
+fn is_cut(events: Events) {
+    let began = Instant::now();
+    for (name, _) in events {
+        assert!(
+            name != "end" && began.elapsed() < SOON,
+            "the stream goes on, or ended as if it were complete"
+        );
+    }
+}
