@@ -18,6 +18,7 @@ pub mod numbered;
 pub mod ports;
 pub mod processes;
 pub mod ran;
+pub mod receivers;
 pub mod release;
 pub mod rest;
 pub mod services;

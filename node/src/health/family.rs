@@ -42,7 +42,7 @@ pub(crate) fn one(name: &str, help: &str, value: f64) -> MetricFamily {
     gauge(name, help, [(Vec::new(), value)])
 }
 
-pub(crate) fn gauge(
+pub(super) fn gauge(
     name: &str,
     help: &str,
     samples: impl IntoIterator<Item = (Vec<LabelPair>, f64)>,

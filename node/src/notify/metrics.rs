@@ -8,7 +8,7 @@ use stratavore_model::State;
 use stratavore_model::channel::Service;
 
 use super::Notifier;
-use crate::health::family::{float, gauge, labels, one, total};
+use crate::health::family::{float, labels, one, total};
 
 type ByService = BTreeMap<(Service, &'static str), u64>;
 
@@ -46,37 +46,29 @@ impl Counters {
 
 impl Notifier {
     pub(crate) fn families(&self, state: &State) -> Vec<MetricFamily> {
-        let mut channels = ByService::new();
-        for channel in state.channels() {
-            let fails = channel.progress.failure.is_some() || channel.progress.answers_failure.is_some();
-            *channels
-                .entry((channel.destination.service, if fails { "failing" } else { "ok" }))
-                .or_default() += 1;
-        }
-        let samples = |counts: &ByService, label: &str| -> Vec<_> {
+        let progress = || state.channels().map(|channel| &channel.progress);
+        let failing = progress().filter(|progress| progress.failure.is_some() || progress.answers_failure.is_some());
+        let samples = |counts: &ByService| -> Vec<_> {
             let pairs = counts.iter();
             pairs
                 .map(|((service, word), count)| {
-                    (labels(&[("service", service.as_str()), (label, word)]), float(*count))
+                    (labels(&[("service", service.as_str()), ("outcome", word)]), float(*count))
                 })
                 .collect()
         };
         let counts = self.counters.lock();
         vec![
-            gauge(
-                "stratavore_notification_channels",
-                "Channels, by service and state.",
-                samples(&channels, "state"),
-            ),
+            one("stratavore_notification_channels", "Channels of all people.", float(progress().len() as u64)),
+            one("stratavore_notification_channels_failing", "Channels whose messages do not arrive, or whose answers cannot be fetched.", float(failing.count() as u64)),
             total(
                 "stratavore_notification_attempts_total",
                 "Messages that this node has tried to send, by service and outcome.",
-                samples(&counts.attempts, "outcome"),
+                samples(&counts.attempts),
             ),
             total(
                 "stratavore_notification_answers_total",
                 "Answers by signed buttons, replies and links that this node has handled.",
-                samples(&counts.answers, "outcome"),
+                samples(&counts.answers),
             ),
             one(
                 "stratavore_notification_waiting_events",

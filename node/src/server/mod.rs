@@ -112,7 +112,7 @@ impl Server {
         let groups = Groups::below(&root);
         let history = History::new(&options.config)
             .map_err(|error| Failure::generic("a metric of history is not valid", &error))?;
-        let notifier = crate::notify::Notifier::new(None);
+        let notifier = crate::notify::Notifier::new(options.config.web.origin());
         let made = (clock, history, notifier, (&options.config.sessions, data_dir.path()));
         let known = (dialer, registry.clone());
         let parts = Parts::new(&node, raft.clone(), tls, known, made, &root, started)?;

@@ -1,0 +1,64 @@
+//! The least of an HTTP/1.1 server: a thread and one request for each connection. It ends with the test's process.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::sync::Arc;
+
+use serde_json::Value;
+
+#[derive(Debug, Clone)]
+pub struct Request {
+    /// With its query.
+    pub path: String,
+    /// By their names in lower case.
+    pub headers: BTreeMap<String, String>,
+    pub body: String,
+}
+
+impl Request {
+    /// Null when the body is no JSON.
+    #[must_use]
+    pub fn json(&self) -> Value {
+        serde_json::from_str(&self.body).unwrap_or_default()
+    }
+
+    fn read(stream: &TcpStream) -> Option<Self> {
+        let mut reader = BufReader::new(stream);
+        let head: Vec<_> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        let path = head.first()?.split(' ').nth(1)?.to_owned();
+        let pairs = head.iter().skip(1).filter_map(|line| line.split_once(": "));
+        let headers: BTreeMap<_, _> = pairs.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect();
+        let mut body = vec![0; headers.get("content-length").map_or(Some(0), |length| length.parse().ok())?];
+        reader.read_exact(&mut body).ok()?;
+        Some(Self { path, headers, body: String::from_utf8(body).ok()? })
+    }
+}
+
+/// Hands each connection to `serve`; the port.
+pub(super) fn accept(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> u16 {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("listen on loopback");
+    let (port, serve) = (listener.local_addr().expect("its address").port(), Arc::new(serve));
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let serve = Arc::clone(&serve);
+            std::thread::spawn(move || serve(stream));
+        }
+    });
+    port
+}
+
+/// Its URL.
+pub(super) fn start(serve: impl Fn(Request, &mut TcpStream) + Send + Sync + 'static) -> String {
+    let port = accept(move |mut stream| {
+        if let Some(request) = Request::read(&stream) {
+            serve(request, &mut stream);
+        }
+    });
+    format!("http://127.0.0.1:{port}")
+}
+
+/// Each of the `headers` ends its line. The body ends with the connection.
+pub(super) fn respond(stream: &mut TcpStream, status: u16, headers: &str, body: &str) {
+    stream.write_all(format!("HTTP/1.1 {status} Status\r\nConnection: close\r\n{headers}\r\n{body}").as_bytes()).ok();
+}

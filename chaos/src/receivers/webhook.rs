@@ -1,0 +1,109 @@
+//! A receiver of webhooks, which also stands for Slack.
+
+use std::io::Read;
+
+use data_encoding::BASE64;
+use hmac::{Hmac, Mac};
+use serde_json::Value;
+use sha2::Sha256;
+
+use super::Shared;
+use super::server::{self, Request, respond};
+use crate::eventually::{SOON, eventually};
+
+/// What it does with a request, which it keeps in any case.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Behaviour {
+    #[default]
+    Accept,
+    Status(u16),
+    /// Never answers.
+    Stall,
+    Redirect(String),
+}
+
+#[derive(Debug, Default)]
+struct Seen {
+    behaviour: Behaviour,
+    requests: Vec<(Request, Behaviour)>,
+}
+
+#[derive(Debug)]
+pub struct Webhook {
+    pub url: String,
+    seen: Shared<Seen>,
+}
+
+impl Webhook {
+    /// The end of its URL, which is as good as a password.
+    pub const PATH: &str = "/hook/path-that-is-secret";
+    /// Of every response.
+    pub const BODY: &str = "words-of-the-server";
+
+    #[must_use]
+    pub fn start() -> Self {
+        let seen = Shared::<Seen>::default();
+        let shared = seen.clone();
+        let url = server::start(move |request, stream| {
+            let behaviour = {
+                let mut seen = shared.lock();
+                let behaviour = seen.behaviour.clone();
+                seen.requests.push((request, behaviour.clone()));
+                behaviour
+            };
+            match behaviour {
+                Behaviour::Accept => respond(stream, 200, "", Self::BODY),
+                Behaviour::Status(status) => respond(stream, status, "", Self::BODY),
+                Behaviour::Stall => drop(stream.read_to_end(&mut Vec::new())),
+                Behaviour::Redirect(to) => respond(stream, 307, &format!("Location: {to}\r\n"), Self::BODY),
+            }
+        });
+        Self { url: format!("{url}{}", Self::PATH), seen }
+    }
+
+    pub fn behave(&self, behaviour: Behaviour) {
+        self.seen.lock().behaviour = behaviour;
+    }
+
+    /// All that came, in order.
+    #[must_use]
+    pub fn requests(&self) -> Vec<Request> {
+        self.seen.lock().requests.iter().map(|(request, _)| request.clone()).collect()
+    }
+
+    /// Those that it has treated so.
+    #[must_use]
+    pub fn treated(&self, how: &Behaviour) -> Vec<Request> {
+        let seen = self.seen.lock();
+        seen.requests.iter().filter(|(_, behaviour)| behaviour == how).map(|(request, _)| request.clone()).collect()
+    }
+
+    /// The first accepted request whose body has these words, once there is one.
+    #[track_caller]
+    pub fn accepted(&self, words: &str) -> Request {
+        eventually(&format!("a webhook with {words:?}"), SOON * 3, || {
+            let requests = self.treated(&Behaviour::Accept);
+            requests.iter().find(|request| request.body.contains(words)).cloned().ok_or_else(|| format!("{requests:#?}"))
+        })
+    }
+
+    /// The events of what it has accepted, as a receiver has them that drops a message whose id it knows.
+    #[must_use]
+    pub fn events(&self) -> Vec<Value> {
+        let mut known = std::collections::BTreeSet::new();
+        let mut requests = self.treated(&Behaviour::Accept);
+        requests.retain(|request| known.insert(request.headers["webhook-id"].clone()));
+        requests.iter().flat_map(|request| request.json()["data"]["events"].as_array().cloned().unwrap_or_default()).collect()
+    }
+}
+
+impl Request {
+    /// By the convention of Standard Webhooks.
+    #[must_use]
+    pub fn is_signed_with(&self, secret: &str) -> bool {
+        let key = BASE64.decode(secret.trim_start_matches("whsec_").as_bytes()).expect("a secret in base64");
+        let signed = format!("{}.{}.{}", self.headers["webhook-id"], self.headers["webhook-timestamp"], self.body);
+        let mac = Hmac::<Sha256>::new_from_slice(&key).expect("any key will do").chain_update(signed);
+        self.headers["webhook-signature"] == format!("v1,{}", BASE64.encode(&mac.finalize().into_bytes()))
+    }
+}
