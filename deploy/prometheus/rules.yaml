@@ -99,3 +99,8 @@ groups:
         for: 1m
         annotations:
           summary: "the clock of {{ $labels.instance }} is more than 5 s off the other voters'"
+      - alert: StratavoreNotificationsFail
+        expr: max(stratavore_notification_channels_failing) > 0
+        for: 30m
+        annotations:
+          summary: "somebody's notifications have failed for half an hour; `stratavore notify list --all` says whose and why"

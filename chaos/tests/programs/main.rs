@@ -29,6 +29,7 @@ mod local_servers;
 mod moved_nodes;
 mod no_quorum;
 mod node_kill;
+mod notify;
 mod off_for_long;
 mod old_directory;
 mod parking;

@@ -1,0 +1,55 @@
+//! Notifications and answers from messages. Every service is a server of the test on loopback.
+
+mod answers;
+mod choices;
+mod delivery;
+mod links;
+
+use serde_json::Value;
+use stratavore_chaos::eventually::{SOON, eventually};
+use stratavore_chaos::farm::{LocalFarm, text};
+use stratavore_chaos::receivers::Webhook;
+use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+
+use super::roles::words;
+
+/// A command that does nothing, with markup of every service, an escape sequence, a turn of direction and line ends.
+const HOSTILE: &str = ": '<b>&amp;</b> <!channel> <http://a.invalid|x> *b* _i_ [l](u) ``` 😀 </pre><script>x</script> \x1b[31m\u{202e}\r\n.\nBcc: x@example.invalid'";
+
+/// Adds a channel of this name for the administrator; its receiver.
+fn webhook(farm: &LocalFarm, name: &str, options: &str) -> Webhook {
+    let receiver = Webhook::start();
+    farm.cli(&words(&format!("notify add webhook --name {name} --url {} {options}", receiver.url))).ok();
+    receiver
+}
+
+#[track_caller]
+fn await_channel(farm: &LocalFarm, name: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    eventually(&format!("channel {name} to be as expected"), SOON * 2, || {
+        let channels = farm.cli_until_ok(&words("notify list --all -o json")).items("ChannelList");
+        channels.iter().find(|channel| channel["name"] == name && is_so(channel)).cloned().ok_or_else(|| format!("{channels:?}"))
+    })
+}
+
+fn fails(channel: &Value, field: &str, words: &str) -> bool {
+    channel[field]["why"].as_str().is_some_and(|why| why.contains(words))
+}
+
+fn column(events: &[Value], field: &str) -> Vec<String> {
+    events.iter().map(|event| event[field].as_str().unwrap_or("-").to_owned()).collect()
+}
+
+/// Has the session ask whether it may run this command; the id of the question.
+#[track_caller]
+fn ask_to_run(farm: &SessionFarm, session: &str, command: &str) -> String {
+    farm.say(session, &format!("\x10{}", Value::from(command)));
+    eventually("the question", PATIENCE, || {
+        let questions = farm.cli_until_ok(&words("inbox -o json")).items("QuestionList");
+        questions.iter().find(|question| question["state"] == "open").map(|question| text(question, "id")).ok_or("none")
+    })
+}
+
+#[track_caller]
+fn assert_harmless(text: &str) {
+    assert!(!text.contains(['\x1b', '\r', '\u{202e}']), "{text:?}");
+}
