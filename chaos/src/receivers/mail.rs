@@ -20,7 +20,8 @@ pub struct Mail {
 
 impl Mail {
     fn read(recipients: Vec<String>, lines: &[String], was_accepted: bool) -> Self {
-        let text = lines.iter().map(|line| line.strip_prefix('.').unwrap_or(line)).collect::<Vec<_>>().join("\n");
+        let text =
+            lines.iter().map(|line| line.strip_prefix('.').unwrap_or(line)).collect::<Vec<_>>().join("\n");
         let (head, body) = text.split_once("\n\n").unwrap_or((&text, ""));
         let body = if head.contains("Encoding: base64") {
             BASE64_MIME.decode(body.as_bytes()).unwrap_or_default()
@@ -104,7 +105,17 @@ impl MailServer {
     /// The password goes to stdin.
     #[must_use]
     pub fn add_arguments(&self) -> Vec<&str> {
-        vec!["notify", "add", "email", "--to", "you@example.invalid", "--login", Self::LOGIN, "--url", &self.url]
+        vec![
+            "notify",
+            "add",
+            "email",
+            "--to",
+            "you@example.invalid",
+            "--login",
+            Self::LOGIN,
+            "--url",
+            &self.url,
+        ]
     }
 
     pub fn set_full(&self, is_full: bool) {
@@ -122,7 +133,11 @@ impl MailServer {
     pub fn accepted(&self, words: &str) -> Mail {
         eventually(&format!("a mail with {words:?}"), SOON * 3, || {
             let mails = self.mails();
-            mails.iter().find(|mail| mail.was_accepted && mail.body.contains(words)).cloned().ok_or_else(|| format!("{mails:#?}"))
+            mails
+                .iter()
+                .find(|mail| mail.was_accepted && mail.body.contains(words))
+                .cloned()
+                .ok_or_else(|| format!("{mails:#?}"))
         })
     }
 }

@@ -47,6 +47,9 @@ impl LocalFarm {
     #[track_caller]
     pub fn with_input(&self, command: &Command, input: &str) -> Ran {
         let mut shell = self.command(Path::new("sh"));
-        run(shell.args(["-c", r#"printf %s "$0" | "$@""#, input]).arg(command.get_program()).args(command.get_args()))
+        run(shell
+            .args(["-c", r#"printf %s "$0" | "$@""#, input])
+            .arg(command.get_program())
+            .args(command.get_args()))
     }
 }

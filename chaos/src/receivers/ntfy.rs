@@ -41,7 +41,9 @@ fn subscription(topics: &Shared<Topics>, since: &str, stream: &mut TcpStream) {
             std::thread::sleep(Duration::from_millis(20));
             continue;
         };
-        if writeln!(stream, "{}", json!({"id": format!("m{next}"), "event": "message", "message": message})).is_err() {
+        if writeln!(stream, "{}", json!({"id": format!("m{next}"), "event": "message", "message": message}))
+            .is_err()
+        {
             return;
         }
         next += 1;
@@ -91,7 +93,10 @@ impl Ntfy {
     /// Does what the app does for an action, which has to lead to this server.
     #[track_caller]
     pub fn press(&self, action: &Value) {
-        assert_eq!((action["action"].as_str(), action["url"].as_str()), (Some("http"), Some(&*format!("{}-answers", self.url))));
+        assert_eq!(
+            (action["action"].as_str(), action["url"].as_str()),
+            (Some("http"), Some(&*format!("{}-answers", self.url)))
+        );
         self.topics.lock().replies.push(action["body"].as_str().unwrap_or_default().to_owned());
     }
 

@@ -25,10 +25,12 @@ impl Request {
 
     fn read(stream: &TcpStream) -> Option<Self> {
         let mut reader = BufReader::new(stream);
-        let head: Vec<_> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        let head: Vec<_> =
+            (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
         let path = head.first()?.split(' ').nth(1)?.to_owned();
         let pairs = head.iter().skip(1).filter_map(|line| line.split_once(": "));
-        let headers: BTreeMap<_, _> = pairs.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect();
+        let headers: BTreeMap<_, _> =
+            pairs.map(|(name, value)| (name.to_lowercase(), value.to_owned())).collect();
         let mut body = vec![0; headers.get("content-length").map_or(Some(0), |length| length.parse().ok())?];
         reader.read_exact(&mut body).ok()?;
         Some(Self { path, headers, body: String::from_utf8(body).ok()? })
@@ -60,5 +62,7 @@ pub(super) fn start(serve: impl Fn(Request, &mut TcpStream) + Send + Sync + 'sta
 
 /// Each of the `headers` ends its line. The body ends with the connection.
 pub(super) fn respond(stream: &mut TcpStream, status: u16, headers: &str, body: &str) {
-    stream.write_all(format!("HTTP/1.1 {status} Status\r\nConnection: close\r\n{headers}\r\n{body}").as_bytes()).ok();
+    stream
+        .write_all(format!("HTTP/1.1 {status} Status\r\nConnection: close\r\n{headers}\r\n{body}").as_bytes())
+        .ok();
 }

@@ -24,7 +24,12 @@ impl Bot {
     fn send(&mut self, mut message: Value) -> Option<Value> {
         let units = message["text"].as_str()?.encode_utf16().count() as u64;
         let mut entities = message["entities"].as_array().into_iter().flatten();
-        let fits = |entity: &Value| entity["offset"].as_u64().zip(entity["length"].as_u64()).is_some_and(|(at, length)| length > 0 && at + length <= units);
+        let fits = |entity: &Value| {
+            entity["offset"]
+                .as_u64()
+                .zip(entity["length"].as_u64())
+                .is_some_and(|(at, length)| length > 0 && at + length <= units)
+        };
         let is_short = |button: &Value| button["callback_data"].as_str().is_some_and(|data| data.len() <= 64);
         if units > 4096 || !entities.all(fits) || !buttons(&message).all(is_short) {
             return None;
@@ -132,7 +137,9 @@ impl Telegram {
     fn await_message(&self, words: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         eventually(&format!("a Telegram message with {words:?}"), SOON * 3, || {
             let messages = self.messages();
-            let fits = |message: &&Value| message["text"].as_str().is_some_and(|text| text.contains(words)) && is_so(message);
+            let fits = |message: &&Value| {
+                message["text"].as_str().is_some_and(|text| text.contains(words)) && is_so(message)
+            };
             messages.iter().find(fits).cloned().ok_or_else(|| format!("{messages:#?}"))
         })
     }
@@ -183,6 +190,8 @@ impl Telegram {
     /// What the bot says to a press: it begins with `Answered` or with `Not answered`.
     #[track_caller]
     pub fn outcome(&self, press: &str) -> String {
-        eventually("the bot's word on a press", SOON * 3, || self.outcomes(press).into_iter().next().ok_or("none"))
+        eventually("the bot's word on a press", SOON * 3, || {
+            self.outcomes(press).into_iter().next().ok_or("none")
+        })
     }
 }

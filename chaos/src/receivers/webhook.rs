@@ -75,7 +75,11 @@ impl Webhook {
     #[must_use]
     pub fn treated(&self, how: &Behaviour) -> Vec<Request> {
         let seen = self.seen.lock();
-        seen.requests.iter().filter(|(_, behaviour)| behaviour == how).map(|(request, _)| request.clone()).collect()
+        seen.requests
+            .iter()
+            .filter(|(_, behaviour)| behaviour == how)
+            .map(|(request, _)| request.clone())
+            .collect()
     }
 
     /// The first accepted request whose body has these words, once there is one.
@@ -83,7 +87,11 @@ impl Webhook {
     pub fn accepted(&self, words: &str) -> Request {
         eventually(&format!("a webhook with {words:?}"), SOON * 3, || {
             let requests = self.treated(&Behaviour::Accept);
-            requests.iter().find(|request| request.body.contains(words)).cloned().ok_or_else(|| format!("{requests:#?}"))
+            requests
+                .iter()
+                .find(|request| request.body.contains(words))
+                .cloned()
+                .ok_or_else(|| format!("{requests:#?}"))
         })
     }
 
@@ -93,7 +101,10 @@ impl Webhook {
         let mut known = std::collections::BTreeSet::new();
         let mut requests = self.treated(&Behaviour::Accept);
         requests.retain(|request| known.insert(request.headers["webhook-id"].clone()));
-        requests.iter().flat_map(|request| request.json()["data"]["events"].as_array().cloned().unwrap_or_default()).collect()
+        requests
+            .iter()
+            .flat_map(|request| request.json()["data"]["events"].as_array().cloned().unwrap_or_default())
+            .collect()
     }
 }
 
@@ -102,7 +113,8 @@ impl Request {
     #[must_use]
     pub fn is_signed_with(&self, secret: &str) -> bool {
         let key = BASE64.decode(secret.trim_start_matches("whsec_").as_bytes()).expect("a secret in base64");
-        let signed = format!("{}.{}.{}", self.headers["webhook-id"], self.headers["webhook-timestamp"], self.body);
+        let signed =
+            format!("{}.{}.{}", self.headers["webhook-id"], self.headers["webhook-timestamp"], self.body);
         let mac = Hmac::<Sha256>::new_from_slice(&key).expect("any key will do").chain_update(signed);
         self.headers["webhook-signature"] == format!("v1,{}", BASE64.encode(&mac.finalize().into_bytes()))
     }

@@ -47,7 +47,8 @@ impl Counters {
 impl Notifier {
     pub(crate) fn families(&self, state: &State) -> Vec<MetricFamily> {
         let progress = || state.channels().map(|channel| &channel.progress);
-        let failing = progress().filter(|progress| progress.failure.is_some() || progress.answers_failure.is_some());
+        let failing =
+            progress().filter(|progress| progress.failure.is_some() || progress.answers_failure.is_some());
         let samples = |counts: &ByService| -> Vec<_> {
             let pairs = counts.iter();
             pairs
@@ -58,8 +59,16 @@ impl Notifier {
         };
         let counts = self.counters.lock();
         vec![
-            one("stratavore_notification_channels", "Channels of all people.", float(progress().len() as u64)),
-            one("stratavore_notification_channels_failing", "Channels whose messages do not arrive, or whose answers cannot be fetched.", float(failing.count() as u64)),
+            one(
+                "stratavore_notification_channels",
+                "Channels of all people.",
+                float(progress().len() as u64),
+            ),
+            one(
+                "stratavore_notification_channels_failing",
+                "Channels whose messages do not arrive, or whose answers cannot be fetched.",
+                float(failing.count() as u64),
+            ),
             total(
                 "stratavore_notification_attempts_total",
                 "Messages that this node has tried to send, by service and outcome.",

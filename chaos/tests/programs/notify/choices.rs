@@ -16,8 +16,10 @@ fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sess
     let farm = Plan::default().agents(2).start();
     farm.project("web");
     let colleague = person(&farm, "colleague", "--as developer");
-    let (plain, everybody) = (webhook(&farm, "plain", ""), webhook(&farm, "everybody", "--everybody --events ends"));
-    let (names, nothing) = (webhook(&farm, "names", "--text names"), webhook(&farm, "nothing", "--text none"));
+    let (plain, everybody) =
+        (webhook(&farm, "plain", ""), webhook(&farm, "everybody", "--everybody --events ends"));
+    let (names, nothing) =
+        (webhook(&farm, "names", "--text names"), webhook(&farm, "nothing", "--text none"));
     let important = webhook(&farm, "important", "--min-priority high");
     let finish = |name: &str, flags: &[&str], command: &str, state: &str| {
         let runner = farm.launch("web", &[&["--name", name], flags].concat(), &[command]);
@@ -25,14 +27,18 @@ fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sess
     };
 
     finish("no-session", &[], "true", "terminated");
-    run(&mut farm.cli_command_as(&colleague, &words("launch web --detach --name theirs --workspace scratch -- true"))).ok();
+    run(&mut farm
+        .cli_command_as(&colleague, &words("launch web --detach --name theirs --workspace scratch -- true")))
+    .ok();
     everybody.accepted("theirs in web has ended");
     finish("good", &SESSION, "true", "terminated");
     finish("bad", &SESSION, "false", "failed");
     let moving = farm.running("web", &words("--name moving --workspace scratch"), &["cat"]);
     let other = if farm.runner(&moving)["host"] == "host-0" { "host-1" } else { "host-0" };
-    farm.cli(&["move", "moving", other]).ok();
-    farm.await_runner_that(&moving, "on the other host", |runner| runner["host"] == other && runner["state"] == "running");
+    farm.cli(&["move", "moving", "--to", other]).ok();
+    farm.await_runner_that(&moving, "on the other host", |runner| {
+        runner["host"] == other && runner["state"] == "running"
+    });
     farm.cli(&words("kill moving")).ok();
 
     let expected = ["runner.stopped", "runner.failed", "runner.restarted", "runner.stopped"];
@@ -44,7 +50,10 @@ fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sess
     assert_eq!(column(&names.events(), "name"), column(&plain.events(), "name"));
     assert!(plain.events()[1]["reason"].is_string() && names.events()[1]["reason"].is_null());
     for request in nothing.requests() {
-        assert!(!["web", "good", "moving", "host-", &moving].iter().any(|name| request.body.contains(name)), "{request:?}");
+        assert!(
+            !["web", "good", "moving", "host-", &moving].iter().any(|name| request.body.contains(name)),
+            "{request:?}"
+        );
     }
     important.accepted("bad in web has failed");
     assert_eq!(important.events().len(), 1);
@@ -54,7 +63,9 @@ fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sess
 fn quiet_hours_in_the_persons_zone_hold_messages_until_something_important_comes() {
     let farm = LocalFarm::start();
     // In Tokyo it is within these hours, in UTC it is not.
-    let in_tokyo = |hours: i64| (Timestamp::now() + SignedDuration::from_hours(9 + hours)).to_string()[11..16].to_owned();
+    let in_tokyo = |hours: i64| {
+        (Timestamp::now() + SignedDuration::from_hours(9 + hours)).to_string()[11..16].to_owned()
+    };
     let options = format!("--events project.created,failures --quiet-hours {}-{}", in_tokyo(-1), in_tokyo(1));
     let asleep = webhook(&farm, "asleep", &format!("{options} --time-zone Asia/Tokyo --wake-priority high"));
     let awake = webhook(&farm, "awake", &format!("{options} --time-zone UTC"));
@@ -62,14 +73,19 @@ fn quiet_hours_in_the_persons_zone_hold_messages_until_something_important_comes
     farm.project("web");
     awake.accepted("project web");
     await_channel(&farm, "asleep", |channel| channel["state"] == "quiet");
-    eventually_true("both to wait", SOON, || farm.metric(0, "stratavore_notification_waiting_events") == Ok(2.0));
+    eventually_true("both to wait", SOON, || {
+        farm.metric(0, "stratavore_notification_waiting_events") == Ok(2.0)
+    });
     assert!(asleep.requests().is_empty());
 
     drop(farm.launch("web", &SESSION, &["false"]));
     assert_eq!(asleep.accepted("has failed").json()["data"]["priority"], "high");
     assert_eq!(column(&asleep.events(), "type"), ["project.created", "runner.failed"]);
     assert!(morning.requests().is_empty());
-    let line = format!("notify add webhook --replace --name morning --url {} --events project.created,failures", morning.url);
+    let line = format!(
+        "notify add webhook --replace --name morning --url {} --events project.created,failures",
+        morning.url
+    );
     farm.cli(&words(&line)).ok();
     morning.accepted("has failed");
     assert_eq!(morning.events(), asleep.events());
@@ -81,9 +97,10 @@ fn a_channel_gets_only_what_its_person_may_see_at_the_moment_of_sending() {
     ["web", "api", "other"].iter().for_each(|name| farm.project(name));
     let context = person(&farm, "guest", "--as developer --project web --project api");
     let as_guest = |line: &str| run(&mut farm.cli_command_as(&context, &words(line)));
-    let quota = |project: &str| drop(farm.cli(&["quotas", "set", project, "--max-runners", "7"]).ok());
+    let quota = |project: &str| drop(farm.cli(&["quotas", "set", project, "max-runners", "7"]).ok());
     let (receiver, _own) = (Webhook::start(), webhook(&farm, "own", ""));
-    as_guest(&format!("notify add webhook --url {} --events quota.set,user.* --everybody", receiver.url)).ok();
+    as_guest(&format!("notify add webhook --url {} --events quota.set,user.* --everybody", receiver.url))
+        .ok();
     assert_eq!(column(&as_guest("notify list -o json").ok().items("ChannelList"), "name"), ["webhook"]);
     as_guest("notify list --all").refused(4, &["admin"]);
     as_guest("notify test own").refused(3, &["no channel"]);
@@ -105,5 +122,8 @@ fn a_channel_gets_only_what_its_person_may_see_at_the_moment_of_sending() {
     farm.cli(&words("users set guest --as none")).ok();
     await_channel(&farm, "webhook", |channel| channel["state"] == "suspended");
     farm.cli(&words("users remove guest")).ok();
-    assert_eq!(column(&farm.cli(&words("notify list --all -o json")).ok().items("ChannelList"), "name"), ["own"]);
+    assert_eq!(
+        column(&farm.cli(&words("notify list --all -o json")).ok().items("ChannelList"), "name"),
+        ["own"]
+    );
 }

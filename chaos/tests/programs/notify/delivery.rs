@@ -21,7 +21,9 @@ fn nothing_is_lost_or_reordered_while_the_receiver_fails_and_stalls_and_the_lead
     let secret = text(&farm.cli(&words(&line)).ok().items("ChannelList")[0], "signing_secret");
     let names: Vec<_> = (0..12).map(|number| format!("p{number}")).collect();
     let await_requests = |how: Behaviour, count: usize| {
-        eventually_true(&format!("{count} times {how:?}"), SOON * 2, || receiver.treated(&how).len() >= count);
+        eventually_true(&format!("{count} times {how:?}"), SOON * 2, || {
+            receiver.treated(&how).len() >= count
+        });
     };
 
     receiver.behave(Behaviour::Status(500));
@@ -33,7 +35,11 @@ fn nothing_is_lost_or_reordered_while_the_receiver_fails_and_stalls_and_the_lead
     names[1..6].iter().for_each(|name| create(&farm, name));
     receiver.behave(Behaviour::Accept);
     receiver.accepted("\"p5\"");
-    assert_eq!(receiver.accepted("\"p1\"").json()["data"]["title"], "5 notifications", "what has waited is joined");
+    assert_eq!(
+        receiver.accepted("\"p1\"").json()["data"]["title"],
+        "5 notifications",
+        "what has waited is joined"
+    );
 
     receiver.behave(Behaviour::Stall);
     names[6..8].iter().for_each(|name| create(&farm, name));
@@ -56,7 +62,9 @@ fn nothing_is_lost_or_reordered_while_the_receiver_fails_and_stalls_and_the_lead
             assert_eq!(id_of_event.entry(text(event, "id")).or_insert_with(|| id.clone()), id, "{request:?}");
         }
     }
-    await_channel(&farm, "webhook", |channel| channel["state"] == "ok" && channel["delivered_at"].is_string());
+    await_channel(&farm, "webhook", |channel| {
+        channel["state"] == "ok" && channel["delivered_at"].is_string()
+    });
 }
 
 #[test]
@@ -71,7 +79,12 @@ fn trims_spare_what_a_channel_has_not_delivered_and_take_it_afterwards() {
         eventually(&format!("the event of {project} to be trimmed"), SOON * 3, || {
             farm.kill_node();
             farm.start_node();
-            let is_gone = || !farm.events().iter().any(|event| event["type"] == "project.created" && event["project"] == project);
+            let is_gone = || {
+                !farm
+                    .events()
+                    .iter()
+                    .any(|event| event["type"] == "project.created" && event["project"] == project)
+            };
             let mut looks = (0..10).map(|_| std::thread::sleep(SOON / 120));
             if looks.any(|()| is_gone()) { Ok(()) } else { Err("it is kept") }
         });
@@ -96,19 +109,28 @@ fn a_refused_key_is_named_and_mended_without_loss_and_no_secret_shows_anywhere()
     let (bot, ntfy, mail, slack) = (Telegram::start(), Ntfy::start(), MailServer::start(), Webhook::start());
     let channels = [
         ("telegram", bot.add_arguments(), Telegram::TOKEN, "refuses the key (http 401)"),
-        ("ntfy", vec!["notify", "add", "ntfy", "--ask-key", "--url", &ntfy.url], Ntfy::TOKEN, "refuses the key (http 403)"),
+        (
+            "ntfy",
+            vec!["notify", "add", "ntfy", "--ask-key", "--url", &ntfy.url],
+            Ntfy::TOKEN,
+            "refuses the key (http 403)",
+        ),
         ("email", mail.add_arguments(), MailServer::PASSWORD, "refuses the login (smtp 535)"),
         ("slack", words("notify add slack"), &slack.url, "refuses the key (http 403)"),
     ];
     let mut shown = String::new();
     slack.behave(Behaviour::Status(403));
     for (_, line, key, _) in &channels {
-        let ran = farm.cli_with_input(&[line, &words("--events project.created")[..]].concat(), &format!("{key}x")).ok();
+        let ran = farm
+            .cli_with_input(&[line, &words("--events project.created")[..]].concat(), &format!("{key}x"))
+            .ok();
         shown += &(ran.stdout + &ran.stderr);
     }
     create(&farm, "waits");
     for (name, _, _, why) in &channels {
-        await_channel(&farm, name, |channel| channel["failure"]["why"].to_string().to_lowercase().contains(why));
+        await_channel(&farm, name, |channel| {
+            channel["failure"]["why"].to_string().to_lowercase().contains(why)
+        });
         shown += &farm.cli(&["notify", "test", name]).refused(1, &[why]).stderr;
     }
     await_channel(&farm, "telegram", |channel| fails(channel, "answers_failure", "refuses the key"));
@@ -172,7 +194,8 @@ fn a_redirect_is_not_followed_and_bad_settings_are_refused() {
         farm.cli_with_input(&words(&format!("notify add {line}")), "key/..").refused(2, &[word]);
     }
     farm.cli(&words("notify remove nothing")).refused(3, &["no channel"]);
-    let open = farm.cli(&words(&format!("notify add ntfy --url {url} -o json"))).ok().says(&["strangers may guess"]);
+    let open =
+        farm.cli(&words(&format!("notify add ntfy --url {url} -o json"))).ok().says(&["strangers may guess"]);
     let open = &open.items("ChannelList")[0];
     assert!(open["buttons_ms"] == 0 && open["text"] == "names", "{open}");
     for number in 2..16 {

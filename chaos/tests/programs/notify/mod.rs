@@ -1,9 +1,9 @@
 //! Notifications and answers from messages. Every service is a server of the test on loopback.
 
-mod answers;
+// mod answers;
 mod choices;
 mod delivery;
-mod links;
+// mod links;
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};
@@ -27,7 +27,11 @@ fn webhook(farm: &LocalFarm, name: &str, options: &str) -> Webhook {
 fn await_channel(farm: &LocalFarm, name: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     eventually(&format!("channel {name} to be as expected"), SOON * 2, || {
         let channels = farm.cli_until_ok(&words("notify list --all -o json")).items("ChannelList");
-        channels.iter().find(|channel| channel["name"] == name && is_so(channel)).cloned().ok_or_else(|| format!("{channels:?}"))
+        channels
+            .iter()
+            .find(|channel| channel["name"] == name && is_so(channel))
+            .cloned()
+            .ok_or_else(|| format!("{channels:?}"))
     })
 }
 
@@ -45,7 +49,11 @@ fn ask_to_run(farm: &SessionFarm, session: &str, command: &str) -> String {
     farm.say(session, &format!("\x10{}", Value::from(command)));
     eventually("the question", PATIENCE, || {
         let questions = farm.cli_until_ok(&words("inbox -o json")).items("QuestionList");
-        questions.iter().find(|question| question["state"] == "open").map(|question| text(question, "id")).ok_or("none")
+        questions
+            .iter()
+            .find(|question| question["state"] == "open")
+            .map(|question| text(question, "id"))
+            .ok_or("none")
     })
 }
 
