@@ -62,11 +62,14 @@ fn listings_have_every_format_and_texts_stay_text_in_each() {
     );
     assert_eq!(farm.runner(&id)["command"][1], HOSTILE);
 
-    farm.cli(&["new", "sheet", "--path", "/tmp", "--description", "=HYPERLINK(\"x\",1)"]).ok();
+    farm.project("sheet");
+    std::fs::write(farm.work().join(".stratavore.yaml"), "project: {description: '=HYPERLINK(\"x\",1)'}")
+        .unwrap();
+    farm.running("sheet", &[], &["cat"]);
     let rows = read_by_python(&farm, &printed("projects sheet", "csv"), "list(csv.DictReader(f))");
     assert_eq!(rows[0]["description"], "'=HYPERLINK(\"x\",1)");
 
-    let stream = "history --type project.*";
+    let stream = "history --type project.created";
     let events = farm.cli(&words(&format!("{stream} -o json"))).ok().json_lines();
     assert_eq!(events.len(), 3);
     assert_eq!(
