@@ -11,7 +11,7 @@ use rustls_pki_types::CertificateDer;
 
 use crate::credentials::Credentials;
 use crate::error::Error;
-use crate::tls::provider;
+use crate::tls::{ALPN_HTTP1, provider};
 
 /// The certificates of one key, the newest first.
 #[derive(Debug)]
@@ -77,6 +77,10 @@ impl ResolvesServerCert for Chains {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         match hello.certificate_authorities() {
             Some(names) => self.for_one_who_names(names.iter().map(bytes)),
+            // An ordinary HTTP client. It should not have to trust a CA whose key a removed node has.
+            None if hello.alpn().is_none_or(|mut offered| offered.any(|protocol| protocol == ALPN_HTTP1)) => {
+                self.0.first().map(|chain| chain.shown.clone())
+            }
             // Programs of the first release name none, and know the first CA.
             None => self.0.last().map(|chain| chain.shown.clone()),
         }

@@ -33,6 +33,9 @@ pub(crate) enum ContextCommand {
         #[arg(add = complete::contexts())]
         name: String,
     },
+    /// Print the cluster's CA certificate, for curl and other clients of the REST API.
+    #[command(after_help = "Example:\n  stratavore context ca > ca.pem")]
+    Ca,
     /// Take over the context of a file, such as the admin.yaml of a node.
     #[command(after_help = "Example:\n  stratavore context add office --from admin.yaml")]
     Add {
@@ -70,6 +73,15 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
         Some(ContextCommand::Use { name }) => {
             Contexts::edit(&file, |contexts| contexts.use_context(&name)).map_err(|error| failed(&error))?;
             view::tell(&format!("{name} is the current context"));
+        }
+        Some(ContextCommand::Ca) => {
+            let ca = &app.target()?.context.ca;
+            match app.output() {
+                crate::args::Output::Table => view::print(ca)?,
+                crate::args::Output::Json => {
+                    view::json::print(&view::json::Object::new("Ca", serde_json::json!({ "pem": ca })))?
+                }
+            }
         }
         Some(ContextCommand::Add { name, from, replace, keep_current }) => {
             let context = read_single(&from)?;

@@ -3,6 +3,7 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 use stratavore_chaos::api;
+use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::ran::run;
 use stratavore_chaos::rest::{self, Answer, Rest};
@@ -18,9 +19,8 @@ fn curl_gets_the_same_by_certificate_and_by_token_in_both_versions_of_http() {
     let farm = Plan::default().agents(0).start();
     let (context, (id, token)) =
         (api::context(&farm.admin_context()).unwrap(), rest::api_token(&farm, "--as viewer"));
-    for (name, pem) in
-        [("ca.pem", &context.ca), ("cert.pem", &context.certificate), ("key.pem", &context.key)]
-    {
+    let ca = farm.cli(&["context", "ca"]).ok().stdout;
+    for (name, pem) in [("ca.pem", &ca), ("cert.pem", &context.certificate), ("key.pem", &context.key)] {
         std::fs::write(farm.work().join(name), pem).unwrap();
     }
     let (bearer, url) = (
@@ -146,4 +146,19 @@ fn the_page_comes_compressed_with_its_policy_and_is_not_sent_twice() {
     }
     let version: Value = headers["stratavore-page"].to_str().unwrap().into();
     assert_eq!(admin(&farm).get("whoami").ok()["page"], version);
+}
+
+#[test]
+fn after_a_node_is_removed_an_http_client_needs_only_the_new_ca() {
+    let mut farm = Plan::default().agents(0).start();
+    let ca = |farm: &LocalFarm| farm.cli(&["context", "ca"]).ok().stdout;
+    let (first, (_, token), second) = (ca(&farm), rest::api_token(&farm, "--as viewer"), farm.add_node());
+    farm.cli(&["cluster", "remove-node", &farm.node_id(second), "--yes"]).ok();
+    eventually_true("the new CA to be believed", SOON, || {
+        farm.cli_through(0, &["status"]).ok();
+        let client =
+            Rest::trusting(&format!("https://{}", farm.nodes[0].endpoint()), &ca(&farm)).bearing(&token);
+        ca(&farm) != first
+            && client.request(Method::GET, "status").send().is_ok_and(|answer| answer.status() == 200)
+    });
 }
