@@ -153,9 +153,9 @@ fn after_a_node_is_removed_an_http_client_needs_only_the_new_ca() {
     let mut farm = Plan::default().agents(0).start();
     let ca = |farm: &LocalFarm| farm.cli(&["context", "ca"]).ok().stdout;
     let (first, (_, token), second) = (ca(&farm), rest::api_token(&farm, "--as viewer"), farm.add_node());
-    farm.cli(&["cluster", "remove-node", &farm.node_id(second), "--yes"]).ok();
+    farm.cli(&["cluster", "remove", &farm.node_id(second)]).ok();
     eventually_true("the new CA to be believed", SOON, || {
-        farm.cli_through(0, &["status"]).ok();
+        run(&mut farm.cli_command_as(&farm.admin_context(), &["status"])).ok();
         let client =
             Rest::trusting(&format!("https://{}", farm.nodes[0].endpoint()), &ca(&farm)).bearing(&token);
         ca(&farm) != first
