@@ -16,6 +16,10 @@ fn main() -> ExitCode {
     if command == inside::SESSION {
         return inside::session();
     }
+    if command == stratavore_adapter::questions::HOOK {
+        stratavore_adapter::questions::hook(&Vec::from_iter(std::env::args_os().skip(2)));
+        return ExitCode::SUCCESS;
+    }
     if command == proxy::ARGUMENT {
         return proxy::main();
     }

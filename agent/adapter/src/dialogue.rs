@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::said::{self, Loose};
-use crate::{Activity, Said};
+use crate::{Activity, Said, questions};
 
 pub(crate) trait Dialogue {
     fn begin(&mut self) -> Vec<Effect>;
@@ -21,6 +21,11 @@ pub(crate) trait Dialogue {
     /// Asks the program to end the running turn. [`Effect::Ready`] follows as usual.
     fn interrupt(&mut self) -> Vec<Effect> {
         Vec::new()
+    }
+
+    /// Whether an answer can tell the model why it is a denial. Else the reason is the next message.
+    fn takes_reasons(&self) -> bool {
+        false
     }
 
     /// About twice a second during a turn.
@@ -93,30 +98,30 @@ pub(crate) struct Part {
     pub(crate) what: String,
     /// Uncut: people must see all that they allow.
     pub(crate) shown: String,
-    options: Vec<String>,
+    pub(crate) asked: questions::Question,
 }
 
 impl Part {
-    pub(crate) fn permission(call: &str) -> Part {
+    pub(crate) fn permission(call: &str, asked: questions::Question) -> Part {
         let shown = format!("? Allow {}\n  Type yes, always or no.", said::cut(call, usize::MAX));
-        Part { what: said::one_line(&format!("permission for {call}")), shown, options: Vec::new() }
+        Part { what: said::one_line(&format!("permission for {call}")), shown, asked }
     }
 
     /// From `{question, options: [{label}]}`.
     pub(crate) fn choice(question: &Value) -> Part {
         let text = question["question"].text();
-        let options: Vec<_> =
-            question["options"].list().iter().map(|it| it["label"].text().to_owned()).collect();
+        let asked = questions::Question::options(question);
         let listed: String =
-            (1..).zip(&options).map(|(number, label)| format!("  {number}. {label}\n")).collect();
+            (1..).zip(&asked.choices).map(|(number, label)| format!("  {number}. {label}\n")).collect();
         let shown = said::cut(&format!("? {text}\n{listed}  Type a number or your own answer."), usize::MAX);
-        Part { what: said::one_line(&format!("an answer to: {text}")), shown, options }
+        Part { what: said::one_line(&format!("an answer to: {text}")), shown, asked }
     }
 
     /// Numbers stand for their options.
     pub(crate) fn resolve(&self, typed: &str) -> String {
+        let options = if self.asked.has_options() { self.asked.choices.as_slice() } else { &[] };
         let option =
-            |number: &str| self.options.get(number.trim().parse::<usize>().ok()?.checked_sub(1)?).cloned();
+            |number: &str| options.get(number.trim().parse::<usize>().ok()?.checked_sub(1)?).cloned();
         typed
             .split(',')
             .map(option)

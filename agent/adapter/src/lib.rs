@@ -15,6 +15,7 @@ mod files;
 mod git;
 mod home;
 mod order;
+pub mod questions;
 mod reader;
 mod run;
 mod said;
@@ -156,7 +157,11 @@ impl Kind {
     }
 
     pub fn status(self, dir: &Path) -> Status {
-        self.adapter().status(dir, status::load(dir))
+        let status = self.adapter().status(dir, status::load(dir));
+        match questions::hidden_wait(dir) {
+            Some(what) => Status { activity: Activity::Waiting { what }, ..status },
+            None => status,
+        }
     }
 }
 

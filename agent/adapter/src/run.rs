@@ -37,6 +37,9 @@ pub struct Start {
     pub anew: bool,
     /// Variables whose values are left out of what a task or chat prints.
     pub secrets: Vec<String>,
+    /// The program that serves [`crate::questions::HOOK`]. With one, questions go to the inbox, too.
+    #[serde(skip)]
+    pub hook: Option<PathBuf>,
 }
 
 /// For a process of its own inside the runner: terminals and plain commands take its place.

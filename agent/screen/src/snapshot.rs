@@ -49,15 +49,17 @@ impl Screen {
         out
     }
 
-    /// For a terminal that is in this state: draws the last row again, with `notice` over its beginning. Nothing else changes,
+    /// For a terminal that is in this state: draws the last rows again, with the lines of `notice` over them. Nothing else changes,
     /// not even the saved cursor.
     #[must_use]
-    pub fn last_row(&self, notice: &str) -> Vec<u8> {
-        let (mut out, last) = (Vec::new(), self.size().rows - 1);
+    pub fn last_rows(&self, count: usize, notice: &str) -> Vec<u8> {
+        let mut out = Vec::new();
         self.write_plainly(&mut out);
-        write_move(last, 0, &mut out);
-        out.extend_from_slice(b"\x1b[K");
-        self.grid.row(last).write(Some(0), &mut out);
+        for row in (0..self.size().rows).rev().take(count) {
+            write_move(row, 0, &mut out);
+            out.extend_from_slice(b"\x1b[K");
+            self.grid.row(row).write(Some(0), &mut out);
+        }
         write_notice(notice, self.size(), &mut out);
         self.write_position(&mut out);
         out
@@ -170,9 +172,9 @@ fn write_saved(saved: Saved, out: &mut Vec<u8>) {
 }
 
 fn write_notice(notice: &str, window: Size, out: &mut Vec<u8>) {
-    if !notice.is_empty() {
-        let text = format!(" {notice} ").replace(char::is_control, " ");
-        write_move(window.rows - 1, 0, out);
+    for (row, line) in (0..window.rows).rev().zip(notice.lines().rev()) {
+        let text = format!(" {line} ").replace(char::is_control, " ");
+        write_move(row, 0, out);
         write!(out, "\x1b[7m{}\x1b[m", Span::front(&text, window.cols).text).ok();
     }
 }

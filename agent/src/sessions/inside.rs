@@ -3,13 +3,16 @@
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::os::fd::IntoRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use rustix::fs::{Access, Mode, OFlags};
 use serde::{Deserialize, Serialize};
+use stratavore_adapter::Kind;
 use stratavore_checkpoint::Step;
 use stratavore_journal::progress::{Meter, Unit};
 
@@ -95,7 +98,20 @@ fn run(Plan { mut start, setup, .. }: Plan) -> Result<ExitCode, String> {
     if start.command.is_empty() {
         start.command.push(shell().to_string_lossy().into());
     }
+    start.hook = (start.kind != Kind::Command).then(hook_program).flatten();
     stratavore_adapter::run(&start).map_err(|error| error.to_string())
+}
+
+/// A path by which the agent program can start this one. An isolated runner may not reach the directory that it lies in, and
+/// then gets it as an open file.
+fn hook_program() -> Option<PathBuf> {
+    let file = fs::read_link(OWN_PROGRAM).ok()?;
+    let file = PathBuf::from(file.to_string_lossy().trim_end_matches(" (deleted)"));
+    if rustix::fs::access(&file, Access::EXEC_OK).is_ok() {
+        return Some(file);
+    }
+    let inherited = rustix::fs::open(OWN_PROGRAM, OFlags::PATH, Mode::empty()).ok()?.into_raw_fd();
+    Some(format!("/proc/{}/fd/{inherited}", fs::read_link("/proc/self").ok()?.display()).into())
 }
 
 /// Becomes the command in its arguments, in a process session of its own, with stdin as its terminal if that is one.

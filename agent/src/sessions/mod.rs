@@ -18,6 +18,7 @@ mod prepare;
 mod pressure;
 mod programs;
 pub mod proxy;
+mod questions;
 mod stay;
 mod tend;
 mod vouch;
@@ -72,6 +73,7 @@ pub(crate) struct Sessions {
     /// The cluster wants few messages of this host.
     idle: AtomicBool,
     notes: Notes,
+    pub(crate) inbox: questions::Inbox,
     meter: Meter,
     voucher: Voucher,
     /// Whoever works on a session's directory holds its lock, a stay for all its life. Projects have one, too.
@@ -107,6 +109,7 @@ impl Sessions {
             link: watch::Sender::new(None),
             idle: AtomicBool::new(false),
             notes: Notes::default(),
+            inbox: questions::Inbox::default(),
             locks: Mutex::default(),
             live: Mutex::default(),
             ports: Mutex::default(),
@@ -125,6 +128,7 @@ impl Sessions {
         tokio::spawn(pressure::run(Arc::clone(&sessions), gauge));
         tokio::spawn(notes::send(Arc::clone(&sessions)));
         tokio::spawn(vouch::run(Arc::clone(&sessions)));
+        tokio::spawn(questions::listen(Arc::clone(&sessions)));
         tokio::spawn(tend::run(Arc::clone(&sessions), features));
         sessions
     }

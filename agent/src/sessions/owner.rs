@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, from_value, to_value};
+use stratavore_adapter::questions::{self, Answer, Found};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{Checkpoint, History, Pack, Settings, Take, Taken, Vault};
 
@@ -57,6 +58,10 @@ macro_rules! jobs {
 jobs! {
     BRIEF status(kind: Kind, dir: PathBuf) -> Status;
     BRIEF transcripts(kind: Kind, dir: PathBuf) -> Vec<(String, u64)>;
+    BRIEF questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Vec<Found>;
+    BRIEF deliver_answer(dir: PathBuf, key: String, answer: Answer) -> ();
+    BRIEF forget_question(dir: PathBuf, key: String) -> ();
+    BRIEF note_wait(dir: PathBuf, what: String) -> ();
     BRIEF clear_conversation(kind: Kind, dir: PathBuf) -> ();
     BRIEF install_home(content: Vec<u8>, dir: PathBuf) -> ();
     BRIEF install_memory(changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> ();
@@ -141,6 +146,23 @@ fn open(path: &Path, access: Access) -> io::Result<File> {
 
 fn status(kind: Kind, dir: PathBuf) -> Result<Status, Error> {
     Ok(kind.status(&dir))
+}
+
+fn questions(kind: Kind, dir: PathBuf, known: Vec<String>) -> Result<Vec<Found>, Error> {
+    Ok(questions::survey(kind, &dir, &known))
+}
+
+fn deliver_answer(dir: PathBuf, key: String, answer: Answer) -> Result<(), Error> {
+    questions::deliver(&dir, &key, &answer).map_err(|error| Error::Failed(error.to_string()))
+}
+
+fn forget_question(dir: PathBuf, key: String) -> Result<(), Error> {
+    questions::forget(&dir, &key);
+    Ok(())
+}
+
+fn note_wait(dir: PathBuf, what: String) -> Result<(), Error> {
+    questions::note_wait(&dir, &what).map_err(|error| Error::Failed(error.to_string()))
 }
 
 /// With their lengths.

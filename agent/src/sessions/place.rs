@@ -90,6 +90,7 @@ impl Plan {
             model: None,
             anew: false,
             secrets: order.secrets.clone(),
+            hook: None,
             dir: PathBuf::new(),
             tree: PathBuf::new(),
             message: Some(spec.message.clone()).filter(|message| !message.is_empty()),

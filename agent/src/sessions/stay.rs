@@ -1,4 +1,4 @@
-//! The life of a stay: three loops while the program runs (look, tell, take checkpoints), then its end.
+//! The life of a stay: four loops while the program runs (look, tell, take checkpoints, pass questions on), then its end.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -116,7 +116,8 @@ async fn attend(sessions: &Arc<Sessions>, place: &Place, mut plan: Plan) -> Resu
         tokio::join!(
             stay.looking(&over),
             over.run_until_cancelled(stay.telling()),
-            Box::pin(stay.checkpointing(&over))
+            Box::pin(stay.checkpointing(&over)),
+            Box::pin(super::questions::attend(&stay, &over))
         );
         locked(&sessions.live).remove(&place.session);
         plan.stored = Box::pin(stay.end()).await?;
@@ -210,6 +211,11 @@ impl Stay {
         &self.plan.start.tree
     }
 
+    /// Its program runs, and is not being stopped.
+    pub(super) fn is_undisturbed(&self) -> bool {
+        state(&self.sessions, &self.plan) == Some(RunnerState::Running)
+    }
+
     /// Works on the journal, and notes what it says afterwards.
     pub(super) async fn journal<T: Send + 'static>(
         self: &Arc<Self>,
@@ -239,7 +245,7 @@ impl Stay {
                 Activity::Failed { error } => ("failed", error, 0),
             };
             // Asked after the status: being stopped ends a turn, too.
-            let undisturbed = state(&stay.sessions, &stay.plan) == Some(RunnerState::Running);
+            let undisturbed = stay.is_undisturbed();
             let client = stay.plan.runner.parse().ok().and_then(|key| stay.sessions.registry.client(&key));
             let mut seen = locked(&stay.seen);
             seen.take(journal);

@@ -87,9 +87,11 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
         Some(Request::Lend(wish)) => Box::pin(tunnel::lend(wish, &mut writer, sessions)).await,
         Some(Request::ProjectFile(wish)) => project_file::serve(wish, &mut writer, sessions).await,
-        Some(Request::Question(_)) | None => {
-            Err(StreamFailure::refused("internal", "this agent does not know that kind of stream"))
-        }
+        Some(Request::Question(wish)) => match sessions.inbox.whole(&wish.id) {
+            Some(whole) => writer.write(Reply::Question(whole)).await,
+            None => Err(StreamFailure::refused("session", "its host does not have the question at present")),
+        },
+        None => Err(StreamFailure::refused("internal", "this agent does not know that kind of stream")),
     };
     if let Err(StreamFailure::Refused(error)) = served {
         debug!(code = error.code, message = error.message, "a stream is refused");

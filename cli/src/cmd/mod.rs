@@ -25,6 +25,7 @@ mod health;
 mod help;
 mod history;
 mod hosts;
+mod inbox;
 mod kill;
 mod launch;
 mod launch_file;
@@ -160,6 +161,12 @@ pub(crate) enum Command {
         stratavore sessions --project web --state waiting\n  \
         stratavore sessions --search flaky test")]
     Sessions(sessions::SessionsArgs),
+    /// What agents ask: permissions, questions and plans; and your answers.
+    #[command(
+        args_conflicts_with_subcommands = true,
+        after_help = "Examples:\n  stratavore inbox --watch\n  stratavore inbox answer 3f2a allow"
+    )]
+    Inbox(inbox::InboxArgs),
     /// Go on with a resting session, on any host.
     #[command(after_help = "Examples:\n  \
         stratavore resume web-1\n  \
@@ -325,6 +332,7 @@ pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
 async fn one(app: &App, command: Command) -> Result<ExitCode> {
     match command {
         Command::Launch(args) => Box::pin(launch::run(app, *args)).await,
+        Command::Inbox(args) => Box::pin(inbox::run(app, args)).await,
         Command::Schedules(args) => Box::pin(schedules::run(app, args)).await,
         Command::Runners(args) => runners::run(app, args).await,
         Command::Attach(args) => Box::pin(attach::run(app, args)).await,

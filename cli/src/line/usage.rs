@@ -10,7 +10,7 @@ use crate::errors::{Exit, Failure};
 use crate::filter;
 
 /// Commands of the surface that arrive with later releases; no project is meant by them.
-const LATER: &[&str] = &["reconcile", "daemon", "inbox", "chaos"];
+const LATER: &[&str] = &["reconcile", "daemon", "chaos"];
 
 /// Words that people take for commands, and where they are.
 const ELSEWHERE: [(&str, &str); 10] = [
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn commands_of_later_releases_are_said_to_be_that() {
-        let failure = mistyped_command("inbox").unwrap();
+        let failure = mistyped_command("daemon").unwrap();
         assert_eq!(failure.exit(), Exit::Usage);
         assert!(failure.render().contains("later release"));
     }

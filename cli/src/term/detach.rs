@@ -31,6 +31,9 @@ pub(crate) struct DetachParser {
     /// The last bytes, since a read may end inside of a paste's mark.
     recent: [u8; 6],
     pasting: bool,
+    /// So many digits from 1 on mean something after the first key.
+    digits: u8,
+    digit: Option<u8>,
 }
 
 /// What came of typed bytes.
@@ -55,7 +58,7 @@ impl DetachParser {
                 _ => return Err(format!("\"{name}\" cannot be a detach key; use a character or ctrl-X")),
             }
         }
-        Ok(Self { keys: parsed, matched: 0, held: Vec::new(), recent: [0; 6], pasting: false })
+        Ok(Self { keys: parsed, matched: 0, held: Vec::new(), recent: [0; 6], pasting: false, digits: 0, digit: None })
     }
 
     /// Takes typed bytes.
@@ -81,6 +84,17 @@ impl DetachParser {
             self.pasting = self.recent == PASTE_START || (self.pasting && self.recent != PASTE_END);
         }
         Typed { forward, detach: false }
+    }
+
+    /// A first key that was typed before is not meant for this offer.
+    pub(crate) fn offer_digits(&mut self, digits: u8) {
+        (self.digits, self.matched) = (digits, 0);
+        self.held.clear();
+    }
+
+    /// The one that was typed, counted from 0.
+    pub(crate) fn take_digit(&mut self) -> Option<u8> {
+        self.digit.take()
     }
 
     /// Whether [`Self::pause`] would change something.
@@ -111,6 +125,12 @@ impl DetachParser {
                 return true;
             }
             self.held.extend_from_slice(bytes);
+            return false;
+        }
+        let digit = key.and_then(|key| key.checked_sub(b'1')).filter(|at| *at < self.digits);
+        if self.matched == 1 && digit.is_some() {
+            self.digit = digit;
+            self.offer_digits(self.digits);
             return false;
         }
         let prefix_typed_twice = self.matched == 1 && key == Some(self.keys[0]);

@@ -9,6 +9,7 @@ pub(crate) mod fold;
 pub(crate) mod format;
 pub(crate) mod health;
 pub(crate) mod host;
+pub(crate) mod inbox;
 pub(crate) mod json;
 pub(crate) mod metrics;
 pub(crate) mod project;

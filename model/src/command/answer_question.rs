@@ -5,7 +5,9 @@ use serde::Serialize;
 use crate::audit::Arguments;
 use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
 use crate::event::EventKind;
-use crate::inbox::{ALLOW, ALWAYS, Answer, Asked, DENY, OPTIONS, QUESTION_BYTES_MAX, cut, not_found};
+use crate::inbox::{
+    ALLOW, ALWAYS, Answer, Asked, DENY, OPTIONS, QUESTION_BYTES_MAX, TERMINAL, cut, not_found,
+};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
@@ -47,6 +49,11 @@ impl Body for AnswerQuestion {
             let message =
                 format!("this answer does not count, since question {} {}", self.id, question.outcome());
             return Err(Rejected::new(code, message, "`stratavore inbox` lists the open ones"));
+        }
+        if question.asked.kind == TERMINAL {
+            let message = "the program takes this answer only in its own terminal";
+            let next = format!("stratavore attach {}", question.session_name);
+            return Err(Rejected::bad_argument("question", message, next));
         }
         if !WAYS.contains(&self.through.as_str()) {
             let next = format!("use one of {}", WAYS.join(", "));

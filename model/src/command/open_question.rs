@@ -78,7 +78,7 @@ impl Body for OpenQuestion {
             tx.audit_for(&rule.created_by, &Command::AnswerQuestion(answer));
             question.answer = Some(Answer {
                 choice: choice.into(),
-                text: if rule.allows { String::new() } else { format!("policy {} forbids this", rule.id) },
+                text: format!("policy {}", rule.id),
                 by: Some(rule.created_by),
                 through: POLICY.into(),
                 at: tx.now(),

@@ -40,8 +40,9 @@ pub const ALWAYS: &str = "always";
 pub const TOOL: &str = "tool";
 pub const OPTIONS: &str = "options";
 pub const PLAN: &str = "plan";
-/// Ways of an answer that no caller can claim.
+/// The kind of a question that can only be answered there, and the way of such an answer.
 pub const TERMINAL: &str = "terminal";
+/// The way of an answer that a rule gave.
 pub const POLICY: &str = "policy";
 pub(crate) const WITHDRAWN: &str = "the program took it back, or it was dismissed at the terminal";
 pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
@@ -99,7 +100,7 @@ impl Asked {
     #[must_use]
     pub fn bounded(&self) -> Self {
         let text = visible(&self.text);
-        let kind = [TOOL, PLAN].into_iter().find(|kind| *kind == self.kind).unwrap_or(OPTIONS);
+        let kind = [TOOL, PLAN, TERMINAL].into_iter().find(|kind| *kind == self.kind).unwrap_or(OPTIONS);
         let label = |text: &String| cut(&visible(text).replace(['\n', '\t'], " "), LABEL_BYTES_MAX);
         Self {
             kind: kind.into(),

@@ -1,7 +1,7 @@
 //! Questions and policies as the API shows them.
 
 use stratavore_model::State;
-use stratavore_model::inbox::{ALLOW, DENY, PolicyRecord, QuestionRecord};
+use stratavore_model::inbox::{ALLOW, DENY, PolicyRecord, QuestionRecord, TERMINAL};
 use stratavore_proto::v1;
 
 use crate::convert::id;
@@ -19,7 +19,7 @@ pub(crate) fn question(row: &QuestionRecord) -> v1::Question {
         text: asked.text,
         truncated: asked.truncated,
         choices: asked.choices,
-        takes_text: true,
+        takes_text: row.asked.kind != TERMINAL,
         state: row.state().into(),
         choice: answer.map(|it| it.choice.clone()).unwrap_or_default(),
         answer_text: answer.map(|it| it.text.clone()).unwrap_or_default(),

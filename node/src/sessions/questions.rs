@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::{OpenQuestion, SettleQuestion};
-use stratavore_model::inbox::{Asked, QUESTION_BYTES_MAX, question_id};
+use stratavore_model::inbox::{Asked, POLICY, QUESTION_BYTES_MAX, question_id};
 use stratavore_model::{Actor, Command, EventKind, HostId, State};
 use stratavore_proto::v1::{HostQuestion, QuestionNews, QuestionReceipt};
 use stratavore_raft::AppliedBatch;
@@ -73,7 +73,8 @@ fn news(state: &State, host: HostId, id: &str) -> Option<QuestionNews> {
     (!row.is_open()).then(|| QuestionNews {
         state: row.state().into(),
         choice: (0..).zip(&row.asked.choices).find(|(_, label)| is_chosen(label)).map(|(at, _)| at),
-        text: answer.map(|it| it.text.clone()).unwrap_or_default(),
+        // A reason may become the next message, and the model would try again for ever.
+        text: answer.filter(|it| it.through != POLICY).map(|it| it.text.clone()).unwrap_or_default(),
         ..unknown
     })
 }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::TRANSCRIPT;
 use crate::dialogue::{Dialogue, Effect, Part, Question, Verdict};
+use crate::questions;
 use crate::said::{self, Loose, Said};
 
 pub(super) const PROMPT: &str = "session/prompt";
@@ -51,6 +52,22 @@ fn describe(call: &Value) -> Option<String> {
         .as_str()
         .map(|command| format!("Shell: {command}"))
         .or_else(|| call["title"].name())
+}
+
+/// The protocol has no names of tools, only their kinds.
+fn for_inbox(params: &Value) -> questions::Question {
+    let call = &params["toolCall"];
+    let mut input = Value::Object(call["rawInput"].as_object().cloned().unwrap_or_default());
+    let is_shell = input["command"].is_string();
+    if !is_shell {
+        input["title"] = call["title"].clone();
+        if !call["content"].list().is_empty() {
+            input["content"] = call["content"].clone();
+        }
+    }
+    let tool = if is_shell { "Bash" } else { call["kind"].as_str().unwrap_or("other") };
+    let offers_always = params["options"].list().iter().any(|option| option["kind"] == "allow_always");
+    questions::Question::permission(tool, &input, offers_always)
 }
 
 impl Client {
@@ -175,7 +192,8 @@ impl Dialogue for Client {
             (Some("session/request_permission"), Some(id)) => {
                 let call = &line["params"]["toolCall"];
                 let text = describe(call).or_else(|| self.pending.get(call["toolCallId"].text()).cloned());
-                let parts = vec![Part::permission(&text.unwrap_or_else(|| said::call("a tool", call)))];
+                let text = text.unwrap_or_else(|| said::call("a tool", call));
+                let parts = vec![Part::permission(&text, for_inbox(&line["params"]))];
                 self.asked.push(id.clone());
                 self.flush()
                     .into_iter()

@@ -1,6 +1,8 @@
 //! Claude Code.
 
+pub(crate) mod asks;
 mod plan;
+pub(crate) mod receipt;
 mod status;
 mod stream;
 mod transcript;

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 use super::{Claude, GRAMMAR, LOGIN, status, stream::Stream};
 use crate::adapter::{Adapter, Host, Launch};
 use crate::home::json;
+use crate::questions::hook;
+use crate::said::Loose;
 use crate::{Error, MEMORY, Mode, Result, Start, files};
 
 const SETTINGS: &str = "run/settings.json";
@@ -25,7 +27,9 @@ const NO_LOGIN: &str = "Claude Code has no login on this host. Give all hosts on
 pub(super) fn plan(start: &Start, host: &Host) -> Result<Launch> {
     let mut own = GRAMMAR.parse(&start.command);
     let mut launch = Launch::default();
-    configure(start, host, own.take_value("--settings"), &mut launch)?;
+    let is_driven = start.mode != Mode::Terminal && !own.has("--output-format --input-format");
+    let hook = hook::handler(start).filter(|_| !is_driven);
+    configure(start, host, own.take_value("--settings"), hook, &mut launch)?;
     own.take("-p --print");
     launch.add(["--settings", &files::shown(&start.dir, SETTINGS)]);
     match &host.resume {
@@ -47,7 +51,7 @@ pub(super) fn plan(start: &Start, host: &Host) -> Result<Launch> {
     launch.add(own.typed());
     launch.env.push(("DISABLE_AUTOUPDATER", "1".into()));
     let message = host.first_message(own.words.first(), start);
-    if start.mode == Mode::Terminal || own.has("--output-format --input-format") {
+    if !is_driven {
         launch.env.push(("CLAUDE_CODE_DIAGNOSTICS_FILE", files::shown(&start.dir, status::DIAGNOSTICS)));
         launch.no_stdin = start.mode != Mode::Terminal && message.is_some() && !own.has("--input-format");
         launch.add(message.iter().flat_map(|message| ["--", message]));
@@ -77,7 +81,13 @@ fn set(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
 }
 
 /// Neither of the two files travels.
-fn configure(start: &Start, host: &Host, own: Option<String>, launch: &mut Launch) -> Result<()> {
+fn configure(
+    start: &Start,
+    host: &Host,
+    own: Option<String>,
+    hook: Option<Value>,
+    launch: &mut Launch,
+) -> Result<()> {
     // The program takes one `--settings` only, so ours are added to the person's.
     let own = own.unwrap_or_else(|| "{}".to_owned());
     let settings = json::parse(own.as_bytes()).or_else(|| json::parse(&(host.read)(Path::new(&own))?));
@@ -93,6 +103,11 @@ fn configure(start: &Start, host: &Host, own: Option<String>, launch: &mut Launc
     settings["cleanupPeriodDays"] = 3650.into();
     settings["skipDangerousModePermissionPrompt"] = true.into();
     settings["autoMemoryDirectory"] = files::shown(&start.dir, MEMORY).into();
+    if let Some(hook) = hook {
+        let mut all = settings["hooks"]["PermissionRequest"].list().to_vec();
+        all.push(json!({"hooks": [hook]}));
+        set(&mut settings, &["hooks", "PermissionRequest"], all);
+    }
     let personal = object(host, &start.dir.join("settings.json"));
     let local = object(host, &start.tree.join(".claude/settings.local.json"));
     // The person's mode goes before the repository's; the program alone ranks them the other way round.

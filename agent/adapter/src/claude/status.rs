@@ -12,25 +12,32 @@ use crate::{Activity, Status, files};
 pub(super) const DIAGNOSTICS: &str = "run/diagnostics.log";
 
 pub(super) fn status(dir: &Path, ours: Status) -> Status {
-    let live = || {
-        let folder = dir.join("sessions");
-        let names = files::names(&folder).into_iter().filter(|name| name.ends_with(".json"));
-        let all = names
-            .filter_map(|name| serde_json::from_str::<Value>(&files::tail(&folder.join(name), 8192)?).ok());
-        // A `claude` that a tool starts has the same home, and comes later.
-        let is_elsewhere = ours.pid_space.is_some_and(|space| Some(space) != crate::status::pid_space());
-        all.filter(|file| is_elsewhere || is_alive(file)).min_by_key(|file| file["startedAt"].count())
-    };
     let activity = match ours.activity {
         // The stream does not say that a retry went through until the answer has come.
         Activity::Throttled { until_ms: Some(until) } if is_over(until) => Activity::Working,
         Activity::Unknown => {
-            let Some(file) = live() else { return ours };
+            let Some(file) = live(dir, &ours) else { return ours };
             return Status { activity: activity(dir, &file), own_id: file["sessionId"].name(), ..ours };
         }
         _ => return ours,
     };
     Status { activity, ..ours }
+}
+
+fn live(dir: &Path, ours: &Status) -> Option<Value> {
+    let folder = dir.join("sessions");
+    let names = files::names(&folder).into_iter().filter(|name| name.ends_with(".json"));
+    let all =
+        names.filter_map(|name| serde_json::from_str::<Value>(&files::tail(&folder.join(name), 8192)?).ok());
+    // A `claude` that a tool starts has the same home, and comes later.
+    let is_elsewhere = ours.pid_space.is_some_and(|space| Some(space) != crate::status::pid_space());
+    all.filter(|file| is_elsewhere || is_alive(file)).min_by_key(|file| file["startedAt"].count())
+}
+
+/// Since when its terminal shows no dialog.
+pub(super) fn not_waiting_since(dir: &Path) -> Option<u64> {
+    let file = live(dir, &crate::status::load(dir))?;
+    (file["status"] != "waiting").then(|| file["statusUpdatedAt"].count())
 }
 
 /// With time for the next refusal to arrive.

@@ -2,12 +2,11 @@
 
 use serde_json::{Value, json};
 
+use super::asks::{self, CHOICE};
 use super::transcript;
-use crate::dialogue::{Dialogue, Effect, Part, Question, Verdict};
+use crate::dialogue::{Dialogue, Effect, Part, Question};
 use crate::said::{self, Loose, Said};
 use crate::{Activity, status};
-
-const CHOICE: &str = "AskUserQuestion";
 
 #[derive(Default)]
 pub(super) struct Stream {
@@ -78,31 +77,14 @@ impl Dialogue for Stream {
         }
     }
 
+    fn takes_reasons(&self) -> bool {
+        true
+    }
+
     fn answer(&mut self, line: &Value, answers: &[String]) -> Vec<Effect> {
         let request = &line["request"];
-        let mut input = Value::Object(request["input"].as_object().cloned().unwrap_or_default());
-        let decision = match Verdict::of(answers) {
-            _ if answers.is_empty() => json!({"behavior": "deny", "message": "Nobody is there to answer."}),
-            _ if request["tool_name"] == CHOICE => {
-                let asked =
-                    request["input"]["questions"].list().iter().map(|question| question["question"].text());
-                input["answers"] = asked.zip(answers.iter().cloned()).collect();
-                json!({"behavior": "allow", "updatedInput": input})
-            }
-            Verdict::Once => json!({"behavior": "allow", "updatedInput": input}),
-            Verdict::Always => {
-                let mut rules = request["permission_suggestions"].list().to_vec();
-                // Any other destination is a file in the work tree.
-                rules
-                    .iter_mut()
-                    .filter(|rule| rule.is_object())
-                    .for_each(|rule| rule["destination"] = "session".into());
-                json!({"behavior": "allow", "updatedInput": input, "updatedPermissions": rules})
-            }
-            Verdict::No => {
-                json!({"behavior": "deny", "message": format!("The person refused: {}", answers.concat())})
-            }
-        };
+        let (tool, rules) = (request["tool_name"].text(), &request["permission_suggestions"]);
+        let decision = asks::decision(tool, &request["input"], rules, answers);
         vec![respond(&json!({"subtype": "success", "request_id": line["request_id"], "response": decision}))]
     }
 }
@@ -115,7 +97,13 @@ fn question(line: &Value) -> Effect {
     let (id, request) = (line["request_id"].clone(), &line["request"]);
     let parts = match (request["subtype"].text(), request["tool_name"].text()) {
         ("can_use_tool", CHOICE) => request["input"]["questions"].list().iter().map(Part::choice).collect(),
-        ("can_use_tool", tool) => vec![Part::permission(&said::call(tool, &request["input"]))],
+        ("can_use_tool", tool) => {
+            let asked = asks::parts(tool, &request["input"], &request["permission_suggestions"]);
+            asked
+                .into_iter()
+                .map(|asked| Part::permission(&said::call(tool, &request["input"]), asked))
+                .collect()
+        }
         _ => return respond(&json!({"subtype": "error", "request_id": id, "error": "Not supported"})),
     };
     Effect::Ask(Question { id, request: line.clone(), parts })

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::{EXEC, GRAMMAR, configuration, exec::Exec, provider, server::Server, status};
 use crate::adapter::{Host, Launch};
 use crate::arguments::Arguments;
+use crate::questions::{digest, hook};
 use crate::{Mode, Start, files};
 
 const EXEC_ONLY: &str = "--skip-git-repo-check --trust --color --json --experimental-json -o --output-last-message --output-schema";
@@ -117,6 +118,24 @@ fn configure(start: &Start, host: &Host, own: &Arguments, launch: &mut Launch) {
             settings.push("shell_environment_policy.exclude=[\"RUST_LOG\"]".to_owned());
         }
     }
+    // A chat asks in its stream.
+    settings
+        .extend(hook::handler(start).filter(|_| start.mode != Mode::Chat).into_iter().flat_map(trusted_hook));
     settings.extend(provider::settings(start, host, own, &personal, launch));
     launch.add(settings.iter().flat_map(|setting| ["-c", setting]));
+}
+
+/// Codex runs a hook only if it has the hash of its definition. The option that trusts all would run the repository's, too.
+fn trusted_hook(mut handler: Value) -> [String; 2] {
+    handler["statusMessage"] = "waits for an answer in `stratavore inbox`".into();
+    handler["async"] = false.into();
+    let fields = handler.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={value}"));
+    let fields = fields.collect::<Vec<_>>().join(",");
+    let mut definition = json!({"event_name": "permission_request", "hooks": [handler]});
+    definition.sort_all_objects();
+    let (key, hash) = ("/<session-flags>/config.toml:permission_request:0:0", digest(definition.to_string()));
+    [
+        format!("hooks.PermissionRequest=[{{hooks=[{{{fields}}}]}}]"),
+        format!("hooks.state={{\"{key}\"={{trusted_hash=\"sha256:{hash}\"}}}}"),
+    ]
 }

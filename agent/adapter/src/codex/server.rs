@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::transcript::{completed, error, started};
-use crate::Activity;
 use crate::dialogue::{Dialogue, Effect, Part, Question, Verdict};
 use crate::said::{self, Loose};
+use crate::{Activity, questions};
 
 const CHOICE: &str = "item/tool/requestUserInput";
 const PERMISSIONS: &str = "item/permissions/requestApproval";
@@ -17,12 +17,12 @@ pub(super) struct Server {
     /// The id of the last turn.
     turn: Value,
     /// A question about an edit does not repeat its files.
-    last_tool: String,
+    last_item: Value,
 }
 
 impl Server {
     pub(super) fn new(settings: Value, thread: Option<String>) -> Server {
-        Server { settings, thread, in_turn: false, turn: Value::Null, last_tool: String::new() }
+        Server { settings, thread, in_turn: false, turn: Value::Null, last_item: Value::Null }
     }
 
     fn open(&self) -> Effect {
@@ -49,10 +49,31 @@ impl Server {
 
     fn request(&self, line: &Value) -> Effect {
         let params = &line["params"];
+        let part = |call: &str, tool, input: &Value| {
+            vec![Part::permission(call, questions::Question::permission(tool, input, true))]
+        };
         let parts = match line["method"].text() {
-            "item/commandExecution/requestApproval" => vec![Part::permission(&said::call("Shell", params))],
-            "item/fileChange/requestApproval" => vec![Part::permission(&self.last_tool)],
-            PERMISSIONS => vec![Part::permission(&said::call("Access", &params["permissions"]))],
+            "item/commandExecution/requestApproval" => {
+                let whole = params["command"].text();
+                let mut input = json!({"command": script(whole).as_deref().unwrap_or(whole)});
+                for key in ["cwd", "reason", "additionalPermissions", "networkApprovalContext"] {
+                    input[key] = params[key].clone();
+                }
+                part(&said::call("Shell", params), "Bash", &input)
+            }
+            "item/fileChange/requestApproval" => {
+                let changes = self.last_item["changes"].list();
+                let all = |key: &str| {
+                    changes.iter().map(|change| change[key].text()).collect::<Vec<_>>().join("\n")
+                };
+                let moves = changes.iter().filter_map(|change| change["kind"]["move_path"].as_str());
+                let paths = moves.fold(all("path"), |paths, to| format!("{paths}\n{to}"));
+                let call = started(&self.last_item).unwrap_or_default().text;
+                part(&call, "Edit", &json!({"path": paths, "diff": all("diff")}))
+            }
+            PERMISSIONS => {
+                part(&said::call("Access", &params["permissions"]), "Access", &params["permissions"])
+            }
             CHOICE => params["questions"].list().iter().map(Part::choice).collect(),
             _ => return Effect::unknown_method(line),
         };
@@ -75,7 +96,9 @@ impl Server {
                 (self.in_turn, self.turn) = (true, params["turn"]["id"].clone());
                 None
             }
-            "item/started" => started(&params["item"]).inspect(|said| self.last_tool.clone_from(&said.text)),
+            "item/started" => {
+                started(&params["item"]).inspect(|_| self.last_item.clone_from(&params["item"]))
+            }
             "item/completed" => completed(&params["item"]).filter(|said| said.role != "person"),
             _ => return Vec::new(),
         };
@@ -83,6 +106,27 @@ impl Server {
         // A command in the background may end after its turn.
         shown.into_iter().chain((main && self.in_turn).then_some(Effect::Busy(Activity::Working))).collect()
     }
+}
+
+/// The script of `/bin/bash -c SCRIPT`, as which Codex names every command. None unless it is exactly that.
+fn script(command: &str) -> Option<String> {
+    let (shell, word) =
+        command.strip_prefix("/usr").unwrap_or(command).strip_prefix("/bin/")?.split_once(' ')?;
+    let word = word.strip_prefix("-c ").or_else(|| word.strip_prefix("-lc "))?;
+    let (mut script, mut quote, mut rest) = (String::new(), None, word.chars());
+    while let Some(c) = rest.next() {
+        match (quote, c) {
+            (None, '\'' | '"') => quote = Some(c),
+            (Some(open), _) if open == c => quote = None,
+            (None, _) if c.is_whitespace() => return None,
+            (None, '\\') => script.push(rest.next()?),
+            (Some('"'), '\\') if rest.as_str().starts_with(['"', '\\', '$', '`']) => {
+                script.push(rest.next()?)
+            }
+            _ => script.push(c),
+        }
+    }
+    (quote.is_none() && ["bash", "sh", "zsh"].contains(&shell)).then_some(script)
 }
 
 impl Dialogue for Server {

@@ -1,5 +1,6 @@
 //! Runs a task or a chat: readable text on stdout, messages and answers from stdin, the status in a file.
 
+mod asking;
 mod lines;
 
 use std::collections::VecDeque;
@@ -14,8 +15,10 @@ use rustix::io::Errno;
 use serde_json::Value;
 
 use crate::Order;
-use crate::dialogue::{Dialogue, Effect, Part, Question};
+use crate::dialogue::{Dialogue, Effect, Part};
+use crate::questions::desk::Desk;
 use crate::{Activity, Mode, Said, Start, Status, files, said, status};
+use asking::Asking;
 use lines::Lines;
 
 const TICK: Duration = Duration::from_millis(500);
@@ -49,8 +52,9 @@ struct Driver<'a> {
     first: Option<String>,
     unsent: VecDeque<u8>,
     /// The first one is shown.
-    questions: VecDeque<Question>,
-    answers: Vec<String>,
+    questions: VecDeque<Asking>,
+    /// The way to the inbox, if there is one.
+    desk: Option<Desk>,
     /// Apart from questions.
     status: Status,
     saved: Status,
@@ -79,7 +83,7 @@ pub(crate) fn drive(
         first,
         unsent: VecDeque::new(),
         questions: VecDeque::new(),
-        answers: Vec::new(),
+        desk: start.hook.as_ref().and_then(|_| Desk::open(&start.dir).ok()),
         status: Status { activity: Activity::Working, ..saved.clone() },
         saved,
         ready: false,
@@ -135,6 +139,7 @@ impl Driver<'_> {
                     .as_ref()
                     .filter(|_| !self.unsent.is_empty())
                     .map(|pipe| (pipe.as_fd(), PollFlags::OUT)),
+                self.desk.as_ref().and_then(Desk::bell).map(|bell| (bell, PollFlags::IN)),
             ];
             let mut polled: Vec<_> =
                 wanted.iter().flatten().map(|(fd, flags)| PollFd::new(fd, *flags)).collect();
@@ -144,7 +149,7 @@ impl Driver<'_> {
                 other => other?,
             };
             let mut events = polled.iter().map(|fd| !fd.revents().is_empty());
-            let [output, input, _] = wanted.map(|fd| fd.is_some() && events.next() == Some(true));
+            let [output, input, ..] = wanted.map(|fd| fd.is_some() && events.next() == Some(true));
             if input {
                 self.keyboard.lines.read(&stdin).into_iter().for_each(|line| self.typed(line));
             }
@@ -184,11 +189,15 @@ impl Driver<'_> {
     }
 
     fn part(&self) -> Option<&Part> {
-        self.questions.front()?.parts.get(self.answers.len())
+        self.questions.front()?.part()
     }
 
     fn show_part(&self) {
-        self.part().into_iter().for_each(|part| print(self.start, &part.shown));
+        let Some(part) = self.part() else { return };
+        print(self.start, &part.shown);
+        if self.keyboard.lines.ended && self.desk.is_some() {
+            print(self.start, Said::note("The input has ended, so this waits in `stratavore inbox`."));
+        }
     }
 
     fn obey(&mut self, order: serde_json::Result<Order>) {
@@ -207,25 +216,48 @@ impl Driver<'_> {
         if let Some(order) = Order::read(&line) {
             return self.obey(order);
         }
-        let Some(answer) = self.part().map(|part| part.resolve(&line)) else {
+        let Some(answer) = self.questions.front_mut().and_then(|question| question.typed(&line)) else {
             return self.keyboard.waiting.push_back(line);
         };
         print(self.start, Said::new("person", &answer));
-        self.answers.push(answer);
         self.show_part();
+    }
+
+    /// Takes the answers that have come from the inbox, and posts what waits.
+    fn exchange(&mut self) {
+        let Some(desk) = &mut self.desk else { return };
+        desk.silence();
+        for (at, question) in self.questions.iter_mut().enumerate() {
+            let what = question.part().map(|part| part.what.clone()).unwrap_or_default();
+            if let Some((answer, reason)) = question.collect() {
+                print(self.start, Said::note(&format!("From the inbox, {what}")));
+                print(self.start, Said::new("person", &answer));
+                question
+                    .part()
+                    .filter(|_| at == 0)
+                    .into_iter()
+                    .for_each(|part| print(self.start, &part.shown));
+                self.keyboard.waiting.extend(reason.filter(|_| !self.dialogue.takes_reasons()));
+            }
+            question.post(desk);
+        }
     }
 
     /// Does what needs no further input.
     fn advance(&mut self) {
-        while self.part().is_none() || self.keyboard.lines.ended {
-            if self.part().is_some() {
+        self.exchange();
+        let is_alone = self.keyboard.lines.ended && self.desk.is_none();
+        while let Some(at) = self.questions.iter().position(|question| is_alone || question.part().is_none())
+        {
+            let Some(mut question) = self.questions.remove(at) else { break };
+            if question.part().is_some() {
                 print(self.start, Said::note("Refused: the input has ended, so nobody can answer."));
-                self.answers.clear();
+                question.answers.clear();
             }
-            let Some(question) = self.questions.pop_front() else { break };
-            let answers = std::mem::take(&mut self.answers);
-            self.with(|dialogue| dialogue.answer(&question.request, &answers));
-            self.show_part();
+            self.with(|dialogue| dialogue.answer(&question.request, &question.answers));
+            if at == 0 {
+                self.show_part();
+            }
         }
         if !self.ready || self.closing || self.part().is_some() {
             return;
@@ -264,7 +296,7 @@ impl Driver<'_> {
                 }
                 Effect::Identify(id) => self.status.own_id = Some(id),
                 Effect::Busy(activity) => (self.ready, self.status.activity) = (false, activity),
-                Effect::Ask(question) => self.questions.push_back(question),
+                Effect::Ask(question) => self.questions.push_back(Asking::new(question)),
                 Effect::Withdraw(id) => self.questions.retain(|question| question.id != id),
                 Effect::Ready(_) if std::mem::take(&mut self.cancelled) => {
                     (self.ready, self.status.activity) = (true, Activity::Idle);
@@ -277,7 +309,6 @@ impl Driver<'_> {
                 }
             }
             if self.questions.front().map(|question| &question.id) != shown.as_ref() {
-                self.answers.clear();
                 self.show_part();
             }
         }

@@ -21,7 +21,7 @@ fn each_typing_error_gets_its_own_answer_and_none_suggests_what_destroys() {
         ("runer --all", 2, "a similar command exists: runners"),
         ("lgos web-1 -f", 2, "a similar command exists: logs"),
         ("Status", 2, "lower case"),
-        ("inbox answer 1", 2, "no command \"inbox\" yet"),
+        ("daemon start now", 2, "no command \"daemon\" yet"),
         ("drain host-0", 2, "stratavore hosts drain"),
         ("web claude", 2, "stratavore web -- claude"),
         ("launch web claude", 2, "-- claude"),

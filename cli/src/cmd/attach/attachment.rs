@@ -7,13 +7,14 @@ use stratavore_proto::v1::{
     AttachReady, AttachRequest, AttachResponse, AttachSnapshot, Epoch, Exit, WindowSize, attach_request,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
+use super::notice::{Notice, Unread};
 use super::progress::{Missing, Progress, Step, Wish};
+use super::questions::Questions;
 use super::screen::{Screen, cells};
-use super::wire::{Event, Wire};
+use super::wire::{Event, Wire, room};
 use crate::errors::Result;
 use crate::term::answers::Answers;
 use crate::term::detach::DetachParser;
@@ -77,6 +78,7 @@ pub(crate) struct Attachment<'a> {
     /// What a person should know first, until the first picture is there.
     greeting: Option<String>,
     notice: Option<Notice>,
+    questions: Questions,
     /// Since when nothing of what waits has arrived, until that is said.
     unread: Option<Unread>,
     /// When input last went where nobody says that it has arrived.
@@ -85,25 +87,6 @@ pub(crate) struct Attachment<'a> {
     doubtful: bool,
     /// The detach keys were typed: until when the rest may take.
     leaving: Option<Instant>,
-}
-
-/// What covers the last line.
-#[derive(Debug, Clone, Copy)]
-enum Notice {
-    Greeting {
-        until: Instant,
-    },
-    Passing {
-        until: Instant,
-    },
-    /// Until the connection is back.
-    Lost,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Unread {
-    since: Instant,
-    said: bool,
 }
 
 impl<'a> Attachment<'a> {
@@ -117,6 +100,7 @@ impl<'a> Attachment<'a> {
         progress: Progress,
         keyboard: DetachParser,
         greeting: Option<String>,
+        questions: Questions,
     ) -> Result<Self> {
         let kind = input::kind();
         let input = match kind {
@@ -141,6 +125,7 @@ impl<'a> Attachment<'a> {
             noticed: false,
             greeting,
             notice: None,
+            questions,
             unread: None,
             uncounted: None,
             doubtful: false,
@@ -198,6 +183,10 @@ impl<'a> Attachment<'a> {
                 self.fit();
                 Ok(None)
             }
+            refusal = self.questions.next() => {
+                self.asked(refusal);
+                Ok(None)
+            }
             _ = continued.recv() => self.went_on(),
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => Ok(self.due()),
         }
@@ -212,10 +201,7 @@ impl<'a> Attachment<'a> {
     }
 
     fn notice_due(&self) -> Option<Instant> {
-        match self.notice? {
-            Notice::Greeting { until } | Notice::Passing { until } => Some(until),
-            Notice::Lost => None,
-        }
+        self.notice?.until()
     }
 
     fn next_due(&self) -> Option<Instant> {
@@ -286,6 +272,22 @@ impl<'a> Attachment<'a> {
 
     fn fit(&mut self) {
         self.screen.display.fit(self.size().map(cells), self.progress.drives());
+        self.screen.display.set_question(&self.questions.picture(self.size(), self.has_answer_keys()));
+    }
+
+    fn has_answer_keys(&self) -> bool {
+        self.keyboard.is_some() && !self.wish.observe && self.screen.is_lent()
+    }
+
+    fn asked(&mut self, refusal: Option<String>) {
+        let keys = if self.has_answer_keys() { self.questions.keys() } else { 0 };
+        self.keyboard.iter_mut().for_each(|keyboard| keyboard.offer_digits(keys));
+        let picture = self.questions.picture(self.size(), self.has_answer_keys());
+        match refusal {
+            Some(refusal) => self.say(&refusal),
+            None if self.screen.is_lent() => self.screen.display.set_question(&picture),
+            None => picture.lines().for_each(|line| view::tell(line.trim_end())),
+        }
     }
 
     fn size(&self) -> Option<WindowSize> {
@@ -404,6 +406,7 @@ impl<'a> Attachment<'a> {
             return None;
         };
         let typed = keyboard.push(&self.answers.filter(bytes));
+        keyboard.take_digit().into_iter().for_each(|at| self.questions.answer(at));
         self.pause_at = keyboard.is_waiting().then(|| Instant::now() + KEY_PAUSE);
         // Whoever only watches has no other use for Ctrl-C.
         if (self.wish.observe && typed.forward.contains(&0x03)) || (typed.detach && self.leaving.is_some()) {
@@ -476,18 +479,5 @@ impl<'a> Attachment<'a> {
             self.wire.reopen();
         }
         Ok(None)
-    }
-}
-
-/// Completes when a request can be sent again, or never can.
-async fn room(requests: Option<&mpsc::Sender<AttachRequest>>) {
-    match requests {
-        Some(requests) => {
-            if requests.reserve().await.is_err() {
-                // The stream has ended; the wire will say so.
-                std::future::pending::<()>().await;
-            }
-        }
-        None => std::future::pending().await,
     }
 }

@@ -1,7 +1,9 @@
 //! `attach`: the caller's terminal becomes the runner's; without a terminal, its bytes.
 
 mod attachment;
+mod notice;
 mod progress;
+mod questions;
 mod screen;
 #[cfg(test)]
 mod tests;
@@ -138,6 +140,10 @@ async fn attachment(app: &App, mut wish: Wish, detach_keys: Option<&str>) -> Res
         let asked = app.client()?.once(async |channel| client::runners(channel).get_runner(request()).await);
         let runner =
             Box::pin(tokio::time::timeout(GLANCE, asked)).await.ok().and_then(|answer| answer.ok()?.runner);
+        wish.asks_as = match &runner {
+            Some(runner) => again::has_session(runner).then(|| runner.id.clone()),
+            None => Some(name.clone()),
+        };
         wish.may_fork = runner.is_some_and(|runner| again::has_session(&runner));
     }
     let mut greet = true;
@@ -226,8 +232,13 @@ async fn one_start(
     if let Some(greeting) = &greeting {
         view::tell(greeting);
     }
-    let mut attachment = Attachment::new(wish.clone(), wire, progress, parser, greeting)?;
-    let end = attachment.run(first).await;
+    let prefix = detach_keys.split_once(',').map(|(first, _)| keys_for_people(first));
+    let (questions, asking) = questions::open(app.client()?, wish.asks_as.clone(), prefix);
+    let mut attachment = Attachment::new(wish.clone(), wire, progress, parser, greeting, questions)?;
+    let end = tokio::select! {
+        end = Box::pin(attachment.run(first)) => end,
+        never = Box::pin(asking) => match never {},
+    };
     let (epoch, unsent) = (attachment.epoch(), attachment.unsent());
     // Gives the terminal back.
     drop(attachment);

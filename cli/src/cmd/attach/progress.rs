@@ -24,6 +24,8 @@ pub(crate) struct Wish {
     pub(crate) answers: bool,
     /// It has a session.
     pub(crate) may_fork: bool,
+    /// What names its session to the inbox; none if it has none.
+    pub(crate) asks_as: Option<String>,
 }
 
 /// The state of one attachment, over all its connections.

@@ -92,7 +92,8 @@ impl Screen {
     /// # Errors
     /// When stdout is closed.
     pub(super) fn flush(&mut self) -> Result<()> {
-        if self.paint_at.take_if(|at| *at <= Instant::now()).is_some() {
+        // A question stays for long, and would flicker over a program that animates.
+        if self.paint_at.take_if(|at| *at <= Instant::now()).is_some() || self.display.has_question() {
             self.display.paint();
         }
         if self.display.is_stale() {
@@ -106,6 +107,7 @@ impl Drop for Screen {
     /// Leaves the picture as it is to stay. An output that is gone needs none.
     fn drop(&mut self) {
         if let Some(lent) = &mut self.lent {
+            self.display.set_question("");
             self.display.set_notice("");
             self.display.paint();
             self.out.write(&self.display.take()).ok();

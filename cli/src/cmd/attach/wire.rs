@@ -203,3 +203,16 @@ async fn start(
 fn ended_early() -> Status {
     Status::unavailable("the node ended the stream before it began")
 }
+
+/// Completes when a request can be sent again, or never can.
+pub(super) async fn room(requests: Option<&mpsc::Sender<AttachRequest>>) {
+    match requests {
+        Some(requests) => {
+            if requests.reserve().await.is_err() {
+                // The stream has ended; the wire will say so.
+                std::future::pending::<()>().await;
+            }
+        }
+        None => std::future::pending().await,
+    }
+}

@@ -24,7 +24,10 @@ pub(crate) struct Display {
     /// The first snapshot has come.
     drawn: bool,
     viewport: Option<Viewport>,
+    /// What is drawn over the last rows: `said`, else `question`.
     notice: String,
+    said: String,
+    question: String,
     /// A notice stands over output that has passed through.
     covered: bool,
     /// The terminal has rewrapped its lines, perhaps not as the mirror has.
@@ -53,6 +56,8 @@ impl Display {
             drawn: false,
             viewport: None,
             notice: String::new(),
+            said: String::new(),
+            question: String::new(),
             covered: false,
             drifted: false,
             queries: Vec::new(),
@@ -166,11 +171,27 @@ impl Display {
 
     /// Shows a notice in the last row until the next one; an empty one takes it away.
     pub(crate) fn set_notice(&mut self, text: &str) {
+        self.said = text.replace('\n', " ");
+        self.renew_notice();
+    }
+
+    /// Shows these lines in the last rows whenever there is no notice.
+    pub(crate) fn set_question(&mut self, lines: &str) {
+        lines.clone_into(&mut self.question);
+        self.renew_notice();
+    }
+
+    pub(crate) fn has_question(&self) -> bool {
+        !self.question.is_empty()
+    }
+
+    fn renew_notice(&mut self) {
+        let text = if self.said.is_empty() { &self.question } else { &self.said }.clone();
         if self.notice == text {
             return;
         }
         self.uncover();
-        text.clone_into(&mut self.notice);
+        self.notice = text;
         if let Some(viewport) = &mut self.viewport {
             viewport.painted = false;
         }
@@ -201,7 +222,7 @@ impl Display {
         if self.drifted {
             self.redraw();
         }
-        self.out.extend(self.mirror.last_row(&self.notice));
+        self.out.extend(self.mirror.last_rows(self.notice.lines().count(), &self.notice));
         self.covered = true;
     }
 
@@ -219,7 +240,7 @@ impl Display {
 
     fn uncover(&mut self) {
         if std::mem::take(&mut self.covered) {
-            self.out.extend(self.mirror.last_row(""));
+            self.out.extend(self.mirror.last_rows(self.notice.lines().count(), ""));
         }
     }
 

@@ -1,0 +1,42 @@
+//! Wakes another process of this host. Anybody can ring, and a ring may be lost, so it only ever means "look at the files".
+
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::Path;
+
+/// The agent's bell for a program's private home. It does not block.
+pub fn of_agent(dir: &Path) -> Option<UnixDatagram> {
+    listen(&name_of(dir))
+}
+
+pub(super) fn ring_agent(dir: &Path) {
+    ring(&name_of(dir));
+}
+
+fn name_of(dir: &Path) -> String {
+    super::digest(dir.as_os_str().as_encoded_bytes())
+}
+
+pub(super) fn listen(name: &str) -> Option<UnixDatagram> {
+    let socket = UnixDatagram::bind_addr(&address(name).ok()?).ok()?;
+    socket.set_nonblocking(true).ok().map(|()| socket)
+}
+
+pub(super) fn ring(name: &str) {
+    let send = |socket: UnixDatagram| {
+        socket.set_nonblocking(true)?;
+        socket.send_to_addr(&[0], &address(name)?)
+    };
+    UnixDatagram::unbound().and_then(send).ok();
+}
+
+/// Not a path: an isolated runner and the agent share no directory for sockets.
+#[cfg(target_os = "linux")]
+fn address(name: &str) -> io::Result<SocketAddr> {
+    std::os::linux::net::SocketAddrExt::from_abstract_name(format!("stratavore-question-{name}"))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn address(_: &str) -> io::Result<SocketAddr> {
+    Err(io::ErrorKind::Unsupported.into())
+}

@@ -1,0 +1,88 @@
+//! The `PermissionRequest` hook of Claude Code and Codex, for runs that nobody drives: a process that reads the request, waits
+//! for the inbox and prints its answer. If it ends without one, the program asks in its own way.
+
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde_json::{Value, json};
+
+use super::desk::{Desk, Ticket};
+use super::{Answer, Question, Receipt};
+use crate::dialogue::Verdict;
+use crate::said::Loose;
+use crate::{Kind, Mode, Start, claude};
+
+/// First argument of the program in [`Start::hook`].
+pub const HOOK: &str = "session-question";
+/// Thirty days.
+const TIMEOUT_SECONDS: u64 = 2_592_000;
+const REQUEST_BYTES_MAX: u64 = 64 << 20;
+const LOOK: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
+
+/// The hook as both programs have it in their settings.
+pub(crate) fn handler(start: &Start) -> Option<Value> {
+    let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
+    let (program, dir) = (quoted(start.hook.as_ref()?), quoted(&start.dir));
+    let command = format!("exec {program} {HOOK} {} {} {dir}", start.kind.name(), start.mode.name());
+    Some(json!({"type": "command", "command": command, "timeout": TIMEOUT_SECONDS}))
+}
+
+/// `arguments` are those after [`HOOK`].
+pub fn hook(arguments: &[OsString]) {
+    let [kind, mode, dir] = arguments else { return };
+    let is_claude = kind == Kind::Claude.name();
+    let Ok(request) = serde_json::from_reader(io::stdin().lock().take(REQUEST_BYTES_MAX)) else { return };
+    if let Some(decision) =
+        decide(&request, is_claude, is_claude && mode == Mode::Terminal.name(), Path::new(dir))
+    {
+        let output =
+            json!({"hookSpecificOutput": {"hookEventName": "PermissionRequest", "decision": decision}});
+        writeln!(io::stdout(), "{output}").ok();
+    }
+}
+
+/// `has_dialog`: a person may answer at the terminal meanwhile.
+fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Option<Value> {
+    let (tool, input, rules) =
+        (request["tool_name"].text(), &request["tool_input"], &request["permission_suggestions"]);
+    let call = has_dialog.then(|| claude::receipt::call(request));
+    let hidden = call.as_ref().is_none_or(|call| call.of_sub_agent);
+    let parts = if is_claude {
+        claude::asks::parts(tool, input, rules)
+    } else {
+        vec![Question::permission(tool, input, false)]
+    };
+    let (mut desk, mut answers) = (Desk::open(dir).ok()?, Vec::new());
+    for part in parts {
+        let part = Question { hidden, ..part };
+        let ticket = desk.post(&part, call.as_ref()).ok()?;
+        answers.push(part.as_typed(&wait(&desk, &ticket)?));
+        ticket.settle(&Receipt::Taken);
+    }
+    if answers.is_empty() {
+        return None;
+    }
+    // Codex refuses a decision with any further field.
+    let is_plain = !is_claude && Verdict::of(&answers) != Verdict::No;
+    Some(if is_plain {
+        json!({"behavior": "allow"})
+    } else {
+        claude::asks::decision(tool, input, rules, &answers)
+    })
+}
+
+fn wait(desk: &Desk, ticket: &Ticket) -> Option<Answer> {
+    loop {
+        desk.silence();
+        if let Some(answer) = ticket.answer() {
+            return Some(answer);
+        } else if ticket.is_over() {
+            return None;
+        }
+        let bell = desk.bell();
+        let mut polled = Vec::from_iter(bell.as_ref().map(|bell| PollFd::new(bell, PollFlags::IN)));
+        poll(&mut polled, Some(&LOOK)).ok();
+    }
+}

@@ -1,0 +1,132 @@
+//! What a program asks, in the form of the inbox.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Answer;
+use crate::said::{self, Loose};
+
+/// Of the text, and of the input: both together fit one frame to a node.
+const BYTES_MAX: usize = 400 << 10;
+/// The first of these that an input has is what policies look at.
+const SUBJECTS: [&str; 9] =
+    ["command", "file_path", "filePath", "filepath", "notebook_path", "path", "url", "query", "pattern"];
+const OPTIONS: &str = "options";
+pub(super) const AT_TERMINAL: &str = "terminal";
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Question {
+    /// `tool`, `options`, `plan`, or `terminal` for one that can only be answered there.
+    pub kind: String,
+    pub tool: String,
+    pub text: String,
+    /// The command, path or URL.
+    pub subject: String,
+    pub choices: Vec<String>,
+    /// The program's own screen does not show it.
+    pub hidden: bool,
+    /// JSON; empty if it is too long.
+    pub input: String,
+}
+
+impl Question {
+    /// Every program's shell is called Bash here, so that one policy serves all.
+    pub(crate) fn permission(tool: &str, input: &Value, offers_always: bool) -> Question {
+        let subject = SUBJECTS.into_iter().find(|key| input[key].is_string());
+        // What the model says about its command is no part of what is allowed.
+        let is_shown = |(key, value): &(&String, &Value)| {
+            Some(key.as_str()) != subject
+                && !value.is_null()
+                && (tool, key.as_str()) != ("Bash", "description")
+        };
+        let fields =
+            input.as_object().into_iter().flatten().filter(is_shown).map(|(key, value)| match value {
+                Value::String(text) if text.contains('\n') => {
+                    format!("{key}:\n  {}", text.replace('\n', "\n  "))
+                }
+                Value::String(text) => format!("{key}: {text}"),
+                other => format!("{key}: {other}"),
+            });
+        let subject = subject.map(|key| input[key].text().to_owned());
+        let text = subject.iter().cloned().chain(fields).collect::<Vec<_>>().join("\n");
+        let choices = ["allow", "deny"].into_iter().chain(offers_always.then_some("always"));
+        Question {
+            subject: cut(subject.unwrap_or_default()),
+            ..Question::new("tool", tool, text, choices, input)
+        }
+    }
+
+    pub(crate) fn plan(tool: &str, input: &Value) -> Question {
+        Question::new("plan", tool, input["plan"].text().into(), ["allow", "deny"], input)
+    }
+
+    /// From `{question, options: [{label, description}]}`.
+    pub(crate) fn options(input: &Value) -> Question {
+        let mut text = input["question"].text().to_owned();
+        for option in input["options"].list() {
+            let (label, description) = (option["label"].text(), option["description"].text());
+            if !description.is_empty() && description != label {
+                text += &format!("\n{label}: {description}");
+            }
+        }
+        if input["multiSelect"] == true {
+            text += "\nSeveral may be chosen: give them as text, with commas between them.";
+        }
+        let labels = input["options"].list().iter().map(|option| option["label"].text());
+        Question::new(OPTIONS, "", text, labels, input)
+    }
+
+    pub(super) fn at_terminal(what: &str) -> Question {
+        let text = format!("It waits for {what}\nThe program takes this answer only in its own terminal.");
+        Question { kind: AT_TERMINAL.into(), text, ..Question::default() }
+    }
+
+    fn new<'a>(
+        kind: &str,
+        tool: &str,
+        text: String,
+        choices: impl IntoIterator<Item = &'a str>,
+        input: &Value,
+    ) -> Question {
+        Question {
+            kind: kind.into(),
+            tool: said::one_line(tool),
+            text: cut(text),
+            choices: choices.into_iter().map(str::to_owned).collect(),
+            input: Some(input.to_string()).filter(|json| json.len() <= BYTES_MAX).unwrap_or_default(),
+            ..Question::default()
+        }
+    }
+
+    pub(crate) fn has_options(&self) -> bool {
+        self.kind == OPTIONS
+    }
+
+    /// An answer as the line that a person would have typed for it. No text can turn a denial into a yes.
+    pub(crate) fn as_typed(&self, answer: &Answer) -> String {
+        match answer.choice.and_then(|at| self.choices.get(at)) {
+            Some(choice) if self.has_options() || choice != "deny" => choice.clone(),
+            _ if self.has_options() => answer.text.clone(),
+            _ if answer.text.trim().is_empty() => "no".into(),
+            _ => format!("no: {}", answer.text),
+        }
+    }
+
+    /// What a session waits for, in one line.
+    pub(super) fn what(&self) -> String {
+        said::one_line(&match self.has_options() {
+            true => format!("an answer to: {}", self.text),
+            false => format!("permission for {}: {}", self.tool, self.text),
+        })
+    }
+}
+
+fn cut(mut text: String) -> String {
+    let (length, kept) = (text.len(), text.floor_char_boundary(BYTES_MAX));
+    if kept < length {
+        text.truncate(kept);
+        text += &format!("\n[{} more bytes are not shown]", length - kept);
+    }
+    text
+}

@@ -1,0 +1,32 @@
+//! What an attachment says to the person over the last line.
+
+use tokio::time::Instant;
+
+/// What covers the last line.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Notice {
+    Greeting {
+        until: Instant,
+    },
+    Passing {
+        until: Instant,
+    },
+    /// Until the connection is back.
+    Lost,
+}
+
+impl Notice {
+    pub(super) fn until(self) -> Option<Instant> {
+        match self {
+            Self::Greeting { until } | Self::Passing { until } => Some(until),
+            Self::Lost => None,
+        }
+    }
+}
+
+/// Typed text of which nothing arrives.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Unread {
+    pub(super) since: Instant,
+    pub(super) said: bool,
+}

@@ -1,0 +1,177 @@
+//! `inbox`: what agents ask, and the answers.
+
+mod policy;
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand};
+use stratavore_proto::v1::{
+    AnswerQuestionRequest, GetQuestionRequest, ListQuestionsRequest, Question, WatchQuestionsRequest,
+};
+use uuid::Uuid;
+
+use super::OK;
+use crate::app::App;
+use crate::args::Output;
+use crate::client::{self, Once};
+use crate::errors::{Exit, Failure, Result};
+use crate::{complete, view};
+
+const REOPEN_PAUSE: Duration = Duration::from_millis(200);
+/// How long `answer` waits for the program's receipt.
+const RECEIPT_PATIENCE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct InboxArgs {
+    #[command(subcommand)]
+    command: Option<InboxCommand>,
+    /// Only this project's.
+    #[arg(long, add = complete::projects())]
+    project: Option<String>,
+    /// Only this session's.
+    #[arg(long, add = complete::sessions())]
+    session: Option<String>,
+    /// Also those that were lately answered or closed.
+    #[arg(long, short, conflicts_with = "watch")]
+    all: bool,
+    /// Go on: print each question when it is asked, and what becomes of it.
+    #[arg(long, short)]
+    watch: bool,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum InboxCommand {
+    /// All that the agent wants to do or to know.
+    #[command(after_help = "Example:\n  stratavore inbox show 3f2a")]
+    Show {
+        /// Its id, or a unique beginning of that.
+        #[arg(add = complete::questions())]
+        question: String,
+    },
+    /// Answer a question. The first answer counts.
+    #[command(after_help = "Examples:\n  stratavore inbox answer 3f2a allow\n  \
+        stratavore inbox answer 3f2a deny --text 'use the staging database'\n  stratavore inbox answer 9c01 2")]
+    Answer(AnswerArgs),
+    /// Rules that allow or deny by themselves.
+    #[command(after_help = "Example:\n  stratavore inbox policy list")]
+    Policy(policy::PolicyArgs),
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(group(ArgGroup::new("answer").required(true).multiple(true)))]
+struct AnswerArgs {
+    /// Its id, or a unique beginning of that.
+    #[arg(add = complete::questions())]
+    question: String,
+    /// allow, deny, always, or an option's label or number.
+    #[arg(group = "answer")]
+    choice: Option<String>,
+    /// Your own answer. For a tool or a plan: a denial, and why.
+    #[arg(long, group = "answer", allow_hyphen_values = true)]
+    text: Option<String>,
+    /// Idempotency key.
+    #[arg(long, value_name = "UUID")]
+    request_id: Option<Uuid>,
+}
+
+/// # Errors
+/// The cluster's refusal.
+pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
+    let (project, session) = (args.project.unwrap_or_default(), args.session.unwrap_or_default());
+    match args.command {
+        Some(InboxCommand::Show { question }) => {
+            let request = GetQuestionRequest { question };
+            let call = async |channel| client::inbox(channel).get_question(request.clone()).await;
+            view::inbox::show(app.output(), app.client()?.read("get the question", call).await?)?;
+        }
+        Some(InboxCommand::Answer(args)) => Box::pin(answer(app, args)).await?,
+        Some(InboxCommand::Policy(args)) => Box::pin(policy::run(app, args)).await?,
+        None if args.watch => Box::pin(watch(app, WatchQuestionsRequest { project, session })).await?,
+        None => {
+            let request = ListQuestionsRequest { project, session, all: args.all };
+            let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
+            let listed = app.client()?.read("list the questions", call).await?;
+            view::inbox::list(app.output(), &listed.questions, listed.more)?;
+        }
+    }
+    OK
+}
+
+/// The question as it is now, without its host being asked.
+async fn look_up(app: &App, known: &Question) -> Result<Option<Question>> {
+    let request = ListQuestionsRequest { session: known.session.clone(), all: true, ..Default::default() };
+    let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
+    let listed = app.client()?.read("look at the question", call).await?.questions;
+    Ok(listed.into_iter().find(|question| question.id == known.id))
+}
+
+async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
+    let call = async |channel, request_id| {
+        let request = AnswerQuestionRequest {
+            request_id,
+            question: args.question.clone(),
+            choice: args.choice.clone().unwrap_or_default(),
+            text: args.text.clone().unwrap_or_default(),
+            through: "cli".into(),
+        };
+        client::inbox(channel).answer_question(request).await
+    };
+    let doing = format!("answer question {}", crate::filter::one_line(&args.question));
+    let mut question = app.client()?.mutate(&doing, args.request_id, call).await?.question.unwrap_or_default();
+    let receipt = async {
+        while question.state == "sent" {
+            tokio::time::sleep(RECEIPT_PATIENCE / 40).await;
+            let Ok(Some(now)) = look_up(app, &question).await else { return };
+            question = now;
+        }
+    };
+    Box::pin(tokio::time::timeout(RECEIPT_PATIENCE, receipt)).await.ok();
+    if question.state == "closed" || question.answered_through == "terminal" {
+        return Err(Failure::new(Exit::Conflict, "your answer did not count")
+            .cause(format!("question {} is {}", question.id, view::inbox::outcome(&question)))
+            .next(format!("stratavore attach {}", question.session_name)));
+    }
+    match app.output() {
+        Output::Json => view::inbox::list(Output::Json, &[question], 0),
+        Output::Table => view::inbox::change(Output::Table, &question),
+    }
+}
+
+async fn watch(app: &App, request: WatchQuestionsRequest) -> Result<()> {
+    let (mut shown, mut opened) = (BTreeMap::<String, Question>::new(), false);
+    loop {
+        let call = async |channel| client::inbox(channel).watch_questions(request.clone()).await;
+        let mut stream = app.client()?.open("watch the inbox", opened, call).await?;
+        let status = loop {
+            let now = match stream.message().await {
+                Ok(Some(answer)) => answer.questions,
+                Ok(None) => break tonic::Status::unavailable("the node ended the stream"),
+                Err(status) => break status,
+            };
+            if !std::mem::replace(&mut opened, true) && now.is_empty() {
+                view::tell("nobody waits for an answer; new questions appear here");
+            }
+            let mut before = std::mem::take(&mut shown);
+            for question in now {
+                if before.remove(&question.id).is_none_or(|known| known.state != question.state) {
+                    view::inbox::change(app.output(), &question)?;
+                }
+                shown.insert(question.id.clone(), question);
+            }
+            for gone in before.values() {
+                if let Ok(Some(question)) = Box::pin(look_up(app, gone)).await {
+                    view::inbox::change(app.output(), &question)?;
+                }
+            }
+        };
+        match app.client()?.failed(status) {
+            Once::Refused(status) if status.code() != tonic::Code::Unavailable => {
+                return Err(Failure::from_status(&status, "watch the inbox"));
+            }
+            Once::Fatal(failure) => return Err(failure),
+            _ => tokio::time::sleep(REOPEN_PAUSE).await,
+        }
+    }
+}

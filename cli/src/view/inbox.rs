@@ -1,0 +1,190 @@
+//! Questions and policies, as text and as JSON.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use stratavore_proto::v1::{GetQuestionResponse, Policy, Question};
+
+use super::json::{self, known};
+use super::style::{CARE, QUIET, paint};
+use super::table::Table;
+use super::time;
+use crate::args::Output;
+use crate::errors::Result;
+use crate::filter::one_line;
+
+/// Lines of a question in a list; `inbox show` has all.
+const LISTED_LINES_MAX: usize = 20;
+
+#[derive(Debug, Serialize)]
+struct QuestionJson {
+    id: String,
+    session: String,
+    session_name: String,
+    runner: String,
+    project: String,
+    kind: String,
+    tool: Option<String>,
+    text: String,
+    truncated: bool,
+    choices: Vec<String>,
+    state: String,
+    choice: Option<String>,
+    answer_text: Option<String>,
+    answered_by: Option<String>,
+    answered_through: Option<String>,
+    closed_because: Option<String>,
+    asked_at: Option<String>,
+    answered_at: Option<String>,
+    started_by: String,
+    /// Only in `inbox show`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    input: Option<Value>,
+}
+
+impl From<Question> for QuestionJson {
+    fn from(question: Question) -> Self {
+        Self {
+            id: question.id,
+            session: question.session,
+            session_name: question.session_name,
+            runner: question.runner,
+            project: question.project,
+            kind: question.kind,
+            tool: known(&question.tool),
+            text: question.text,
+            truncated: question.truncated,
+            choices: question.choices,
+            state: question.state,
+            choice: known(&question.choice),
+            answer_text: known(&question.answer_text),
+            answered_by: known(&question.answered_by),
+            answered_through: known(&question.answered_through),
+            closed_because: known(&question.closed_because),
+            asked_at: time::rfc3339(question.asked_at_unix_ms),
+            answered_at: time::rfc3339(question.answered_at_unix_ms),
+            started_by: question.started_by,
+            input: None,
+        }
+    }
+}
+
+/// Follows the session's name.
+pub(crate) fn wish(question: &Question) -> String {
+    match question.kind.as_str() {
+        "tool" => one_line(&format!("wants to use {}", question.tool)),
+        "plan" => "has a plan".into(),
+        "terminal" => "waits at its terminal".into(),
+        _ => "asks".into(),
+    }
+}
+
+/// What has become of a question that is not open.
+pub(crate) fn outcome(question: &Question) -> String {
+    let who = match question.answered_through.as_str() {
+        "terminal" => "at the terminal".into(),
+        through => format!("by {} ({through})", question.answered_by),
+    };
+    let parts = [&question.choice, &question.answer_text].into_iter().filter(|part| !part.is_empty());
+    let answer = parts.fold(format!("answered {who}"), |text, part| format!("{text}: {part}"));
+    one_line(&match question.state.as_str() {
+        "closed" => format!("closed: {}", question.closed_because),
+        "sent" => format!("{answer}; sent, and the program has not confirmed it yet"),
+        _ => answer,
+    })
+}
+
+/// Every line of the agent's stands behind a bar, so that none can pass for ours.
+fn block(question: &Question, lines_max: usize) -> String {
+    let Question { id, session_name, project, .. } = question;
+    let style = if question.state == "open" { CARE } else { QUIET };
+    let age = time::age(question.asked_at_unix_ms);
+    let mut text = format!("{}  {session_name} ({project}) {}, {age} ago\n", paint(style, id), wish(question));
+    for line in question.text.lines().take(lines_max) {
+        text += &format!("  | {}\n", one_line(line));
+    }
+    if question.truncated || question.text.lines().count() > lines_max {
+        text += &format!("  there is more: stratavore inbox show {id}\n");
+    }
+    let last = match question.kind.as_str() {
+        _ if question.state != "open" => outcome(question),
+        "terminal" => format!("stratavore attach {session_name}"),
+        "options" => {
+            let options = (1..).zip(&question.choices).map(|(number, label)| format!("{number}. {}\n  ", one_line(label)));
+            format!("{}stratavore inbox answer {id} NUMBER, or --text TEXT", options.collect::<String>())
+        }
+        _ => one_line(&format!("stratavore inbox answer {id} {}, or --text WHY_NOT", question.choices.join("|"))),
+    };
+    format!("{text}  {last}\n")
+}
+
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<()> {
+    match output {
+        Output::Json => {
+            json::print(&json::List::new("QuestionList", questions.iter().cloned().map(QuestionJson::from).collect()))?;
+        }
+        Output::Table if questions.is_empty() => super::tell("nobody waits for an answer"),
+        Output::Table => {
+            super::print(&questions.iter().map(|it| block(it, LISTED_LINES_MAX)).collect::<Vec<_>>().join("\n"))?;
+        }
+    }
+    if more > 0 {
+        super::tell(&format!("{more} more are left out; choose with --project or --session"));
+    }
+    Ok(())
+}
+
+/// One step in the life of a question.
+///
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn change(output: Output, question: &Question) -> Result<()> {
+    match output {
+        Output::Json => json::print_line(&QuestionJson::from(question.clone())),
+        Output::Table if question.state == "open" => super::print(&block(question, LISTED_LINES_MAX)),
+        Output::Table => super::print(&format!("{}  {} {}\n", question.id, question.session_name, outcome(question))),
+    }
+}
+
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
+    let mut question = found.question.unwrap_or_default();
+    let is_cut = question.truncated && !found.problem.is_empty();
+    if found.problem.is_empty() {
+        (question.text, question.truncated) = (found.full_text, false);
+    }
+    match output {
+        Output::Json => {
+            let input = Some(serde_json::from_str(&found.input_json).unwrap_or_default());
+            json::print(&json::List::new("QuestionList", vec![QuestionJson { input, ..question.into() }]))?;
+        }
+        Output::Table => super::print(&block(&Question { truncated: false, ..question }, usize::MAX))?,
+    }
+    if is_cut {
+        super::tell(&one_line(&format!("this is only its beginning: {}", found.problem)));
+    }
+    Ok(())
+}
+
+/// # Errors
+/// When stdout is closed.
+pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
+    let items = policies.iter().map(|policy| {
+        json!({
+            "id": policy.id, "project": known(&policy.project), "tool": policy.tool, "pattern": known(&policy.pattern),
+            "choice": policy.choice, "created_by": policy.created_by, "active": policy.active,
+            "created_at": time::rfc3339(policy.created_at_unix_ms),
+        })
+    });
+    super::list(output, "PolicyList", items.collect(), || {
+        let mut table = Table::new(&["POLICY", "PROJECT", "ANSWER", "TOOL", "BY", "PATTERN"]).wrapping();
+        for one in policies {
+            let by = if one.active { one.created_by.clone() } else { format!("{} (lacks the role)", one.created_by) };
+            let [project, pattern] = [&one.project, &one.pattern].map(|text| known(text).unwrap_or_else(|| "(any)".into()));
+            table.row([&one.id, &project, &one.choice, &one.tool, &by, &pattern].map(Into::into).into());
+        }
+        table
+    })
+}
