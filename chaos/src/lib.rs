@@ -11,6 +11,7 @@ pub mod etcd;
 pub mod eventually;
 pub mod farm;
 pub mod http;
+pub mod inbox;
 pub mod load;
 pub mod memory_group;
 pub mod network;

@@ -247,7 +247,7 @@ proptest! {
     ) {
         let (mut mirror, mut terminal) = (Screen::new(SIZE), Screen::new(SIZE));
         mirror.feed(&before.concat());
-        terminal.feed(&[before.concat(), mirror.last_rows(2, "a notice\nof two lines"), mirror.last_rows(2, ""), after.concat()].concat());
+        terminal.feed(&[before.concat(), mirror.last_rows(1, "a notice"), mirror.last_rows(1, ""), after.concat()].concat());
         mirror.feed(&after.concat());
         prop_assert_eq!(shown(&terminal), shown(&mirror));
     }

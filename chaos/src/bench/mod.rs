@@ -10,6 +10,7 @@ pub mod failover;
 pub mod handover;
 pub mod history;
 pub mod idle_agents;
+pub mod inbox;
 pub mod launch;
 pub mod memory;
 pub mod open_pages;
@@ -96,6 +97,7 @@ pub const ALL: [Benchmark; 29] = [
     Benchmark { name: "history-relay", run: history::relay },
     Benchmark { name: "search", run: |_| sessions::search() },
     Benchmark { name: "sessions", run: |_| sessions::conversation() },
+    Benchmark { name: "inbox", run: |_| inbox::answers() },
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },

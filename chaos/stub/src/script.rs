@@ -25,7 +25,7 @@ pub(crate) struct Call {
     pub(crate) input: Value,
 }
 
-const CALLS: [&str; 4] = ["tool", "run", "agent", "ask"];
+const CALLS: [&str; 6] = ["tool", "run", "agent", "ask", "draft", "plan"];
 
 pub(crate) fn answer(conversation: &Conversation) -> Answer {
     // A request for a title quotes the script.
@@ -56,6 +56,8 @@ fn steps(script: &str) -> Vec<(&str, &str)> {
         .split(" ;; ")
         .filter_map(|step| step.trim().split_once(": "))
         .filter(|(verb, _)| CALLS.contains(verb) || ["say", "wait", "status", "limit"].contains(verb))
+        // Claude Code shows the plan that is in its file.
+        .flat_map(|step| (step.0 == "plan").then_some(("draft", step.1)).into_iter().chain([step]))
         .collect()
 }
 
@@ -82,7 +84,7 @@ fn play<'a>(
                 let (_, namespace) = conversation.tools.iter().find(|(tool, _)| *tool == name)?;
                 Some(Call { name: String::from(name), namespace: namespace.map(str::to_owned), input })
             };
-            answer.call = Some(tools_for(verb, text).into_iter().find_map(offered)?);
+            answer.call = Some(tools_for(verb, text, conversation.plan_file).into_iter().find_map(offered)?);
         }
     }
     Some(())

@@ -21,6 +21,7 @@ mod first_week;
 mod harness;
 mod history;
 mod idle_hosts;
+mod inbox;
 mod isolation;
 mod join_login;
 mod kill_tree;

@@ -58,7 +58,15 @@ impl DetachParser {
                 _ => return Err(format!("\"{name}\" cannot be a detach key; use a character or ctrl-X")),
             }
         }
-        Ok(Self { keys: parsed, matched: 0, held: Vec::new(), recent: [0; 6], pasting: false, digits: 0, digit: None })
+        Ok(Self {
+            keys: parsed,
+            matched: 0,
+            held: Vec::new(),
+            recent: [0; 6],
+            pasting: false,
+            digits: 0,
+            digit: None,
+        })
     }
 
     /// Takes typed bytes.

@@ -98,7 +98,8 @@ fn block(question: &Question, lines_max: usize) -> String {
     let Question { id, session_name, project, .. } = question;
     let style = if question.state == "open" { CARE } else { QUIET };
     let age = time::age(question.asked_at_unix_ms);
-    let mut text = format!("{}  {session_name} ({project}) {}, {age} ago\n", paint(style, id), wish(question));
+    let mut text =
+        format!("{}  {session_name} ({project}) {}, {age} ago\n", paint(style, id), wish(question));
     for line in question.text.lines().take(lines_max) {
         text += &format!("  | {}\n", one_line(line));
     }
@@ -109,10 +110,15 @@ fn block(question: &Question, lines_max: usize) -> String {
         _ if question.state != "open" => outcome(question),
         "terminal" => format!("stratavore attach {session_name}"),
         "options" => {
-            let options = (1..).zip(&question.choices).map(|(number, label)| format!("{number}. {}\n  ", one_line(label)));
+            let options = (1..)
+                .zip(&question.choices)
+                .map(|(number, label)| format!("{number}. {}\n  ", one_line(label)));
             format!("{}stratavore inbox answer {id} NUMBER, or --text TEXT", options.collect::<String>())
         }
-        _ => one_line(&format!("stratavore inbox answer {id} {}, or --text WHY_NOT", question.choices.join("|"))),
+        _ => one_line(&format!(
+            "stratavore inbox answer {id} {}, or --text WHY_NOT",
+            question.choices.join("|")
+        )),
     };
     format!("{text}  {last}\n")
 }
@@ -122,11 +128,16 @@ fn block(question: &Question, lines_max: usize) -> String {
 pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<()> {
     match output {
         Output::Json => {
-            json::print(&json::List::new("QuestionList", questions.iter().cloned().map(QuestionJson::from).collect()))?;
+            json::print(&json::List::new(
+                "QuestionList",
+                questions.iter().cloned().map(QuestionJson::from).collect(),
+            ))?;
         }
         Output::Table if questions.is_empty() => super::tell("nobody waits for an answer"),
         Output::Table => {
-            super::print(&questions.iter().map(|it| block(it, LISTED_LINES_MAX)).collect::<Vec<_>>().join("\n"))?;
+            super::print(
+                &questions.iter().map(|it| block(it, LISTED_LINES_MAX)).collect::<Vec<_>>().join("\n"),
+            )?;
         }
     }
     if more > 0 {
@@ -143,7 +154,9 @@ pub(crate) fn change(output: Output, question: &Question) -> Result<()> {
     match output {
         Output::Json => json::print_line(&QuestionJson::from(question.clone())),
         Output::Table if question.state == "open" => super::print(&block(question, LISTED_LINES_MAX)),
-        Output::Table => super::print(&format!("{}  {} {}\n", question.id, question.session_name, outcome(question))),
+        Output::Table => {
+            super::print(&format!("{}  {} {}\n", question.id, question.session_name, outcome(question)))
+        }
     }
 }
 
@@ -181,8 +194,13 @@ pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
     super::list(output, "PolicyList", items.collect(), || {
         let mut table = Table::new(&["POLICY", "PROJECT", "ANSWER", "TOOL", "BY", "PATTERN"]).wrapping();
         for one in policies {
-            let by = if one.active { one.created_by.clone() } else { format!("{} (lacks the role)", one.created_by) };
-            let [project, pattern] = [&one.project, &one.pattern].map(|text| known(text).unwrap_or_else(|| "(any)".into()));
+            let by = if one.active {
+                one.created_by.clone()
+            } else {
+                format!("{} (lacks the role)", one.created_by)
+            };
+            let [project, pattern] =
+                [&one.project, &one.pattern].map(|text| known(text).unwrap_or_else(|| "(any)".into()));
             table.row([&one.id, &project, &one.choice, &one.tool, &by, &pattern].map(Into::into).into());
         }
         table

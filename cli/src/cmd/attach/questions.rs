@@ -49,7 +49,8 @@ pub(super) fn open(
 async fn follow(client: &Client, session: String, told: &mpsc::Sender<News>) {
     let request = WatchQuestionsRequest { session, project: String::new() };
     loop {
-        match client.once(async |channel| client::inbox(channel).watch_questions(request.clone()).await).await {
+        match client.once(async |channel| client::inbox(channel).watch_questions(request.clone()).await).await
+        {
             Ok(mut stream) => {
                 while let Ok(Some(now)) = stream.message().await {
                     let first = now.questions.into_iter().find(|it| it.hidden && it.state == "open");
@@ -67,7 +68,9 @@ async fn send(client: &Client, mut typed: mpsc::Receiver<(String, String)>, told
     while let Some((question, choice)) = typed.recv().await {
         let answer = AnswerQuestionRequest { question, choice, through: "cli".into(), ..Default::default() };
         let call = async |channel, request_id| {
-            client::inbox(channel).answer_question(AnswerQuestionRequest { request_id, ..answer.clone() }).await
+            client::inbox(channel)
+                .answer_question(AnswerQuestionRequest { request_id, ..answer.clone() })
+                .await
         };
         if let Err(failure) = Box::pin(client.mutate("answer the question", None, call)).await {
             told.send(News::Refused(one_line(&failure.render()))).await.ok();

@@ -119,7 +119,8 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
         client::inbox(channel).answer_question(request).await
     };
     let doing = format!("answer question {}", crate::filter::one_line(&args.question));
-    let mut question = app.client()?.mutate(&doing, args.request_id, call).await?.question.unwrap_or_default();
+    let mut question =
+        app.client()?.mutate(&doing, args.request_id, call).await?.question.unwrap_or_default();
     let receipt = async {
         while question.state == "sent" {
             tokio::time::sleep(RECEIPT_PATIENCE / 40).await;

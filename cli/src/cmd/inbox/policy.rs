@@ -17,8 +17,10 @@ pub(super) struct PolicyArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum PolicyCommand {
     /// Answer such requests for permission from now on, in your name and while you have the role.
-    #[command(after_help = "Examples:\n  stratavore inbox policy add allow --project web --tool Bash --pattern 'git status*'\n  \
-        stratavore inbox policy add deny --tool Bash --pattern 'git push*'")]
+    #[command(
+        after_help = "Examples:\n  stratavore inbox policy add allow --project web --tool Bash --pattern 'git status*'\n  \
+        stratavore inbox policy add deny --tool Bash --pattern 'git push*'"
+    )]
     Add {
         #[arg(value_parser = ["allow", "deny"])]
         choice: String,
@@ -67,11 +69,16 @@ pub(super) async fn run(app: &App, args: PolicyArgs) -> Result<()> {
         PolicyCommand::List { project } => {
             let request = ListPoliciesRequest { project: project.unwrap_or_default() };
             let call = async |channel| client::inbox(channel).list_policies(request.clone()).await;
-            view::inbox::policies(app.output(), &app.client()?.read("list the policies", call).await?.policies)
+            view::inbox::policies(
+                app.output(),
+                &app.client()?.read("list the policies", call).await?.policies,
+            )
         }
         PolicyCommand::Remove { policy, request_id } => {
             let call = async |channel, request_id| {
-                client::inbox(channel).remove_policy(RemovePolicyRequest { request_id, policy: policy.clone() }).await
+                client::inbox(channel)
+                    .remove_policy(RemovePolicyRequest { request_id, policy: policy.clone() })
+                    .await
             };
             app.client()?.mutate("remove the policy", request_id, call).await?;
             view::tell(&format!("policy {policy} is removed"));

@@ -1,0 +1,69 @@
+//! The way of a question and of its answer, with the real Claude Code in its terminal and three nodes.
+
+use std::time::{Duration, SystemTime};
+
+use stratavore_proto::v1::inbox_service_client::InboxServiceClient;
+use stratavore_proto::v1::{AnswerQuestionRequest, WatchQuestionsRequest};
+
+use crate::api;
+use crate::bench::Figure;
+use crate::bench::samples::Samples;
+use crate::farm::Plan;
+use crate::inbox::ASKING_CLAUDE;
+use crate::sessions::{PATIENCE, SessionFarm};
+
+const QUESTIONS: usize = 30;
+
+/// From the model's answer that calls a tool until a watcher has the question; and from the call that answers it until the
+/// command runs. Both include the program's own time.
+#[must_use]
+pub fn answers() -> Vec<Figure> {
+    let farm = SessionFarm::start(Plan::default().nodes(3), 1);
+    let (runtime, mut asked, mut answered) = (api::runtime(), Samples::default(), Samples::default());
+    let mut inbox =
+        InboxServiceClient::new(runtime.block_on(api::connect(&farm.admin_context())).expect("connect"));
+    let mut watch = runtime
+        .block_on(inbox.watch_questions(WatchQuestionsRequest::default()))
+        .expect("watch")
+        .into_inner();
+    let script = (0..=QUESTIONS).map(|n| format!("run: touch {n}")).collect::<Vec<_>>().join(" ;; ");
+    farm.project("web");
+    farm.launch("web", &["--workspace", "scratch"], &[&ASKING_CLAUDE[..], &[&script]].concat());
+    let session = farm.session("web-1");
+    let tree = farm.agents[0].data.join("sessions").join(crate::farm::text(&session, "id")).join("tree");
+    for n in 0..=QUESTIONS {
+        let question = loop {
+            let next = runtime.block_on(async { tokio::time::timeout(PATIENCE, watch.message()).await });
+            let now = next.expect("a question in time").expect("the stream").expect("a message").questions;
+            if let Some(open) =
+                now.into_iter().find(|it| it.state == "open" && it.text == format!("touch {n}"))
+            {
+                break open.id;
+            }
+        };
+        let since_call = farm.stub.requests().last().and_then(|request| request.at.elapsed().ok());
+        // A person does not answer while the program still draws its dialog.
+        std::thread::sleep(Duration::from_millis(300 + n as u64 * 37 % 200));
+        let (request_id, began) = (uuid::Uuid::now_v7().to_string(), SystemTime::now());
+        let answer =
+            AnswerQuestionRequest { request_id, question, choice: "allow".into(), ..Default::default() };
+        runtime.block_on(inbox.answer_question(answer)).expect("answer");
+        let file = tree.join(n.to_string());
+        let runs = async {
+            while !file.exists() {
+                tokio::time::sleep(Duration::from_millis(2)).await
+            }
+        };
+        runtime.block_on(async { tokio::time::timeout(PATIENCE, runs).await }).expect("the command to run");
+        // The first one includes the start of the program's shell.
+        if n > 0 {
+            answered.push(began.elapsed().unwrap_or_default());
+            asked.push(since_call.unwrap_or_default());
+        }
+    }
+    vec![
+        Figure::new("question_to_watcher_p50", asked.p50(), "ms", "< 200 ms"),
+        Figure::new("answer_to_command_p50", answered.p50(), "ms", "< 300 ms"),
+        Figure::new("answer_to_command_max", answered.max(), "ms", ""),
+    ]
+}

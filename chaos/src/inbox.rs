@@ -1,0 +1,106 @@
+//! Sessions that ask for permission, for tests of every way to answer.
+
+use serde_json::Value;
+
+use crate::eventually::eventually;
+use crate::farm::{LocalFarm, text};
+use crate::sessions::{PATIENCE, SessionFarm};
+
+/// Claude Code that asks before it changes anything.
+pub const ASKING_CLAUDE: [&str; 3] = ["claude", "--permission-mode", "manual"];
+/// For `--agent acp`: it asks whether it may run each message as a shell command.
+pub const ASKING_SCRIPT: [&str; 3] = ["sh", "-c", include_str!("../asking-agent.sh")];
+
+impl LocalFarm {
+    /// As `inbox show` has it.
+    #[track_caller]
+    pub fn question(&self, id: &str) -> Value {
+        self.cli_until_ok(&["inbox", "show", id, "-o", "json"]).items("QuestionList").swap_remove(0)
+    }
+
+    /// The session's open question that has these words in its text, once there is one; its id.
+    #[track_caller]
+    pub fn await_question(&self, session: &str, words: &str) -> String {
+        let began = std::time::Instant::now();
+        eventually(&format!("{session} to ask about {words:?}"), PATIENCE, || {
+            let all = self.cli_until_ok(&["inbox", "--session", session, "-o", "json"]).items("QuestionList");
+            let found = all.iter().find(|it| it["state"] == "open" && text(it, "text").contains(words));
+            found.map(|question| text(question, "id")).ok_or_else(|| {
+                match began.elapsed() > PATIENCE * 3 / 4 {
+                    true => format!("{all:?}\n{}", self.cli(&["screen", session])),
+                    false => String::new(),
+                }
+            })
+        })
+    }
+
+    /// The question, once it is neither open nor waits for its receipt.
+    #[track_caller]
+    pub fn await_receipt(&self, id: &str) -> Value {
+        eventually(&format!("the end of question {id}"), PATIENCE, || {
+            let question = self.question(id);
+            if question["state"] == "answered" || question["state"] == "closed" {
+                Ok(question)
+            } else {
+                Err(question)
+            }
+        })
+    }
+}
+
+impl SessionFarm {
+    /// An idle session of project `web` in an empty directory; its name.
+    #[track_caller]
+    pub fn asking(&self, flags: &[&str], command: &[&str]) -> String {
+        if self
+            .cli(&["projects", "-o", "json"])
+            .ok()
+            .items("ProjectList")
+            .iter()
+            .all(|it| it["name"] != "web")
+        {
+            self.project("web");
+        }
+        let name = text(&self.launch("web", &[&["--workspace", "scratch"], flags].concat(), command), "name");
+        self.await_session(&name, "idle", |session| session["state"] == "idle");
+        name
+    }
+
+    /// A chat with the real Claude Code.
+    #[track_caller]
+    pub fn asking_claude(&self) -> String {
+        self.asking(&["--chat"], &ASKING_CLAUDE)
+    }
+
+    /// A chat with [`ASKING_SCRIPT`], which costs next to nothing.
+    #[track_caller]
+    pub fn asking_script(&self) -> String {
+        self.asking(&["--agent", "acp"], &ASKING_SCRIPT)
+    }
+
+    /// Makes a chat ask whether it may run `echo WORD >>went-on`; the question's id.
+    #[track_caller]
+    pub fn ask(&self, name: &str, word: &str) -> String {
+        let command = format!("echo {word} >>went-on");
+        let is_script = self.session(name)["agent"] == "acp";
+        self.say(name, &format!("{}{command}", if is_script { "" } else { "run: " }));
+        self.await_question(name, &command)
+    }
+
+    /// Waits for the receipt and the end of the turn. The command of [`Self::ask`] must have run exactly once.
+    #[track_caller]
+    pub fn went_on_once(&self, name: &str, id: &str, word: &str) -> Value {
+        let question = self.await_receipt(id);
+        assert_eq!(question["state"], "answered", "{question}");
+        let runs = || {
+            let ran = self.cli_until_ok(&["exec", name, "--", "sh", "-c", "cat went-on; true"]);
+            ran.stdout.lines().filter(|line| *line == word).count()
+        };
+        eventually(&format!("{word} to be written"), PATIENCE, || {
+            (runs() > 0).then_some(()).ok_or("it is not")
+        });
+        self.await_session(name, "idle", |session| session["state"] == "idle");
+        assert_eq!(runs(), 1, "{word}");
+        question
+    }
+}

@@ -1,0 +1,130 @@
+//! The real Claude Code asks.
+
+use rustix::process::Signal;
+use serde_json::json;
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::inbox::ASKING_CLAUDE;
+use stratavore_chaos::processes::signal;
+use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+
+use super::{WHOLE_LIFE, answer, events_of};
+
+/// Presses a key until the question is over: a dialog ignores keys in its first moment.
+fn press(farm: &SessionFarm, name: &str, id: &str, key: &str) {
+    eventually_true("the dialog", PATIENCE, || {
+        farm.cli(&["screen", name]).stdout.contains("Do you want to proceed?")
+    });
+    eventually_true("the key to be taken", PATIENCE, || {
+        if farm.cli(&["screen", name]).stdout.contains("Do you want to proceed?") {
+            farm.cli(&["send", name, key]).ok();
+            std::thread::sleep(std::time::Duration::from_secs(3));
+        }
+        farm.question(id)["state"] != "open"
+    });
+}
+
+#[test]
+fn s7_a_terminal_is_answered_from_the_inbox_through_a_restart_of_the_agent_and_at_the_terminal() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.project("web");
+    let script = "run: echo one >>went-on ;; run: echo two >>went-on; until [ -e go ]; do sleep 0.2; done ;; \
+        run: touch denied ;; ask: Blue? ;; run: touch dismissed";
+    farm.launch("web", &["--workspace", "scratch"], &[&ASKING_CLAUDE[..], &[script]].concat());
+    let one = farm.await_question("web-1", "echo one");
+    assert_eq!(farm.question(&one)["input"]["command"], "echo one >>went-on");
+    assert_eq!(farm.metric(0, "stratavore_questions_open"), Ok(1.0));
+
+    // The answer is committed while no agent listens, and the next one brings it.
+    let agent = farm.agent_pid(0);
+    signal(agent, Signal::STOP);
+    answer(&farm, &one, &["allow"]).ok();
+    signal(agent, Signal::KILL);
+    let confirmed = farm.await_receipt(&one);
+    assert_eq!([&confirmed["state"], &confirmed["answered_through"]], ["answered", "cli"]);
+    assert_eq!(events_of(&farm, &one), WHOLE_LIFE);
+
+    // It leaves the inbox while its command still runs.
+    let two = farm.await_question("web-1", "echo two");
+    press(&farm, "web-1", &two, "\r");
+    assert_eq!(farm.await_receipt(&two)["answered_through"], "terminal");
+    answer(&farm, &two, &["deny"]).refused(5, &["answered at the terminal"]);
+    farm.beside("web-1", "touch go");
+
+    let denied = farm.await_question("web-1", "touch denied");
+    answer(&farm, &denied, &["--text", "yes, but use the quince"]).ok();
+    farm.request_with("use the quince");
+    let options = farm.await_question("web-1", "Blue?");
+    assert_eq!(farm.question(&options)["choices"], json!(["Yes", "No"]));
+    answer(&farm, &options, &["2"]).ok();
+    farm.request_with(r#"\"Blue?\"=\"No\""#);
+    assert_eq!(
+        [denied, options].map(|id| text(&farm.await_receipt(&id), "answered_through")),
+        ["cli", "cli"]
+    );
+
+    let dismissed = farm.await_question("web-1", "touch dismissed");
+    press(&farm, "web-1", &dismissed, "\x1b");
+    assert_ne!(farm.await_receipt(&dismissed)["answered_through"], "cli");
+    answer(&farm, &dismissed, &["allow"]).refused(5, &["terminal"]);
+    assert_eq!(farm.beside("web-1", "ls; cat went-on"), "go\nwent-on\none\ntwo\n");
+    eventually_true("the hooks to end", PATIENCE, || {
+        !farm.processes().iter().any(|it| it.arguments.get(1).is_some_and(|word| word == "session-question"))
+    });
+}
+
+#[test]
+fn a_plan_is_refused_and_accepted_always_lasts_and_a_sub_agent_asks_in_attach() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.project("web");
+    let script = "plan: First paint it red. ;; plan: First paint it green. ;; run: touch a ;; run: touch b ;; \
+        agent: run: mkfifo of-the-sub-agent";
+    farm.launch("web", &["--workspace", "scratch"], &["claude", "--permission-mode", "plan", script]);
+    let red = farm.await_question("web-1", "paint it red");
+    assert_eq!(farm.question(&red)["kind"], "plan");
+    answer(&farm, &red, &["deny", "--text", "not red"]).ok();
+    farm.request_with("not red");
+    answer(&farm, &farm.await_question("web-1", "paint it green"), &["allow"]).ok();
+    answer(&farm, &farm.await_question("web-1", "touch a"), &["always"]).ok();
+
+    let hidden = farm.await_question("web-1", "mkfifo");
+    let terminal = farm.terminal(&["attach", "web-1"], 30, 100);
+    terminal.shows("| mkfifo of-the-sub-agent");
+    terminal.type_bytes(b"\x1d1");
+    assert_eq!(farm.await_receipt(&hidden)["answered_through"], "cli");
+    eventually_true("the command", PATIENCE, || farm.beside("web-1", "ls") == "a\nb\nof-the-sub-agent\n");
+    assert_eq!(farm.cli(&["inbox", "--all", "-o", "json"]).ok().items("QuestionList").len(), 4);
+}
+
+#[test]
+fn a_chat_and_tasks_ask() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    let chat = farm.asking_claude();
+    let id = farm.ask(&chat, "one");
+    answer(&farm, &id, &["Allow"]).ok();
+    farm.went_on_once(&chat, &id, "one");
+    farm.say(&chat, "ask: Which fruit?");
+    answer(&farm, &farm.await_question(&chat, "Which fruit?"), &["--text", "a medlar"]).ok();
+    farm.request_with("a medlar");
+
+    // With a format of its own nobody drives the program, and the hook asks.
+    for (name, format) in [("driven", &[][..]), ("raw", &["--output-format", "json"])] {
+        let command = [&ASKING_CLAUDE[..], format, &["-p", "run: touch made"]].concat();
+        let runner = text(&farm.launch("web", &["--workspace", "scratch", "--name", name], &command), "id");
+        let id = farm.await_question(name, "touch made");
+        answer(&farm, &id, &["allow"]).ok();
+        farm.await_runner(&runner, "terminated");
+        eventually_true("the receipt", PATIENCE, || farm.question(&id)["state"] == "answered");
+        assert_eq!(farm.beside(name, "ls"), "made\n");
+    }
+}
+
+#[test]
+fn the_hook_of_an_isolated_session_reaches_the_inbox() {
+    let Some(farm) = crate::isolation::farm() else { return };
+    let command = [&ASKING_CLAUDE[..], &["run: echo one >>went-on"]].concat();
+    farm.launch("web", &["--workspace", "scratch", "--isolation", "user"], &command);
+    let id = farm.await_question("web-1", "echo one");
+    answer(&farm, &id, &["allow"]).ok();
+    assert_eq!(farm.went_on_once("web-1", &id, "one")["answered_through"], "cli");
+}

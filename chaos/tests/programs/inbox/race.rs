@@ -1,0 +1,1 @@
+//! Ten answers at once, while the leader dies.
