@@ -11,6 +11,8 @@ pub(crate) struct Conversation<'a> {
     /// Tools on offer, each with its namespace.
     pub(crate) tools: Vec<(&'a str, Option<&'a str>)>,
     pub(crate) wants_json: bool,
+    /// Where Claude Code has told the model to write its plan.
+    pub(crate) plan_file: &'a str,
 }
 
 fn list(value: &Value) -> &[Value] {
@@ -30,6 +32,10 @@ impl<'a> Conversation<'a> {
                 + blocks.iter().filter(|block| block["type"] == "tool_use").count()
                 + usize::from(item["type"] == "function_call" || item["type"] == "custom_tool_call");
             let texts = blocks.iter().map(|block| &block["text"]).chain([&item["content"]]);
+            let mut words = texts.clone().filter_map(Value::as_str).flat_map(str::split_whitespace);
+            let plan_file =
+                words.find(|word| word.starts_with('/') && word.contains("/plans/") && word.ends_with(".md"));
+            found.plan_file = plan_file.unwrap_or(found.plan_file);
             // The programs put what they add themselves between tags.
             let added = |text: &str| text.starts_with('<') && text.ends_with('>');
             if item["role"] == "user"

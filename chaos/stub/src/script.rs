@@ -91,7 +91,7 @@ fn play<'a>(
 }
 
 /// The tools of all programs that do what a step asks for.
-fn tools_for<'a>(verb: &str, text: &'a str) -> Vec<(&'a str, Value)> {
+fn tools_for<'a>(verb: &str, text: &'a str, plan_file: &str) -> Vec<(&'a str, Value)> {
     match verb {
         "tool" => {
             Vec::from_iter(text.split_once(' ').and_then(|(name, input)| Some((name, input.parse().ok()?))))
@@ -104,6 +104,8 @@ fn tools_for<'a>(verb: &str, text: &'a str) -> Vec<(&'a str, Value)> {
             );
             vec![("Bash", shell.clone()), ("bash", shell), ("exec_command", command), ("exec", code.into())]
         }
+        "draft" => vec![("Write", json!({"file_path": plan_file, "content": text}))],
+        "plan" => vec![("ExitPlanMode", json!({}))],
         "agent" => {
             let task = |kind| json!({"description": "A part", "prompt": text, "subagent_type": kind});
             let spawn = json!({"task_name": "part", "message": text});

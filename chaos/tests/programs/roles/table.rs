@@ -8,6 +8,7 @@ use prost_types::{DescriptorProto, FileDescriptorSet, MethodDescriptorProto};
 use stratavore_chaos::api;
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, text};
+use stratavore_chaos::inbox::ASKING_SCRIPT;
 use stratavore_proto::v1;
 use tonic::Code;
 
@@ -34,7 +35,12 @@ fn table() -> BTreeMap<&'static str, (usize, &'static str)> {
 
 /// A request about the project `web`, as far as its fields can name that. Those that pass change nothing that later ones need:
 /// they lack something else, or meet the runner `waits`.
-fn request(shape: &DescriptorProto, session: &str, schedule: &str) -> Vec<u8> {
+fn request(
+    shape: &DescriptorProto,
+    session: &str,
+    schedule: &str,
+    (question, policy): (&str, &str),
+) -> Vec<u8> {
     let mut out = Vec::new();
     for field in &shape.field {
         let tag = field.number().try_into().unwrap();
@@ -45,6 +51,8 @@ fn request(shape: &DescriptorProto, session: &str, schedule: &str) -> Vec<u8> {
             }
             (_, "scope") => "project:web".into(),
             (_, "schedule") => schedule.into(),
+            (_, "question") => question.into(),
+            (_, "policy") => policy.into(),
             (_, "runner") => "waits".into(),
             (_, "session" | "session_id") => session.into(),
             (_, "user") | ("MoveSessionRequest", "host") => "nobody".into(),
@@ -149,6 +157,9 @@ fn every_request_is_open_to_the_roles_that_the_manual_names_and_to_no_other() {
 pub(super) fn walk(farm: &LocalFarm, ways: impl Fn(&Person) -> Vec<(&'static str, Ask)>) {
     let session = project_with_session(farm, "web");
     farm.project("other");
+    farm.running("web", &words("--name asks --workspace scratch --agent acp"), &ASKING_SCRIPT);
+    farm.cli(&["send", "asks", "true\n"]).ok();
+    let question = farm.await_question("asks", "true");
     farm.cli(&words("launch web --name waits --label nowhere=yes -- cat")).ok();
     let files = FileDescriptorSet::decode(stratavore_proto::DESCRIPTORS).unwrap().file;
     let files: Vec<_> = files.iter().filter(|file| file.package() == "stratavore.v1").collect();
@@ -186,12 +197,17 @@ pub(super) fn walk(farm: &LocalFarm, ways: impl Fn(&Person) -> Vec<(&'static str
         }
         let schedule =
             text(&farm.cli(&words("launch web --at 9d -o json -- cat")).ok().items("ScheduleList")[0], "id");
+        let policy = farm.cli(&words("inbox policy add deny --project web --tool None -o json")).ok();
+        let policy = text(&policy.items("PolicyList")[0], "id");
         for (way, ask) in ways(&Person { context, options, has_no_role: role == "none" }) {
             for (service, method) in &methods {
                 let (needed, place) = table[method.name()];
                 let reaches = held_in == "all" || place == "any" || (place, held_in) == ("project", "web");
-                let Outcome { is_denied, said } =
-                    ask(service, method, request(shape(method.input_type()), &session, &schedule));
+                let Outcome { is_denied, said } = ask(
+                    service,
+                    method,
+                    request(shape(method.input_type()), &session, &schedule, (&question, &policy)),
+                );
                 if is_denied == (reaches && rank(role) >= Some(needed)) {
                     wrong.push(format!("{name} by {way}, {}: {said}", method.name()));
                 }
