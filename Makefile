@@ -19,7 +19,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history build test test-long runner record lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history build test test-long runner record page lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -72,6 +72,7 @@ test: cargo runner ## every test; make test ONLY='test(/^survive_/)' for some (a
 	@deploy/packages.sh test
 	@deploy/agents.sh && deploy/archives.sh && deploy/clients.sh
 	@deploy/schemathesis.sh
+	@deploy/page.sh install
 	cargo build --workspace --bins --tests
 	cargo nextest run --workspace --tests $(if $(ONLY),-E '$(ONLY)')
 
@@ -102,8 +103,14 @@ record: packages cargo ## keep what a release promises and stores, for the tests
 	cargo build -p stratavore-cli -p stratavore-node -p stratavore-agent -p stratavore-chaos
 	"$(CARGO_TARGET_DIR)/debug/stratavore-chaos" record --programs "$(CARGO_TARGET_DIR)/debug" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
 
+page: ## build the web page into node/ui/dist, after a change of its sources
+	@deploy/packages.sh agents
+	deploy/page.sh build
+
 lint: packages cargo ## format and lints
 	cargo fmt --all --check
+	@deploy/packages.sh agents
+	deploy/page.sh lint
 	cargo clippy --workspace --all-targets -- -D warnings
 
 bench: export PATH := $(CACHE)/bin:$(PATH)

@@ -20,6 +20,9 @@ history=(initdb:postgresql rabbitmq-server:rabbitmq-server)
 test+=(pgbouncer:pgbouncer openssl:openssl)
 # Readers of the manual pages and of -o yaml that are not ours.
 test+=(man:man-db pyyaml:python3-yaml)
+# The browser that drives the web page.
+browser=(chromium:chromium)
+test+=("${browser[@]}")
 tools="$HOME/.cache/stratavore/bin"
 
 say() { printf '%s\n' "$*" >&2; }
@@ -74,7 +77,7 @@ case "${1:-}" in
   test) wanted=("${build[@]}" "${test[@]}" "${agents[@]}" "${history[@]}") ;;
   history) wanted=("${build[@]}" "${history[@]}") ;;
   agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux) ;;
-  bench) wanted=("${build[@]}" "${agents[@]}" "${history[@]}") ;;
+  bench) wanted=("${build[@]}" "${browser[@]}" "${agents[@]}" "${history[@]}") ;;
   *) say "usage: $0 build|test|history|agents|bench"; exit 2 ;;
 esac
 

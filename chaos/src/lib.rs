@@ -16,6 +16,7 @@ pub mod load;
 pub mod memory_group;
 pub mod network;
 pub mod numbered;
+pub mod page;
 pub mod ports;
 pub mod processes;
 pub mod ran;

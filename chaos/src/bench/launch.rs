@@ -30,7 +30,7 @@ const IN_FLIGHT: u32 = 8;
 /// Of a request that a slow machine has not committed in time, under the same id.
 const RETRIES: u32 = 5;
 /// More than are ever live or waiting here.
-const MAX_RUNNERS: &str = "100000";
+pub(super) const MAX_RUNNERS: &str = "100000";
 
 fn farm() -> LocalFarm {
     farm_with(&[])

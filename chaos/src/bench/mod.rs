@@ -15,6 +15,7 @@ pub mod launch;
 pub mod memory;
 pub mod open_pages;
 pub mod output;
+pub mod page;
 pub mod placed;
 pub mod proxy;
 pub mod reads;
@@ -82,7 +83,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; those of a cluster of three nodes behind those of one.
-pub const ALL: [Benchmark; 29] = [
+pub const ALL: [Benchmark; 31] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -99,6 +100,7 @@ pub const ALL: [Benchmark; 29] = [
     Benchmark { name: "sessions", run: |_| sessions::conversation() },
     Benchmark { name: "inbox", run: |_| inbox::answers() },
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
+    Benchmark { name: "page", run: |_| page::in_a_browser() },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
     Benchmark { name: "crowd", run: |_| crowd::ten_thousand() },

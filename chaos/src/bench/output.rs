@@ -18,7 +18,7 @@ const FLOOD_BYTES: u64 = 256 * 1024 * 1024;
 /// Reads of the viewer.
 const READ_BYTES: usize = 64 * 1024;
 
-fn echo_samples(terminal: &Terminal) -> Samples {
+pub(super) fn echo_samples(terminal: &Terminal) -> Samples {
     let mut samples = Samples::default();
     for key in 0..KEYS {
         let before = terminal.arrived_bytes();

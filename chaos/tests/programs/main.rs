@@ -33,6 +33,7 @@ mod node_kill;
 mod notify;
 mod off_for_long;
 mod old_directory;
+mod page;
 mod parking;
 mod placement;
 mod planned_stop;

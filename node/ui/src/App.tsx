@@ -57,7 +57,7 @@ export function App() {
       </header>
       <Navigation place={place} />
       <Account />
-      <main ref={main} tabIndex={-1}>
+      <main ref={main} tabIndex={0}>
         <Notices />
         <View key={`${place}/${session}`} place={place} session={session} />
       </main>

@@ -46,7 +46,7 @@ async function outageAndUpgrade(page) {
 }
 
 async function many(page) {
-  await cli(`quota set web max-runners ${2 * MANY}`);
+  await cli(`quotas set web max-runners ${2 * MANY}`);
   for (let launched = 0; launched < MANY; launched += 500)
     await cli("launch web --detach --count 500 --label nowhere=yes -- true");
   const counted = () => page.getByRole("button", { name: "2,500 Queued" }).click();

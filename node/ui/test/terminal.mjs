@@ -71,7 +71,7 @@ async function telephone() {
   const page = await attached({ viewport: NARROW, isMobile: true, hasTouch: true });
   await enter(page, "stty raw -echo; echo re''ady; head -c 18 | od -An -tx1 -w18; stty sane");
   await shows(page, "ready");
-  for (const name of ["Escape", "Tab", "Shift Tab", "Left", "Down", "Up", "Right", "Ctrl"])
+  for (const name of ["Esc", "Tab", "Shift Tab", "Left", "Down", "Up", "Right", "Ctrl"])
     await page.getByRole("button", { name, exact: true }).tap();
   await page.keyboard.press("c");
   await until("the keys", async () =>

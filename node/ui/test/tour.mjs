@@ -58,7 +58,7 @@ async function answer(page) {
   await shows(page, "Do you want to proceed?");
   await inspect(page, "terminal");
   await follow(page, "Sessions");
-  await page.getByRole("heading", { name: "Waits for you" }).waitFor();
+  await page.getByRole("heading", { name: "Waiting for you" }).waitFor();
   assert.match(await page.title(), /^\(1\) /);
   await follow(page, "Inbox");
   await card(page, MARKUP).waitFor();

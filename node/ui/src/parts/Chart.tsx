@@ -67,7 +67,7 @@ export function Chart({ firstDay, values, limit, show }: Props) {
       [values.map((_, at) => firstDay + at), values, ...(limit ? [values.map(() => limit)] : [])],
       element,
     );
-    chart.setLegend({ idx: values.length - 1 });
+
     const observer = new ResizeObserver(() => chart.setSize({ width: element.clientWidth, height: HEIGHT }));
     observer.observe(element);
     return () => (observer.disconnect(), chart.destroy());

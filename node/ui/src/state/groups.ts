@@ -5,10 +5,10 @@ import { rows, type Item } from "./live";
 import { openQuestions } from "./questions";
 
 export const GROUPS = {
-  waiting: "Waits for you",
-  working: "Works",
+  waiting: "Waiting for you",
+  working: "Working",
   queued: "Queued",
-  resting: "Rests",
+  resting: "Resting",
   failed: "Failed",
 } as const;
 

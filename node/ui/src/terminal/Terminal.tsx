@@ -8,7 +8,7 @@ import { emulator } from "./emulator";
 
 /** Label, name, and the bytes; an arrow has only its last one. */
 const KEYS = [
-  ["Esc", "Escape", "\x1b"],
+  ["Esc", "Esc", "\x1b"],
   ["Tab", "Tab", "\t"],
   ["⇧Tab", "Shift Tab", "\x1b[Z"],
   ["←", "Left", "D"],

@@ -10,7 +10,7 @@ import { store, stored } from "../state/storage";
 import { isHome, isInstalled, programOf, PROGRAMS, specOf, usualCommand } from "./launch";
 
 const WORKSPACES = {
-  UNSPECIFIED: "The project's directory, or a clone if that is in use",
+  UNSPECIFIED: "The project's directory, if it is free",
   WORKTREE: "A clone on a branch of its own",
   SCRATCH: "A new, empty directory",
 };
@@ -142,7 +142,10 @@ function Form({ projects, hosts }: { projects: Project[]; hosts: Host[] }) {
             <option value="">A new project…</option>
           </select>
         </Field>
-        <Field label="Works in">
+        <Field
+          label="Works in"
+          hint={values.workspace === "UNSPECIFIED" ? "In a clone, if another session works there." : undefined}
+        >
           <select {...bind("workspace")}>
             {Object.entries(WORKSPACES).map(([value, text]) => (
               <option key={value} value={value}>

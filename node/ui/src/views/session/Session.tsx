@@ -91,7 +91,7 @@ function Known({ row }: { row: Item }) {
         </div>
         {mayUse && <Actions row={row} />}
       </div>
-      {question && <QuestionCard key={question.id} question={question} gone={false} />}
+
       {["failed", "lost", "throttled"].includes(row.state) && (
         <p class={`note ${row.state === "throttled" ? "waiting" : "failed"}`}>
           {row.state === "lost" ? (
@@ -109,6 +109,7 @@ function Known({ row }: { row: Item }) {
           </a>
         ))}
       </nav>
+      {question && <QuestionCard key={question.id} question={question} gone={false} />}
       {tab === "terminal" && isQueued && (
         <section class="card padded pane">
           <h2>It waits to start</h2>
