@@ -18,7 +18,8 @@ fn in_repository(path: &str) -> PathBuf {
 /// `deploy/page.sh`, which must succeed.
 #[track_caller]
 pub fn tools(verb: &str) {
-    let output = Command::new(in_repository("deploy/page.sh")).arg(verb).output().expect("start deploy/page.sh");
+    let output =
+        Command::new(in_repository("deploy/page.sh")).arg(verb).output().expect("start deploy/page.sh");
     assert!(output.status.success(), "deploy/page.sh {verb}: {}", String::from_utf8_lossy(&output.stderr));
 }
 

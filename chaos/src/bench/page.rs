@@ -21,7 +21,8 @@ pub fn in_a_browser() -> Vec<Figure> {
     // The page must find the keyboard free, and the word on the screen.
     farm.cli_until_ok(&["send", &runner, "ready"]);
     let printed = crate::page::drive(&farm, &farm.endpoints(), "bench", &[&runner, &chat]);
-    let figures: Value = printed.lines().find_map(|line| serde_json::from_str(line).ok()).expect("a line of figures");
+    let figures: Value =
+        printed.lines().find_map(|line| serde_json::from_str(line).ok()).expect("a line of figures");
     let of = |name: &str| figures[name].as_f64().expect("a figure");
     vec![
         Figure::new("page_first_load", of("first_ms"), "ms", "< 1000 ms"),

@@ -23,14 +23,24 @@ fn a_newcomer_starts_claude_code_answers_it_reads_its_diff_and_sees_the_farm() {
         on_host.display()
     ));
     let viewer = crate::roles::person(&farm, "guest", "--as viewer");
-    drive(&farm, &farm.endpoints(), "tour", &[&farm.path("repository").to_string_lossy(), &viewer.to_string_lossy()]);
+    drive(
+        &farm,
+        &farm.endpoints(),
+        "tour",
+        &[&farm.path("repository").to_string_lossy(), &viewer.to_string_lossy()],
+    );
 }
 
 #[test]
 fn nothing_is_answered_by_accident() {
     let farm = LocalFarm::start();
     farm.project("web");
-    drive(&farm, &farm.endpoints(), "accidents", &["sh", concat!(env!("CARGO_MANIFEST_DIR"), "/asking-agent.sh")]);
+    drive(
+        &farm,
+        &farm.endpoints(),
+        "accidents",
+        &["sh", concat!(env!("CARGO_MANIFEST_DIR"), "/asking-agent.sh")],
+    );
 }
 
 #[test]
