@@ -19,7 +19,7 @@ PARTS := 6
 TARGET ?=
 SECONDS ?= 10
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history build test test-long runner record page lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-history demo-inbox build test test-long runner record page lint bench sim sim-long mutants fuzz install uninstall packages cargo
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -54,6 +54,12 @@ demo-budget: build ## five projects share three hosts; a budget ends, a limit pa
 	@deploy/packages.sh agents && deploy/agents.sh claude
 	@cargo build --quiet --release -p stratavore-stub
 	@deploy/demo-budget.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
+
+demo-inbox: build ## Claude Code asks, and is answered from the command line, the page and a message
+	@deploy/packages.sh agents && deploy/agents.sh claude
+	@cargo build --quiet --release -p stratavore-stub -p stratavore-chaos
+	@deploy/demo-inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
+	  "$(CARGO_TARGET_DIR)/release/stratavore-chaos" "$(CACHE)/agents/bin"
 
 demo-failover: build ## kill nodes, silence and shut down hosts, put a clock wrong, and check what survives
 	@deploy/demo-failover.sh target/release/stratavore

@@ -76,7 +76,7 @@ case "${1:-}" in
   build) wanted=("${build[@]}") ;;
   test) wanted=("${build[@]}" "${test[@]}" "${agents[@]}" "${history[@]}") ;;
   history) wanted=("${build[@]}" "${history[@]}") ;;
-  agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux) ;;
+  agents) wanted=("${build[@]}" "${agents[@]}" tmux:tmux curl:curl) ;;
   bench) wanted=("${build[@]}" "${browser[@]}" "${agents[@]}" "${history[@]}") ;;
   *) say "usage: $0 build|test|history|agents|bench"; exit 2 ;;
 esac

@@ -12,6 +12,7 @@ use clap::{Args, Parser, Subcommand};
 use stratavore_chaos::bench::{ALL, Benchmark, Effort, Figure};
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::processes::kill_descendants;
+use stratavore_chaos::receivers::Telegram;
 use stratavore_chaos::release::record::record;
 use stratavore_chaos::services::{Consumer, Vhost, shared};
 use stratavore_chaos::spawned::no_more;
@@ -72,6 +73,15 @@ enum Command {
         #[arg(long, value_name = "PASSWORD")]
         password: String,
     },
+    /// Play Telegram and a person who presses a button twice. The first line is the URL and the bot's token. For demo-inbox.
+    Telegram {
+        /// Words of the message to wait for.
+        #[arg(long, value_name = "WORDS")]
+        question: String,
+        /// The label of the button.
+        #[arg(long, value_name = "LABEL")]
+        press: String,
+    },
     /// Keep one broker for all tests that only want one, until none has used it for a while. They start it themselves.
     ShareBroker,
 }
@@ -120,6 +130,7 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Command::Consume { port, password } => consume(port, &password),
+        Command::Telegram { question, press } => telegram(&question, &press),
         Command::ShareBroker => {
             shared::serve();
             ExitCode::SUCCESS
@@ -155,6 +166,21 @@ fn consume(port: u16, password: &str) -> ExitCode {
         drop(out);
         std::thread::sleep(CONSUME_PERIOD);
     }
+}
+
+fn telegram(question: &str, label: &str) -> ExitCode {
+    let bot = Telegram::start();
+    println!("{} {}", bot.url, Telegram::TOKEN);
+    let message = bot.question(question);
+    println!(
+        "{}\n[{}]",
+        message["text"].as_str().unwrap_or_default(),
+        Telegram::labels(&message).join("] [")
+    );
+    for which in ["pressed", "again"] {
+        println!("{which}: {}", bot.outcome(&bot.press(&message, label)));
+    }
+    ExitCode::SUCCESS
 }
 
 fn bench(only: &[String], effort: Effort) -> ExitCode {

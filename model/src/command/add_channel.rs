@@ -58,7 +58,13 @@ impl Body for AddChannel {
         }
         let (id, progress) = match tx.state().channel_named(owner, &self.name) {
             Some(old) if self.replace => {
-                (old.id.clone(), Progress { failure: None, answers_failure: None, ..old.progress.clone() })
+                let kept = Progress {
+                    failure: None,
+                    heard: String::new(),
+                    answers_failure: None,
+                    ..old.progress.clone()
+                };
+                (old.id.clone(), kept)
             }
             Some(_) => {
                 let message = format!("you have a channel {} already", self.name);
@@ -99,5 +105,58 @@ impl AddChannel {
             ));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::channel::{Disclosure, Priority, Service};
+    use crate::command::{Command, EventRetention, Trim};
+    use crate::lab::Lab;
+    use crate::time::DAY_MS;
+
+    #[test]
+    fn trims_spare_what_a_channel_lacks_for_three_days() {
+        let (mut lab, empty) = (Lab::new(), || SecretBytes::new(Vec::new()));
+        let add = AddChannel {
+            id: "c".into(),
+            name: "away".into(),
+            destination: Destination {
+                service: Service::Slack,
+                shown: String::new(),
+                secret_url: empty(),
+                secret_token: empty(),
+                to: String::new(),
+                from: String::new(),
+                login: String::new(),
+            },
+            preferences: Preferences {
+                events: Vec::new(),
+                projects: Vec::new(),
+                everybody: false,
+                text: Disclosure::Full,
+                min_priority: Priority::Min,
+                quiet: None,
+                wake_priority: Priority::Urgent,
+                time_zone: String::new(),
+                remind_after_ms: 0,
+                buttons_ms: 0,
+            },
+            secret_key: empty(),
+            replace: false,
+        };
+        lab.user(Command::AddChannel(Box::new(add))).unwrap();
+        lab.create_project("web", 5).unwrap();
+        lab.checked = false;
+        for _ in 0..1100 {
+            lab.set_quota("web", 7).unwrap();
+        }
+        for segments in [2, 1] {
+            lab.pass(2 * DAY_MS);
+            let events = EventRetention { age_ms: 0, count: 1, bytes: 0 };
+            lab.system(Command::Trim(Trim { elapsed_ms: 2 * DAY_MS, events })).unwrap();
+            assert_eq!(lab.state.segments().count(), segments);
+        }
     }
 }

@@ -28,7 +28,7 @@ mod replay;
 pub(crate) mod retention;
 mod rows;
 #[cfg(test)]
-mod sample;
+pub(crate) mod sample;
 mod schema;
 mod seal;
 mod search;

@@ -295,3 +295,41 @@ fn join(parts: Vec<Message>) -> Message {
         ..message
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use stratavore_model::SecretBytes;
+    use stratavore_model::channel::{Cursor, Progress};
+    use stratavore_proto::v1::AddChannelRequest;
+
+    use super::*;
+    use crate::history::sample::event;
+    use crate::notify::settings::Settings;
+
+    #[test]
+    fn trimmed_events_are_told_of_and_those_without_a_role_are_not() {
+        let request = AddChannelRequest {
+            service: "slack".into(),
+            url: "https://slack.example".into(),
+            ..Default::default()
+        };
+        let Settings { name, destination, preferences, .. } = Settings::of(&request, false).unwrap();
+        let channel = &ChannelRecord {
+            id: "c".into(),
+            owner: "nobody".parse().unwrap(),
+            name,
+            destination,
+            preferences,
+            secret_key: SecretBytes::new(Vec::new()),
+            set_at: Millis(0),
+            progress: Progress::default(),
+        };
+        let state = &State::new();
+        let composer =
+            Composer { state, channel, person: &Person::of(state, channel), web_url: None, now: Millis(0) };
+        let batch = Batch { end: Cursor::default(), events: Vec::new(), reminders: Vec::new() };
+        let alert = Some(event(1, EventKind::SystemAlert));
+        assert!(composer.compose(&batch, std::slice::from_ref(&alert)).is_none());
+        assert_eq!(composer.compose(&batch, &[None, None, alert]).unwrap().kind, "notification.gap");
+    }
+}

@@ -39,7 +39,7 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
     farm.cli_with_input(&mail.add_arguments(), MailServer::PASSWORD).ok();
     let program = webhook(&farm, "program", "");
     let session = farm.asking_script();
-    let id = ask_to_run(&farm, &session, &format!("{HOSTILE}; : {}; echo one >>went-on", "\\<".repeat(3000)));
+    let id = ask_to_run(&farm, &session, &format!("{HOSTILE}; : '{}'; echo one >>went-on", "<".repeat(5000)));
     let asked = text(&farm.question(&id), "text");
 
     let message = slack.accepted(&id).json();

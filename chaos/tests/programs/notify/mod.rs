@@ -1,15 +1,15 @@
 //! Notifications and answers from messages. Every service is a server of the test on loopback.
 
-// mod answers;
+mod answers;
 mod choices;
 mod delivery;
-// mod links;
+mod links;
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};
-use stratavore_chaos::farm::{LocalFarm, text};
+use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::receivers::Webhook;
-use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::SessionFarm;
 
 use super::roles::words;
 
@@ -47,14 +47,7 @@ fn column(events: &[Value], field: &str) -> Vec<String> {
 #[track_caller]
 fn ask_to_run(farm: &SessionFarm, session: &str, command: &str) -> String {
     farm.say(session, &format!("\x10{}", Value::from(command)));
-    eventually("the question", PATIENCE, || {
-        let questions = farm.cli_until_ok(&words("inbox -o json")).items("QuestionList");
-        questions
-            .iter()
-            .find(|question| question["state"] == "open")
-            .map(|question| text(question, "id"))
-            .ok_or("none")
-    })
+    farm.await_question(session, &command[..8])
 }
 
 #[track_caller]
