@@ -26,7 +26,10 @@ fn a_telegram_button_works_once_in_its_own_chat_and_through_the_death_of_the_lea
     let stranger = bot.press_with(&in_chat(43), &allow);
     let forged = format!("{}{}", &allow[..20], &deny[20..]);
     for (chat, data) in [(42, forged.as_str()), (42, &id), (42, ""), (-7, &allow)] {
-        assert_eq!(bot.outcome(&bot.press_with(&in_chat(chat), data)), "Not answered: this button is not valid.");
+        assert_eq!(
+            bot.outcome(&bot.press_with(&in_chat(chat), data)),
+            "Not answered: this button is not valid."
+        );
     }
     assert!(bot.outcomes(&stranger).is_empty());
     assert_eq!(farm.question(&id)["state"], "open");
@@ -42,7 +45,9 @@ fn a_telegram_button_works_once_in_its_own_chat_and_through_the_death_of_the_lea
     eventually_true("the presses to come twice", SOON * 2, || bot.outcomes(&second).len() >= 2);
     bot.set_repeating(false);
     assert!(bot.outcomes(&first).iter().all(|said| said == "Answered: allow"), "{:?}", bot.outcomes(&first));
-    assert!(bot.outcome(&second).starts_with("Not answered") && bot.outcome(&second).contains("(message): allow"));
+    assert!(
+        bot.outcome(&second).starts_with("Not answered") && bot.outcome(&second).contains("(message): allow")
+    );
     farm.went_on_once(&session, &id, "one");
     assert_eq!(farm.question(&id)["answered_through"], "message");
     await_channel(&farm, "telegram", |channel| channel["state"] == "ok");
@@ -58,15 +63,22 @@ fn a_reply_is_the_text_and_nobody_allows_what_they_have_not_seen() {
     let id = ask_to_run(&farm, &session, HOSTILE);
     let message = bot.question(&id);
     let shown: Vec<_> = text(&message, "text").encode_utf16().collect();
-    let [offset, length] = ["offset", "length"].map(|field| message["entities"][1][field].as_u64().unwrap() as usize);
-    assert_eq!(String::from_utf16(&shown[offset..offset + length]).unwrap(), text(&farm.question(&id), "text"));
+    let [offset, length] =
+        ["offset", "length"].map(|field| message["entities"][1][field].as_u64().unwrap() as usize);
+    assert_eq!(
+        String::from_utf16(&shown[offset..offset + length]).unwrap(),
+        text(&farm.question(&id), "text")
+    );
     assert!(message["parse_mode"].is_null() && message["entities"][1]["type"] == "pre", "{message}");
     assert!(text(&message, "text").contains("<b>&amp;</b> <!channel>"), "{message}");
     assert_harmless(&text(&message, "text"));
     bot.reply(&message, "not <b>this</b>\nbut that");
     bot.message("Answered: with your text");
     let answered = farm.question(&id);
-    assert!(answered["choice"] == "deny" && answered["answer_text"] == "not <b>this</b>\nbut that", "{answered}");
+    assert!(
+        answered["choice"] == "deny" && answered["answer_text"] == "not <b>this</b>\nbut that",
+        "{answered}"
+    );
     bot.reply(&message, "again");
     bot.message("Not answered: this answer does not count");
     farm.await_session(&session, "idle", |session| session["state"] == "idle");
@@ -105,7 +117,9 @@ fn buttons_end_with_their_time_their_channel_and_their_persons_role() {
     add(&replaced, "--name replaced --replace");
     farm.cli(&words("users set guest --as viewer --project web")).ok();
     std::thread::sleep(std::time::Duration::from_millis(1100).saturating_sub(seen.elapsed()));
-    for ((bot, why), message) in [(&brief, "too old"), (&replaced, "not valid"), (&guests, "role developer")].iter().zip(&messages) {
+    for ((bot, why), message) in
+        [(&brief, "too old"), (&replaced, "not valid"), (&guests, "role developer")].iter().zip(&messages)
+    {
         let said = bot.outcome(&bot.press(message, "allow"));
         assert!(said.starts_with("Not answered") && said.contains(why), "{said}");
     }
@@ -117,7 +131,11 @@ fn buttons_end_with_their_time_their_channel_and_their_persons_role() {
     let message = guests.message("has a question");
     assert!(Telegram::labels(&message).is_empty() && !text(&message, "text").contains("echo"), "{message}");
     reminded.accepted("echo two");
-    assert_eq!(column(&reminded.events()[..3], "type"), ["question.opened", "-", "question.opened"], "one reminder");
+    assert_eq!(
+        column(&reminded.events()[..3], "type"),
+        ["question.opened", "-", "question.opened"],
+        "one reminder"
+    );
     run(&mut farm.cli_command_as(&guest, &words("notify remove telegram"))).ok();
 }
 
@@ -129,14 +147,20 @@ fn an_ntfy_button_comes_back_by_the_reply_topic() {
     let session = farm.asking_script();
     let id = ask_to_run(&farm, &session, &format!("{HOSTILE}; echo one >>went-on"));
     let message = ntfy.message(&id);
-    assert!(message["priority"] == 4 && message["tags"][0] == "question" && message["markdown"].is_null(), "{message}");
+    assert!(
+        message["priority"] == 4 && message["tags"][0] == "question" && message["markdown"].is_null(),
+        "{message}"
+    );
     assert!(text(&message, "message").starts_with(&text(&farm.question(&id), "text")), "{message}");
     assert_harmless(&text(&message, "message"));
     assert!(!message.to_string().contains(Ntfy::TOKEN));
 
-    let action = |label: &str| message["actions"].as_array().unwrap().iter().find(|action| action["label"] == label).unwrap();
+    let action = |label: &str| {
+        message["actions"].as_array().unwrap().iter().find(|action| action["label"] == label).unwrap()
+    };
     let mut forged = action("deny").clone();
-    forged["body"] = format!("{}{}", &text(&forged, "body")[..20], &text(action("allow"), "body")[20..]).into();
+    forged["body"] =
+        format!("{}{}", &text(&forged, "body")[..20], &text(action("allow"), "body")[20..]).into();
     ntfy.press(&forged);
     ntfy.press(action("allow"));
     ntfy.message("Answered: allow");

@@ -15,8 +15,10 @@ use super::{HOSTILE, ask_to_run, assert_harmless, webhook, words};
 fn call(method: &str, link: &str, form: &str) -> (u16, String) {
     let (host, path) = link.strip_prefix("http://").unwrap().split_once('/').unwrap();
     let mut stream = TcpStream::connect(host).unwrap();
-    let head = format!("Host: {host}\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded");
-    let request = format!("{method} /{path} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{form}", form.len());
+    let head =
+        format!("Host: {host}\r\nConnection: close\r\nContent-Type: application/x-www-form-urlencoded");
+    let request =
+        format!("{method} /{path} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{form}", form.len());
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
@@ -32,7 +34,10 @@ fn link_in(text: &str, base: &str) -> String {
 fn opening_a_link_answers_nothing_and_its_button_works_once() {
     let address = format!("127.0.0.1:{}", Ports::free().grpc);
     let base = format!("http://{address}");
-    let farm = SessionFarm::start(Plan::default().configured(&format!("web:\n  listen: {address}\n  url: {base}\n")), 1);
+    let farm = SessionFarm::start(
+        Plan::default().configured(&format!("web:\n  listen: {address}\n  url: {base}\n")),
+        1,
+    );
     let (slack, brief, mail) = (Webhook::start(), Webhook::start(), MailServer::start());
     farm.cli_with_input(&words("notify add slack"), &slack.url).ok();
     farm.cli_with_input(&words("notify add slack --name brief --buttons-for 1ms"), &brief.url).ok();
@@ -44,22 +49,40 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
 
     let message = slack.accepted(&id).json();
     let blocks = message["blocks"].as_array().unwrap().iter().filter(|block| block["type"] == "section");
-    let (plain, marked): (Vec<_>, Vec<_>) = blocks.map(|block| &block["text"]).partition(|text| text["type"] == "plain_text");
-    assert!(plain.iter().all(|part| text(part, "text").len() <= 3000 && !text(part, "text").contains('<')), "{message}");
+    let (plain, marked): (Vec<_>, Vec<_>) =
+        blocks.map(|block| &block["text"]).partition(|text| text["type"] == "plain_text");
+    assert!(
+        plain.iter().all(|part| text(part, "text").len() <= 3000 && !text(part, "text").contains('<')),
+        "{message}"
+    );
     let shown: String = plain[1..].iter().map(|part| text(part, "text")).collect();
-    assert!(asked.starts_with(&shown.replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")), "{shown}");
-    assert!(shown.contains("&lt;!channel&gt;") && marked.len() == 1 && message["unfurl_links"] == false, "{message}");
+    assert!(
+        asked.starts_with(&shown.replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")),
+        "{shown}"
+    );
+    assert!(
+        shown.contains("&lt;!channel&gt;") && marked.len() == 1 && message["unfurl_links"] == false,
+        "{message}"
+    );
     let letter = mail.accepted(&id);
     assert_eq!(letter.recipients, ["RCPT TO:<you@example.invalid>"]);
-    assert!(letter.header("Bcc").is_none() && letter.header("Content-Type").unwrap().starts_with("text/plain"));
+    assert!(
+        letter.header("Bcc").is_none() && letter.header("Content-Type").unwrap().starts_with("text/plain")
+    );
     assert!(letter.body.contains("\n.\nBcc: x@example.invalid"), "{letter:?}");
     assert_harmless(&letter.body);
     assert!(!program.accepted(&id).body.contains("/answer/"), "programs have the API");
 
     let (by_slack, by_mail) = (link_in(&text(marked[0], "text"), &base), link_in(&letter.body, &base));
     let (status, page) = call("GET", &by_slack, "");
-    assert!(status == 200 && page.contains("&lt;/pre&gt;&lt;script&gt;") && !page.contains("<script"), "{page}");
-    assert!(page.contains("echo one &gt;&gt;went-on</pre>"), "the page has what the message could not hold: {page}");
+    assert!(
+        status == 200 && page.contains("&lt;/pre&gt;&lt;script&gt;") && !page.contains("<script"),
+        "{page}"
+    );
+    assert!(
+        page.contains("echo one &gt;&gt;went-on</pre>"),
+        "the page has what the message could not hold: {page}"
+    );
     assert!(page.contains("value=\"1\">allow</button>") && page.contains("frame-ancestors 'none'"), "{page}");
     assert_eq!(call("GET", &format!("{by_mail}?choice=1"), "choice=1").0, 200);
     assert_eq!(call("HEAD", &by_mail, "").0, 200);
