@@ -79,7 +79,7 @@ impl CreateBearer {
     fn token_ms(&self) -> Result<u64, Rejected> {
         match self.ttl_ms {
             0 => Ok(TOKEN_MS_DEFAULT),
-            ..=TOKEN_MS_MAX => Ok(self.ttl_ms),
+            1..=TOKEN_MS_MAX => Ok(self.ttl_ms),
             _ => {
                 Err(Rejected::bad_argument("ttl_ms", "an API token lasts 366 days at most", "shorten --ttl"))
             }

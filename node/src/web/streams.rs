@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -126,7 +126,7 @@ struct Stream {
     rpc: MethodDescriptor,
     place: ConnectionPlace,
     /// Kept, since a call ends when nobody can send to it any more.
-    up: Up,
+    _up: Up,
     channel: Option<String>,
 }
 
@@ -167,7 +167,7 @@ impl Stream {
             open.channels.insert((key, name.clone()), up.clone());
         }
         open.counts.insert(key, count + 1);
-        Ok(Self { web: web.clone(), caller, rpc, place, up, channel })
+        Ok(Self { web: web.clone(), caller, rpc, place, _up: up, channel })
     }
 
     /// Starts the task; the frames that it makes.
