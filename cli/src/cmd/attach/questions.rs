@@ -1,7 +1,7 @@
 //! A question that the program's own screen does not show is drawn over its last rows, and two keys answer it.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use stratavore_proto::v1::{AnswerQuestionRequest, Question, WatchQuestionsRequest, WindowSize};
 use tokio::sync::mpsc;
@@ -12,6 +12,8 @@ use crate::filter::one_line;
 use crate::view;
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+/// Keys so soon after a question has left the screen were meant for that one, and not for the next.
+const GLANCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 enum News {
@@ -26,6 +28,7 @@ pub(crate) struct Questions {
     news: mpsc::Receiver<News>,
     answers: mpsc::Sender<(String, String)>,
     shown: Option<Box<Question>>,
+    last_left: Option<Instant>,
     /// The first detach key as people say it; none if it detaches alone.
     prefix: Option<String>,
 }
@@ -43,7 +46,7 @@ pub(super) fn open(
         }
         std::future::pending().await
     };
-    (Questions { news, answers, shown: None, prefix }, work)
+    (Questions { news, answers, shown: None, last_left: None, prefix }, work)
 }
 
 async fn follow(client: &Client, session: String, told: &mpsc::Sender<News>) {
@@ -86,7 +89,9 @@ impl Questions {
                 Some(News::Refused(why)) => return Some(why),
                 Some(News::Asked(question)) if question == self.shown => {}
                 Some(News::Asked(question)) => {
-                    self.shown = question;
+                    if std::mem::replace(&mut self.shown, question).is_some() {
+                        self.last_left = Some(Instant::now());
+                    }
                     return None;
                 }
                 None => std::future::pending().await,
@@ -103,6 +108,7 @@ impl Questions {
     /// `at` counts from 0.
     pub(super) fn answer(&self, at: u8) {
         if let Some(question) = &self.shown
+            && self.last_left.is_none_or(|at| at.elapsed() > GLANCE)
             && let Some(choice) = question.choices.get(usize::from(at))
         {
             self.answers.try_send((question.id.clone(), choice.clone())).ok();
