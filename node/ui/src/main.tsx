@@ -1,4 +1,5 @@
 import { render } from "preact";
+import { refusal, request } from "./api/http";
 import { App } from "./App";
 import { follow, topic } from "./state/live";
 import { admit, readMe } from "./state/me";
@@ -18,4 +19,13 @@ admit().then(() => {
   followQuestions();
   // Roles change. A failure here also shows in every other request.
   for (const name of ["user", "all"]) topic(name).subscribe((news) => void (news > 0 && readMe().catch(() => {})));
+});
+
+// Another tab may have signed in since.
+addEventListener("focus", () => {
+  if (refusal.value)
+    request("whoami").then(
+      () => location.reload(),
+      () => {},
+    );
 });
