@@ -62,6 +62,7 @@ mod survive_token_race;
 mod survive_typing;
 mod survive_upgrade;
 mod survive_voter_changes;
+mod top;
 mod unprivileged;
 mod unread;
 mod wrong_clocks;
