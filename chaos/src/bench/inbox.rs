@@ -28,7 +28,7 @@ pub fn answers() -> Vec<Figure> {
         .into_inner();
     let script = (0..=QUESTIONS).map(|n| format!("run: touch {n}")).collect::<Vec<_>>().join(" ;; ");
     farm.project("web");
-    farm.launch("web", &["--workspace", "scratch"], &[&ASKING_CLAUDE[..], &[&script]].concat());
+    farm.running("web", &["--workspace", "scratch"], &[&ASKING_CLAUDE[..], &[&script]].concat());
     let session = farm.session("web-1");
     let tree = farm.agents[0].data.join("sessions").join(crate::farm::text(&session, "id")).join("tree");
     for n in 0..=QUESTIONS {

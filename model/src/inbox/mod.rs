@@ -137,7 +137,8 @@ impl QuestionRecord {
             (Some(Closed { because, .. }), _) if !because.is_empty() => format!("is closed: {because}"),
             (_, None) => "is open".into(),
             (_, Some(Answer { choice, by, through, .. })) => {
-                let who = by.as_ref().map_or("at the terminal".into(), |by| format!("by {by} ({through})"));
+                let who =
+                    by.as_ref().map_or_else(|| "at the terminal".into(), |by| format!("by {by} ({through})"));
                 let what = if choice.is_empty() { String::new() } else { format!(": {choice}") };
                 format!("was answered {who}{what}")
             }

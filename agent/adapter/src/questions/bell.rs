@@ -33,7 +33,8 @@ pub(super) fn ring(name: &str) {
 /// Not a path: an isolated runner and the agent share no directory for sockets.
 #[cfg(target_os = "linux")]
 fn address(name: &str) -> io::Result<SocketAddr> {
-    std::os::linux::net::SocketAddrExt::from_abstract_name(format!("stratavore-question-{name}"))
+    use std::os::linux::net::SocketAddrExt;
+    SocketAddr::from_abstract_name(format!("stratavore-question-{name}"))
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -30,7 +30,7 @@ fn s7_a_terminal_is_answered_from_the_inbox_through_a_restart_of_the_agent_and_a
     farm.project("web");
     let script = "run: echo one >>went-on ;; run: echo two >>went-on; until [ -e go ]; do sleep 0.2; done ;; \
         run: touch denied ;; ask: Blue? ;; run: touch dismissed";
-    farm.launch("web", &["--workspace", "scratch"], &[&ASKING_CLAUDE[..], &[script]].concat());
+    farm.running("web", &["--workspace", "scratch"], &[&ASKING_CLAUDE[..], &[script]].concat());
     let one = farm.await_question("web-1", "echo one");
     assert_eq!(farm.question(&one)["input"]["command"], "echo one >>went-on");
     assert_eq!(farm.metric(0, "stratavore_questions_open"), Ok(1.0));
@@ -79,7 +79,7 @@ fn a_plan_is_refused_and_accepted_always_lasts_and_a_sub_agent_asks_in_attach() 
     farm.project("web");
     let script = "plan: First paint it red. ;; plan: First paint it green. ;; run: touch a ;; run: touch b ;; \
         agent: run: mkfifo of-the-sub-agent";
-    farm.launch("web", &["--workspace", "scratch"], &["claude", "--permission-mode", "plan", script]);
+    farm.running("web", &["--workspace", "scratch"], &["claude", "--permission-mode", "plan", script]);
     let red = farm.await_question("web-1", "paint it red");
     assert_eq!(farm.question(&red)["kind"], "plan");
     answer(&farm, &red, &["deny", "--text", "not red"]).ok();
@@ -123,7 +123,7 @@ fn a_chat_and_tasks_ask() {
 fn the_hook_of_an_isolated_session_reaches_the_inbox() {
     let Some(farm) = crate::isolation::farm() else { return };
     let command = [&ASKING_CLAUDE[..], &["run: echo one >>went-on"]].concat();
-    farm.launch("web", &["--workspace", "scratch", "--isolation", "user"], &command);
+    farm.running("web", &["--workspace", "scratch", "--isolation", "user"], &command);
     let id = farm.await_question("web-1", "echo one");
     answer(&farm, &id, &["allow"]).ok();
     assert_eq!(farm.went_on_once("web-1", &id, "one")["answered_through"], "cli");

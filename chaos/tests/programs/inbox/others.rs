@@ -15,7 +15,7 @@ fn whoever_is_attached_to_codex_sees_its_question_as_text_and_answers_it() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.project("web");
     let script = r"run: rm -rf a; echo one >>went-on ;; run: rm -rf b; touch denied";
-    farm.launch("web", &SCRATCH, &[&CODEX[..], &[script]].concat());
+    farm.running("web", &SCRATCH, &[&CODEX[..], &[script]].concat());
     let one = farm.await_question("web-1", "echo one");
     farm.await_session("web-1", "waiting", |session| session["state"] == "waiting");
     let (driver, observer) = (
