@@ -9,7 +9,8 @@ use crate::spawned::Spawned;
 
 const PATIENCE: Duration = Duration::from_secs(540);
 /// For whoever works on the page; `node/ui/test/browser.mjs` says what they do.
-const PASSED_ON: [&str; 2] = ["STRATAVORE_PAGE_PICTURES", "STRATAVORE_PAGE_FILES"];
+const PASSED_ON: [&str; 3] =
+    ["STRATAVORE_PAGE_PICTURES", "STRATAVORE_PAGE_FILES", "STRATAVORE_PAGE_PATIENCE"];
 
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)

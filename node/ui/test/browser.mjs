@@ -3,6 +3,7 @@
 // STRATAVORE_PAGE_CLI       the command line with its context, as a JSON array; chaos/src/page.rs sets it
 // STRATAVORE_PAGE_PICTURES  a directory for pictures of every view, in both widths and both themes
 // STRATAVORE_PAGE_FILES     a directory whose page is served in place of the node's
+// STRATAVORE_PAGE_PATIENCE  how many milliseconds a step may take
 
 import assert from "node:assert/strict";
 import { execFile, execFileSync, spawn } from "node:child_process";
