@@ -97,7 +97,7 @@ impl Node {
             let mut config = config();
             change(&mut config);
             let dir = made(&config).await;
-            match Server::start(options(dir.path(), &config)).await {
+            match Box::pin(Server::start(options(dir.path(), &config))).await {
                 Ok(server) => return Self { at: server.addresses(), dir, config, server: Some(server) },
                 Err(Failure { code: Code::Conflict, .. }) => {}
                 Err(failure) => panic!("{failure}"),
@@ -153,7 +153,7 @@ impl Node {
     pub(crate) async fn start_again(&mut self) {
         // The UDP socket is closed by a task of quinn's, a moment after the drain.
         let server = eventually("the start on the same ports", || async {
-            match Server::start(options(self.dir.path(), &self.config)).await {
+            match Box::pin(Server::start(options(self.dir.path(), &self.config))).await {
                 Ok(server) => Some(server),
                 Err(Failure { code: Code::Conflict, .. }) => None,
                 Err(failure) => panic!("{failure}"),
