@@ -207,12 +207,9 @@ impl Client {
         }
     }
 
-    /// A connection of its own that speaks HTTP/1.1, to the node that calls go to if that answers.
-    ///
-    /// # Errors
-    /// When every endpoint failed.
-    pub(crate) async fn dial_http1(&self) -> std::result::Result<dial::Connection, DialError> {
-        self.dialer.speaking(tls::ALPN_HTTP1).dial(self.first.get()).await
+    /// Which endpoint calls go to, for a connection of another kind to the same node.
+    pub(crate) fn first_endpoint(&self) -> usize {
+        self.first.get()
     }
 
     /// Judges the status a call or a stream ended with; a lost connection is let go.

@@ -34,7 +34,7 @@ impl Scene {
     }
 
     async fn running() -> Self {
-        let mut scene = Self::new().await;
+        let mut scene = Box::pin(Self::new()).await;
         scene.agent.report(vec![observation(&scene.order, 1, v1::RunnerState::Running)]).await;
         scene.agent.acknowledged().await;
         scene

@@ -69,7 +69,8 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
                 .cause(error.to_string())
                 .next("choose another --port")
         })?;
-    let proxy = Proxy { client, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
+    let sockets = app.target()?.dialer()?.speaking(stratavore_certs::tls::ALPN_HTTP1);
+    let proxy = Proxy { client, sockets, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
     let link = show_link(app, &proxy.gate)?;
     view::tell("the link admits one browser; Enter prints another, Ctrl-C ends the page");
     if !args.no_open {

@@ -15,7 +15,9 @@ use crate::view::json::{self, Object};
 use crate::{client, filter, view};
 
 /// White on black whatever the terminal's theme: some cameras do not read a code whose colours are swapped.
-const COLOURS: anstyle::Style = anstyle::AnsiColor::BrightWhite.on(anstyle::AnsiColor::Black);
+const COLOURS: anstyle::Style = anstyle::AnsiColor::BrightWhite
+    .on_default()
+    .bg_color(Some(anstyle::Color::Ansi(anstyle::AnsiColor::Black)));
 
 pub(super) async fn run(app: &App, name: &str) -> Result<ExitCode> {
     let (client, secret) = (app.client()?, new_secret());

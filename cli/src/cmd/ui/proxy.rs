@@ -22,7 +22,7 @@ use tower::ServiceExt;
 use uuid::Uuid;
 
 use super::gate::{Gate, Refusal};
-use crate::client::{Client, Once};
+use crate::client::{Client, Dialer, Once};
 
 type Response = http::Response<Body>;
 
@@ -59,6 +59,8 @@ const TOO_LARGE: Refusal = Refusal {
 #[derive(Debug)]
 pub(super) struct Proxy<'a> {
     pub(super) client: &'a Client,
+    /// Speaks HTTP/1.1, as WebSockets do.
+    pub(super) sockets: Dialer,
     pub(super) gate: Gate,
     pub(super) files: Option<PathBuf>,
 }
@@ -169,7 +171,7 @@ impl Proxy<'_> {
     }
 
     async fn upgrade(&self, mut parts: Parts) -> Option<Response> {
-        let stream = self.client.dial_http1().await.ok()?;
+        let stream = self.sockets.dial(self.client.first_endpoint()).await.ok()?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection.with_upgrades());
