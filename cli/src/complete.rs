@@ -54,7 +54,7 @@ pub(crate) fn sessions() -> ArgValueCompleter {
 pub(crate) fn channels() -> ArgValueCompleter {
     offer(async |app| {
         let request = stratavore_proto::v1::ListChannelsRequest::default();
-        let call = async |channel| crate::client::notify(channel).list_channels(request).await;
+        let call = async |channel| client::notify(channel).list_channels(request).await;
         let channels = app.client()?.read("list the channels", call).await?.channels;
         Ok(channels.into_iter().map(|channel| (channel.name, channel.destination)).collect())
     })

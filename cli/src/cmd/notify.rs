@@ -158,7 +158,7 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
             let failure =
                 app.client()?.read_within(TEST_PATIENCE, "send a test message", call).await?.failure;
             if !failure.is_empty() {
-                return Err(Failure::new(Exit::Other, format!("channel {} did not take the message", request.name))
+                return Err(Failure::new(Exit::Generic, format!("channel {} did not take the message", request.name))
                     .cause(failure)
                     .next("try again later, or give the right address and key with `stratavore notify add --replace`"));
             }
@@ -241,7 +241,7 @@ fn own_time_zone() -> Result<String> {
 fn signing_secret() -> Result<String> {
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| {
-        Failure::new(Exit::Other, "no signing secret can be made")
+        Failure::new(Exit::Generic, "no signing secret can be made")
             .cause(error.to_string())
             .next("give one with --ask-key")
     })?;
