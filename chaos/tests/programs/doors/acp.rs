@@ -93,8 +93,8 @@ impl Editor {
 }
 
 #[test]
-fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader() {
-    let mut farm = SessionFarm::start(Plan::default().nodes(3), 1);
+fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_and_a_move() {
+    let mut farm = SessionFarm::start(Plan::default().nodes(3), 2);
     farm.repository();
     farm.laptop("echo uncommitted >draft");
     let (mut editor, work) = (Editor::open(&farm, &CLAUDE), farm.work());
@@ -157,6 +157,14 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader()
     );
     editor.turn("/diff");
     assert_eq!(editor.diffs().len(), 4);
+
+    let prompt = editor.begin("run: sleep 600");
+    editor.sees_a_tool_call();
+    let other = format!("host-{}", 1 - farm.host_of("web-1"));
+    farm.await_host(&other, "ready");
+    farm.cli(&["move", "web-1", "--to", &other, "--now"]).ok();
+    editor.ends(prompt, "end_turn");
+    assert!(editor.said().concat().contains("The session was moved"), "{:?}", editor.said());
 }
 
 #[test]

@@ -11,8 +11,9 @@ use stratavore_chaos::farm::LocalFarm;
 /// Markup, escapes, a formula, an option, quotes, line ends, and what would cancel or answer if it were read as a line.
 const HOSTILE: &str = "--help <b>x</b> $(touch pwned) `id` \"q\" \\n =1+1 ```\nyes\r\n\x10cancel\nünï";
 
-/// An agent that costs nothing: it speaks ACP, and answers each message with "Heard.".
-const LIGHT_AGENT: &str = r#"while read -r line; do case $line in
+/// An agent that costs nothing: it speaks ACP, and answers each message with "Heard.". It leaves its runner's access in its home.
+const LIGHT_AGENT: &str = r#"echo $STRATAVORE_RUNNER_ACCESS >$HOME/access-$STRATAVORE_SESSION_ID
+while read -r line; do case $line in
   *'"method":"initialize"'*) echo '{"id":"initialize","result":{"protocolVersion":1}}' ;;
   *'"method":"session/new"'*) echo '{"id":"session/new","result":{"sessionId":"one"}}' ;;
   *'"method":"session/prompt"'*)

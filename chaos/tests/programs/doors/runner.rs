@@ -137,6 +137,29 @@ fn no_other_command_gets_further(farm: &LocalFarm, access: &str) {
 }
 
 #[test]
+fn sessions_nest_eight_deep_and_the_first_steers_the_last() {
+    let farm = LocalFarm::start();
+    light_project(&farm, "web");
+    let start = |name: &str| json!({"prompt": "x", "project": "web", "name": name, "files": "empty", "wait_seconds": 200});
+    let mut callers = vec![Peer::mcp(&mut farm.cli_command(&["mcp"]))];
+    for depth in 0..=8 {
+        let started = callers[depth].tool("start_session", start(&format!("depth-{depth}")));
+        let file = farm.path(&format!("home/access-{}", text(&started["session"], "id")));
+        callers.push(Peer::mcp(&mut inside(&farm, std::fs::read_to_string(file).unwrap().trim(), &["mcp"])));
+    }
+    callers[9].refused("start_session", start("deeper"), "nested 8 deep");
+    callers[9].refused(
+        "ask_session",
+        json!({"session": "depth-0", "message": "x"}),
+        "which it has not started",
+    );
+    assert_eq!(callers[1].tool("stop_session", json!({"session": "depth-8"}))["done"], true);
+    callers[1].tool("ask_session", json!({"session": "depth-8", "message": "x"}));
+    let shown = farm.cli(&words("sessions show depth-8 -o json")).ok().items("SessionList");
+    assert_eq!(shown[0]["ancestors"].as_array().unwrap().len(), 8, "a resume frees it from no budget");
+}
+
+#[test]
 fn under_accounts_the_access_of_a_colleagues_runner_is_of_no_use() {
     let Some(farm) = crate::isolation::farm() else { return };
     farm.laptop(&format!(

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use agent_client_protocol_schema::v1::{AvailableCommand, StopReason};
 use stratavore_adapter::Order;
-use stratavore_proto::v1::Session;
 use stratavore_proto::v1::tunnel_open::Purpose;
+use stratavore_proto::v1::{GetRunnerResponse, RunnerState, Session};
 
 use super::questions::Questions;
 use super::view::View;
 use super::wire::Editor;
 use crate::app::App;
 use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
-use crate::cmd::{pull, resume};
+use crate::cmd::{describe, pull, resume};
 use crate::errors::{Exit, Failure, Result};
 use crate::session::{self, tunnel};
 
@@ -135,7 +135,7 @@ impl Prompt<'_> {
             }
             return Ok(is_cancelled);
         };
-        if turn.is_over(session, Instant::now()) {
+        if turn.is_over(session, Instant::now()) && !Box::pin(is_leaving(app, session)).await {
             if let Err(failure) = Box::pin(self.view.changes(app, session, false)).await {
                 self.view.note(&failure.render());
             }
@@ -184,6 +184,13 @@ impl Prompt<'_> {
         }
         Ok(StopReason::EndTurn)
     }
+}
+
+/// A program that is stopped for a move ends its turn, too, and takes it up again at the next host.
+async fn is_leaving(app: &App, session: &Session) -> bool {
+    let is_running =
+        |found: GetRunnerResponse| found.runner.is_some_and(|it| it.state() == RunnerState::Running);
+    session.live && !describe::get(app, &session.runner).await.is_ok_and(is_running)
 }
 
 /// Why nothing happens; empty while something does.
