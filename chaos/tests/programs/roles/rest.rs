@@ -54,7 +54,10 @@ fn rest_gives_certificates_tokens_and_devices_the_roles_that_the_manual_names() 
         vec![
             ("certificate", asking(Rest::certified(&farm, &person.context, true))),
             ("token", asking(Rest::anonymous(&farm).bearing(&token))),
-            ("device", asking(browser.admitted(&rest::device_link(&farm, &person.context)))),
+            (
+                "device",
+                asking(Rest::plain(&browser.base).admitted(&rest::device_link(&farm, &person.context))),
+            ),
         ]
     });
 }
