@@ -3,7 +3,7 @@
 use stratavore_model::channel::{self, ChannelRecord, Failure, Priority};
 use stratavore_model::command::{AddChannel, RemoveChannel};
 use stratavore_model::role::{Roles, UserRole};
-use stratavore_model::{Actor, Command, Rejected, SecretBytes, State, UserName, canonical};
+use stratavore_model::{Actor, Code, Command, Rejected, SecretBytes, State, UserName, canonical};
 use stratavore_proto::v1;
 
 use crate::api::Api;
@@ -83,6 +83,13 @@ impl Api {
         let owner = person(&who)?;
         let Settings { name, destination, preferences, notes } =
             Settings::of(&request, self.notifier.web_url.is_some())?;
+        // A channel answers as its person, and would go on doing so when the device or token is removed.
+        if self.raft.read(|state| state.key(&who.spki()).is_some_and(|key| key.bearer.is_some())) {
+            let next = "use `stratavore notify add` on a machine where you are logged in";
+            return Err(
+                Rejected::new(Code::NotAllowed, "a token or a device cannot add a channel", next).into()
+            );
+        }
         let hash = canonical::hash(&(owner, id::request_id(&request.request_id)?));
         let key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
         let command = Command::AddChannel(Box::new(AddChannel {

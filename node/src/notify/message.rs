@@ -194,6 +194,10 @@ impl Composer<'_> {
             _ if disclosure == Disclosure::Nothing => "A session has a question".to_owned(),
             kind if kind == OPTIONS || !develops => format!("{who} has a question"),
             PLAN => format!("{who} has a plan"),
+            // Chat apps make links of what looks like an address in a title.
+            _ if asked.tool.contains(['.', '/', '@', ':']) || asked.tool.is_empty() => {
+                format!("{who} wants to use a tool")
+            }
             _ => format!("{who} wants to use {}", asked.tool),
         };
         let mut body = String::new();

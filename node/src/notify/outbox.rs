@@ -133,7 +133,7 @@ impl Outbox {
     }
 
     fn next_end(&self, at: &Circumstances<'_>) -> Option<Cursor> {
-        let is_paced = self.rested_at.saturating_sub(at.elapsed) >= PERIOD * BURST;
+        let is_paced = self.rested_at.saturating_sub(at.elapsed) > PERIOD * (BURST - 1);
         if self.waiting.is_empty() {
             return self
                 .next_reminder(at)
@@ -169,7 +169,7 @@ impl Outbox {
         self.told.extend(self.waiting.drain(..count).filter_map(|waiting| Some((waiting.question?, at.now))));
         self.told.retain(|id, _| at.is_open(id));
         (self.done, self.failures) = (end, 0);
-        self.rested_at = (self.rested_at.max(at.elapsed) + PERIOD).min(at.elapsed + PERIOD * (BURST + 1));
+        self.rested_at = (self.rested_at.max(at.elapsed) + PERIOD).min(at.elapsed + PERIOD * BURST);
     }
 
     pub(super) fn failed(&mut self, elapsed: Duration, retry_after: Duration) {

@@ -5,6 +5,7 @@ use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::ran::run;
 use stratavore_chaos::receivers::{Behaviour, Webhook};
+use stratavore_chaos::rest::{Rest, api_token};
 
 use super::{await_channel, column, fails, webhook, words};
 use crate::roles::person;
@@ -102,6 +103,9 @@ fn a_channel_gets_only_what_its_person_may_see_at_the_moment_of_sending() {
     as_guest(&format!("notify add webhook --url {} --events quota.set,user.* --everybody", receiver.url))
         .ok();
     assert_eq!(column(&as_guest("notify list -o json").ok().items("ChannelList"), "name"), ["webhook"]);
+    let program = Rest::anonymous(&farm).bearing(&api_token(&farm, "--as admin").1);
+    let wish = serde_json::json!({"service": "slack", "url": receiver.url});
+    program.post("rpc/AddChannel", &wish).refused(403, "not_allowed");
     as_guest("notify list --all").refused(4, &["admin"]);
     as_guest("notify test own").refused(3, &["no channel"]);
     let owner = text(&await_channel(&farm, "own", |_| true), "owner");

@@ -183,7 +183,7 @@ impl Bot<'_> {
             }
             // What the members of a group say to each other is not for us.
             None if message["chat"]["type"] != "private" && asked["from"]["is_bot"] != true => return Ok(()),
-            None => "Not answered: reply to the message of a question that is open.".to_owned(),
+            None => "Not answered: to answer in words, reply to the message of an open question.".to_owned(),
         };
         let body = json!({
             "chat_id": message["chat"]["id"],
