@@ -59,8 +59,18 @@ impl Editor {
         self.updates(kind).iter().map(|update| text(&update["content"], "text").trim_end().into()).collect()
     }
 
+    /// By the agent. On a slow machine there are notes between, such as that the session waits for a host.
     fn said(&self) -> Vec<String> {
         self.chunks("agent_message_chunk")
+            .into_iter()
+            .filter(|said| !said.starts_with("Stratavore: "))
+            .collect()
+    }
+
+    #[track_caller]
+    fn was_told(&self, words: &str) {
+        let all = self.chunks("agent_message_chunk");
+        assert!(all.iter().any(|said| said.contains(words)), "{all:?}");
     }
 
     /// Path, old and new text.
@@ -137,7 +147,7 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_a
     assert_eq!(editor.diffs(), [json!([work.join("go"), null, "once\n"])]);
 
     editor.turn("/pull mine");
-    assert!(editor.said()[0].contains("branch mine"), "{:?}", editor.said());
+    editor.was_told("branch mine");
     assert_eq!(farm.laptop("git show mine:README; cat README draft"), "first\nsecond\nfirst\nuncommitted\n");
     let Editor { peer, session } = editor;
     peer.close();
@@ -164,7 +174,7 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_a
     farm.await_host(&other, "ready");
     farm.cli(&["move", "web-1", "--to", &other, "--now"]).ok();
     editor.ends(prompt, "end_turn");
-    assert!(editor.said().concat().contains("The session was moved"), "{:?}", editor.said());
+    editor.was_told("The session was moved");
 }
 
 #[test]
@@ -187,7 +197,7 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
     editor.peer.until("withdrawal", |message| message["params"]["requestId"] == request["id"]);
     editor.choose(&request, "Deny");
     editor.ends(prompt, "end_turn");
-    assert!(editor.said().concat().contains("answered elsewhere (cli): allow"), "{:?}", editor.said());
+    editor.was_told("answered elsewhere (cli): allow");
     assert_eq!(farm.beside("web-1", "ls"), "README\nallowed\nelsewhere\n");
     let questions = farm.cli(&["inbox", "--all", "-o", "json"]).ok().items("QuestionList");
     let answers: Vec<_> =
@@ -208,9 +218,22 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
     editor.turn("say: on");
     assert_eq!((editor.said(), farm.beside("web-1", "ls").contains("cancelled")), (vec!["on".into()], false));
 
+    farm.cli(&["quotas", "set", "web", "max-runners", "1"]).ok();
+    farm.rest("web-1");
+    let other = farm.running("web", &["--workdir", "/"], &["cat"]);
+    let prompt = editor.begin("say: at last");
+    editor.peer.until("why it waits", |message| message.to_string().contains("a place in the quota"));
+    farm.cli(&["kill", &other]).ok();
+    editor.ends(prompt, "end_turn");
+    assert_eq!(editor.said(), ["at last"]);
+
     let prompt = editor.begin("status: 400");
     let error = editor.peer.response(prompt)["error"].clone();
     assert!(text(&error, "message").contains("has not finished the turn"), "{error}");
+    farm.cli(&["budget", "set", "--scope", "session:web-1", "total", "1", "--action", "stop"]).ok();
+    farm.rest("web-1");
+    let prompt = editor.begin("say: too much");
+    assert_eq!(editor.peer.response(prompt)["error"]["data"]["reason"], "budget_exhausted");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
 
 use super::HOSTILE;
 use super::peer::Peer;
+use crate::roles::words;
 
 const WAIT: u64 = 200;
 
@@ -73,18 +74,11 @@ fn claude_in_a_runner_starts_sessions_without_a_login_and_pays_for_them_at_depth
     let claude =
         ["claude", "--mcp-config=servers.json", "--allowedTools=mcp__farm", "--permission-mode", "manual"];
     farm.cli(&[&["new", "web", "--"], &claude[..]].concat()).ok();
-    let flags = [
-        "--from",
-        ".",
-        "--chat",
-        "--no-tty",
-        "--name",
-        "top",
-        "--token-limit",
-        "100M",
-        "-e",
-        "MCP_TIMEOUT=200000",
-    ];
+    // The stub does not search for tools, and a slow machine is not to make Claude Code go on without an answer.
+    let flags = words(
+        "--from . --chat --no-tty --name top --token-limit 100M \
+         -e ENABLE_TOOL_SEARCH=false -e MCP_TIMEOUT=200000 -e CLAUDE_CODE_DISABLE_BACKGROUND_TASKS=1",
+    );
     let top = text(&farm.launch("web", &flags, &claude), "id");
     farm.await_session("top", "idle", |session| session["state"] == "idle");
 

@@ -124,9 +124,10 @@ fn bad_lines_unknown_methods_and_huge_input_are_refused_and_the_next_request_is_
     for refused in [words_of(0), words_of(2 << 20), picture] {
         assert_eq!(acp.call("session/prompt", refused)["error"]["code"], -32602);
     }
-    let long = acp.begin("session/prompt", words_of(100_000));
-    assert_eq!(acp.call("session/prompt", words_of(1))["error"]["data"]["exit_code"], 5);
-    assert_eq!(acp.response(long)["result"]["stopReason"], "end_turn");
+    let request = |id: u64, length| json!({"id": id, "method": "session/prompt", "params": words_of(length)});
+    acp.write(format!("{}\n{}", request(100, 100_000), request(101, 1)).as_bytes());
+    assert_eq!(acp.response(101)["error"]["data"]["exit_code"], 5);
+    assert_eq!(acp.response(100)["result"]["stopReason"], "end_turn");
     acp.close();
     let shown = farm.cli(&["sessions", "show", &id, "--transcript", "-o", "json"]).ok().items("SessionList");
     assert_eq!(text(&shown[0]["transcript"][0], "text").len(), 100_000);

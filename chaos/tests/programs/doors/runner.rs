@@ -94,7 +94,7 @@ fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present
     farm.cli(&words("users set bob --as developer --project web")).ok();
     mcp.tool("list_sessions", json!({}));
 
-    let stranger = farm.runner("stranger");
+    let stranger = farm.runners().into_iter().find(|runner| runner["name"] == "stranger").unwrap();
     let runner = own.split(':').nth(2).unwrap();
     let forged =
         own.replace(runner, &format!("{}-{}", text(&stranger, "id"), runner.split_once('-').unwrap().1));

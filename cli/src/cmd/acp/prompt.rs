@@ -21,6 +21,8 @@ use crate::session::{self, tunnel};
 /// Between two looks: the longer nothing has happened, the longer.
 const LOOK_MIN: Duration = Duration::from_millis(100);
 const LOOK_MAX: Duration = Duration::from_secs(1);
+/// Every start is pending for a moment, and every election is over in a few.
+const WORTH_A_NOTE: Duration = Duration::from_secs(3);
 /// A program that has only just got the message may miss the first one.
 const CANCEL_AGAIN: Duration = Duration::from_secs(2);
 /// Then the editor is let go although the session has not stopped.
@@ -53,6 +55,7 @@ struct Progress {
     cancelled_at: Option<Instant>,
     /// Why it waits, as the editor was last told.
     noted: String,
+    hindered_since: Option<Instant>,
 }
 
 impl Prompt<'_> {
@@ -120,7 +123,11 @@ impl Prompt<'_> {
     }
 
     fn tell_why(&self, progress: &mut Progress, why: String) {
-        if !why.is_empty() && why != progress.noted {
+        if why.is_empty() {
+            progress.hindered_since = None;
+        } else if progress.hindered_since.get_or_insert_with(Instant::now).elapsed() >= WORTH_A_NOTE
+            && why != progress.noted
+        {
             self.view.note(&why);
             progress.noted = why;
         }
