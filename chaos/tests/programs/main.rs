@@ -27,6 +27,7 @@ mod join_login;
 mod kill_tree;
 mod late_address;
 mod local_servers;
+mod manual;
 mod moved_nodes;
 mod no_quorum;
 mod node_kill;

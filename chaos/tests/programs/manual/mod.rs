@@ -1,0 +1,62 @@
+//! The README and `docs/` against the product: commands parse and run, links lead somewhere, lists are complete.
+
+mod lists;
+pub(super) mod operator;
+mod reader;
+mod reference;
+mod text;
+mod user;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// A path of the repository. Tests run in their package's directory.
+fn path(name: &str) -> PathBuf {
+    Path::new("..").join(name)
+}
+
+fn read(name: &str) -> String {
+    fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+}
+
+/// The files below `dir` that end in `suffix`, from the repository's root.
+fn files(dir: &str, suffix: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in path(dir).read_dir().unwrap().map(Result::unwrap) {
+        let name = format!("{dir}/{}", entry.file_name().display());
+        if entry.file_type().unwrap().is_dir() {
+            found.extend(files(&name, suffix));
+        } else if name.ends_with(suffix) {
+            found.push(name);
+        }
+    }
+    found.sort();
+    found
+}
+
+fn pages() -> Vec<String> {
+    [vec!["README.md".to_owned(), "ARCHITECTURE.md".to_owned()], files("docs", ".md")].concat()
+}
+
+/// The lines of a page's `sh` blocks.
+fn shell_lines(page: &str) -> Vec<String> {
+    let blocks = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    let blocks = blocks.collect::<String>().replace("\\\n", "");
+    let lines = blocks.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(str::to_owned).collect()
+}
+
+/// A page without its blocks.
+fn prose(page: &str) -> String {
+    page.split("```").step_by(2).collect()
+}
+
+/// What stands between backticks.
+fn spans(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
+#[track_caller]
+fn assert_none(faults: &[String]) {
+    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}

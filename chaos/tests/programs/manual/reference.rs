@@ -1,0 +1,112 @@
+//! The examples of the reference pages, run as they stand.
+
+use stratavore_chaos::eventually::{SOON, eventually_true};
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::sessions::{KEY, SessionFarm};
+
+use super::reader::Reader;
+use super::user::laptop;
+
+/// Runs a page on a farm with the project `web` and so many hosts.
+fn follow(page: &str, hosts: usize, prepare: impl FnOnce(&mut SessionFarm, &mut Reader)) -> SessionFarm {
+    let (mut farm, mut reader) = (laptop(hosts), Reader::open(page));
+    farm.project("web");
+    prepare(&mut farm, &mut reader);
+    reader.finish(&mut farm);
+    farm
+}
+
+#[test]
+fn pages_that_need_only_a_project() {
+    follow("docs/configuration.md", 0, |_, _| {});
+    follow("docs/placement.md", 1, |_, _| {});
+    follow("docs/isolation.md", 0, |_, _| {});
+    follow("docs/quotas.md", 0, |_, _| {});
+}
+
+#[test]
+fn the_queue() {
+    follow("docs/queue.md", 0, |farm, _| {
+        let page = super::read("docs/queue.md");
+        let tasks = page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
+        std::fs::write(farm.work().join("tasks.yaml"), tasks).unwrap();
+        farm.project("api");
+        farm.cli(&["projects", "set", "web", "--", "claude"]).ok();
+    });
+}
+
+#[test]
+fn output_formats() {
+    let farm = follow("docs/command-line.md", 0, |farm, _| drop(farm.launch("web", &[], &["true"])));
+    assert_ne!(farm.runner("web-1")["state"], "pending");
+}
+
+#[test]
+fn roles() {
+    follow("docs/roles.md", 0, |farm, page| {
+        farm.project("api");
+        let token = farm.token("user", &[]).display().to_string();
+        farm.bare(&[
+            "login",
+            "--server",
+            &farm.nodes[0].join_server(),
+            "--token-file",
+            &token,
+            "--user",
+            "guest",
+        ])
+        .ok();
+        page.means("colleague", "guest");
+    });
+}
+
+#[test]
+fn pools_of_accounts() {
+    follow("docs/budgets.md", 0, |farm, page| {
+        page.typing(farm, "ANTHROPIC_API_KEY__", KEY);
+        page.typing(farm, "OAUTH_TOKEN__", KEY);
+    });
+}
+
+#[test]
+fn runners() {
+    let (farm, mut page) = (&mut Plan::default().start(), Reader::open("docs/runners.md"));
+    page.means("/srv/web", &farm.work().display().to_string());
+    page.through(farm, "stratavore launch");
+    farm.await_runner("web-1", "running");
+    page.through(farm, "stratavore send");
+    eventually_true("the answer", SOON, || farm.cli(&["screen", "web-1"]).stdout.contains("42"));
+    assert!(page.through(farm, "stratavore logs").contains("42"));
+    page.finish(farm);
+}
+
+#[test]
+fn sessions() {
+    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/sessions.md"));
+    farm.laptop("echo notes >notes.md");
+    page.through(farm, "stratavore launch");
+    farm.await_session("web-1", "idle", |session| session["state"] == "idle");
+    farm.turn("web-1", "run: echo flaky >report.html");
+    farm.turn("web-1", "run: echo again >>report.html");
+    page.through(farm, "stratavore kill");
+    farm.await_session("web-1", "closed", |session| session["closed"] == true);
+    page.finish(farm);
+    assert_eq!(farm.laptop("cat report.html"), "flaky\nagain\n");
+}
+
+#[test]
+fn the_inbox() {
+    follow("docs/inbox.md", 1, |farm, page| {
+        let session = farm.asking_script();
+        let id = farm.ask(&session, "one");
+        let watching = page.on_terminal(farm, "--watch");
+        watching.shows("echo one");
+        page.means("3f2a", &id);
+        page.through(farm, "allow");
+        farm.went_on_once(&session, &id, "one");
+        page.means("7b1c", &farm.ask(&session, "two"));
+        page.through(farm, "policy list");
+        let policies = farm.cli(&["inbox", "policy", "list", "-o", "name"]).ok().stdout;
+        page.means("9d4e", policies.lines().next().unwrap());
+    });
+}

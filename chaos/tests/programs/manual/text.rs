@@ -1,0 +1,172 @@
+//! What can be checked of every page without a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use stratavore_chaos::binaries::Binaries;
+use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::ran::run;
+
+use super::{assert_none, files, pages, path, prose, read, shell_lines, spans};
+
+const PROGRAMS: [&str; 3] = ["stratavore", "stratavored", "stratavore-agent"];
+
+/// The simple commands of a shell line, each as its words.
+fn commands(line: &str) -> Vec<Vec<String>> {
+    let (mut commands, mut word, mut quote) = (vec![Vec::new()], String::new(), None);
+    for letter in line.chars().chain([' ']) {
+        match (quote, letter) {
+            (None, '#') if word.is_empty() => break,
+            (None, '\'' | '"') => quote = Some(letter),
+            (Some(open), _) if open == letter => quote = None,
+            // The brackets of a synopsis: what is optional has to parse too.
+            (None, '[' | ']' | '…') => {}
+            (None, ' ' | '\n' | '|' | ';' | '&' | '<' | '>' | '(' | ')') => {
+                commands.last_mut().unwrap().extend((!word.is_empty()).then(|| std::mem::take(&mut word)));
+                if !letter.is_whitespace() {
+                    commands.push(Vec::new());
+                }
+            }
+            _ => word.push(letter),
+        }
+    }
+    commands
+}
+
+/// The calls of our programs in a shell line, without what follows their `--`.
+fn calls(line: &str) -> Vec<Vec<String>> {
+    let call = |words: Vec<String>| {
+        let is_call = |at: &usize| {
+            PROGRAMS.contains(&words[*at].as_str())
+                && (*at == 0 || ["sudo", "xargs", "--scope", "--"].contains(&words[at - 1].as_str()))
+        };
+        let start = (0..words.len()).find(is_call)?;
+        // The parser wants numbers for these.
+        let value = |word: &String| match word.as_str() {
+            "NODE" | "INDEX" | "TURN" | "N" => "1".to_owned(),
+            _ => word.clone(),
+        };
+        Some(words[start..].iter().take_while(|word| *word != "--").map(value).collect())
+    };
+    commands(&line.replace("target/release/", "")).into_iter().filter_map(call).collect()
+}
+
+/// Has the real program parse a call. With `--help` at the end it refuses unknown words and wrong values, and does nothing.
+fn parse(farm: &LocalFarm, call: &[String], is_whole: bool) -> Result<(), String> {
+    let ran = run(farm.command(&Binaries::directory().join(&call[0])).args(&call[1..]).arg("--help"));
+    if ran.code != Some(0) {
+        return Err(ran.stderr);
+    }
+    let Some(usage) = ran.stdout.lines().find(|line| line.starts_with("Usage:")) else { return Ok(()) };
+    if usage.starts_with("Usage: stratavore [OPTIONS] [PROJECT]") && !["web", "PROJECT"].contains(&&*call[1])
+    {
+        return Err(format!("{} is no command", call[1]));
+    }
+    let mut required = usage.split(' ').filter(|word| word.starts_with("--") && is_whole);
+    required
+        .find(|flag| !call.iter().any(|word| word == flag))
+        .map_or(Ok(()), |flag| Err(format!("{flag} is required")))
+}
+
+#[test]
+fn a_line_is_split_as_a_shell_does() {
+    assert_eq!(
+        calls("T=$(stratavore send x 'a | b' [-y]) && sudo stratavored run -- z >out # stratavore no"),
+        [vec!["stratavore", "send", "x", "a | b", "-y"], vec!["stratavored", "run"]]
+    );
+    assert!(calls("sudo systemctl start stratavored").is_empty());
+}
+
+#[test]
+fn a_wrong_command_is_found() {
+    let farm = LocalFarm::empty();
+    for line in [
+        "stratavore sesions",
+        "stratavore hosts destroy x",
+        "stratavore launch web --count many",
+        "stratavored recover --data-dir d",
+        "stratavore-agent run --data-dir d --fast",
+    ] {
+        assert!(parse(&farm, &calls(line)[0], true).is_err(), "{line}");
+    }
+}
+
+#[test]
+fn every_command_of_every_page_parses() {
+    let (farm, makefile) = (LocalFarm::empty(), read("Makefile"));
+    let (mut faults, mut found) = (Vec::new(), BTreeMap::new());
+    for page in pages() {
+        let text = read(&page);
+        // A sentence may name a command without its arguments.
+        let mut lines: Vec<_> = spans(&prose(&text)).map(|span| (span.to_owned(), false)).collect();
+        lines.extend(shell_lines(&text).into_iter().map(|line| (line, true)));
+        for (line, is_whole) in lines {
+            found.extend(calls(&line).into_iter().map(|call| ((call, is_whole), page.clone())));
+            let target = line.trim_start_matches("sudo ").strip_prefix("make ");
+            let target = target.and_then(|rest| rest.split_whitespace().next());
+            if target.is_some_and(|target| !makefile.contains(&format!("\n{target}:"))) {
+                faults.push(format!("{page}: `{line}`: the Makefile has no such target"));
+            }
+        }
+    }
+    assert!(found.len() > 100, "only {} commands were found", found.len());
+    for ((call, is_whole), page) in found {
+        let fault = parse(&farm, &call, is_whole).err();
+        faults.extend(fault.map(|why| format!("{page}: `{}`: {why}", call.join(" "))));
+    }
+    assert_none(&faults);
+}
+
+/// The targets of a page's links within the repository: the file, and the anchor or nothing.
+fn links(page: &str) -> Vec<(String, String)> {
+    let (text, dir) = (prose(&read(page)), page.rsplit_once('/').map_or(".", |(dir, _)| dir));
+    let targets = text.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());
+    let resolved = targets.filter(|target| !target.starts_with("http")).map(|target| {
+        let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+        (if file.is_empty() { page.to_owned() } else { format!("{dir}/{file}") }, anchor.to_owned())
+    });
+    resolved.collect()
+}
+
+/// As GitHub makes them of headings.
+fn anchors(page: &str) -> Vec<String> {
+    let anchor = |heading: &str| {
+        let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        words.replace(|letter: char| !letter.is_alphanumeric() && !"-_".contains(letter), "")
+    };
+    prose(&read(page)).lines().filter(|line| line.starts_with('#')).map(anchor).collect()
+}
+
+#[test]
+fn every_link_and_every_named_file_exists() {
+    let mut faults = Vec::new();
+    for page in pages() {
+        for (file, anchor) in links(&page) {
+            if !path(&file).exists() {
+                faults.push(format!("{page}: there is no {file}"));
+            } else if !anchor.is_empty() && !anchors(&file).contains(&anchor) {
+                faults.push(format!("{page}: {file} has no heading #{anchor}"));
+            }
+        }
+        for name in spans(&prose(&read(&page))) {
+            let is_ours = name.split_once('/').is_some_and(|(first, rest)| {
+                !["", ".", "..", ".git", "target"].contains(&first)
+                    && !rest.is_empty()
+                    && path(first).is_dir()
+            });
+            let is_pattern = [" ", "*", "{", "<", "…", "NAME", "COMMAND", "SECTION", "VERSION"]
+                .iter()
+                .any(|placeholder| name.contains(placeholder));
+            if is_ours && !is_pattern && !path(name).exists() {
+                faults.push(format!("{page}: there is no {name}"));
+            }
+        }
+    }
+    assert_none(&faults);
+}
+
+#[test]
+fn the_readme_links_every_page() {
+    let linked: BTreeSet<_> = links("README.md").into_iter().map(|(file, _)| file).collect();
+    let missing = files("docs", ".md").into_iter().filter(|page| !linked.contains(&format!("./{page}")));
+    assert_none(&Vec::from_iter(missing.map(|page| format!("README.md: add a link to {page}"))));
+}

@@ -1,0 +1,129 @@
+//! The README's day and the user's pages in `docs/tasks/`, with the real Claude Code.
+
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::ports::Ports;
+use stratavore_chaos::receivers::Telegram;
+use stratavore_chaos::rest::{Rest, device_link};
+use stratavore_chaos::sessions::{KEY, PATIENCE, SessionFarm};
+use stratavore_chaos::terminal::Terminal;
+
+use super::reader::Reader;
+
+/// The laptop has a repository that is called `web`, with uncommitted work.
+pub(super) fn laptop(hosts: usize) -> SessionFarm {
+    let farm = SessionFarm::start(Plan::default(), hosts);
+    farm.laptop("echo 'project: {name: web}' >.stratavore.yaml");
+    farm.repository();
+    farm.laptop("echo uncommitted >draft");
+    farm
+}
+
+#[track_caller]
+fn ends_with(mut terminal: Terminal, keys: &[u8]) {
+    terminal.type_bytes(keys);
+    assert!(terminal.wait().success(), "{}", terminal.grid());
+}
+
+/// Says something to the agent in the terminal of `web-1`, has a file changed there, and detaches.
+#[track_caller]
+fn work_in(farm: &SessionFarm, terminal: Terminal) {
+    farm.await_session("web-1", "idle", |session| session["state"] == "idle");
+    terminal.shows("Claude Code");
+    terminal.type_bytes(b"hello farm");
+    terminal.shows("hello farm");
+    terminal.type_bytes(b"\r");
+    farm.await_turn("web-1", 1);
+    farm.beside("web-1", "echo second >>README");
+    ends_with(terminal, b"\x1dd");
+}
+
+#[test]
+fn the_day_of_the_readme() {
+    let (farm, mut page) = (&mut laptop(1), Reader::open("README.md"));
+    page.means("target/release/stratavore ui", "stratavore ui --no-open");
+    let ui = page.on_terminal(farm, "stratavore ui");
+    ui.shows("http://127.0.0.1:");
+    let launch = page.on_terminal(farm, "launch --from");
+    work_in(farm, launch);
+    let top = page.on_terminal(farm, "stratavore top");
+    top.shows("web-1");
+    ends_with(top, b"q");
+    let attached = page.on_terminal(farm, "stratavore attach");
+    attached.shows("Heard: ");
+    ends_with(attached, b"\x1dd");
+    assert!(page.through(farm, "sessions diff").contains("+second"));
+    page.finish(farm);
+    assert_eq!(farm.laptop("git show stratavore/web-1:README"), "first\nsecond\n");
+    farm.await_runner("web-1", "terminated");
+}
+
+#[test]
+fn from_a_laptop_to_the_farm_and_back() {
+    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/tasks/laptop-to-farm.md"));
+    page.typing(farm, "secrets set", KEY);
+    let launch = page.on_terminal(farm, "launch --from");
+    work_in(farm, launch);
+    let attached = page.on_terminal(farm, "stratavore attach");
+    attached.shows("Heard: ");
+    ends_with(attached, b"\x1dd");
+    page.through(farm, "stratavore kill");
+    farm.await_session("web-1", "closed", |session| session["closed"] == true);
+    page.through(farm, "stratavore resume");
+    farm.await_turn("web-1", 2);
+    farm.add_host();
+    page.through(farm, "stratavore move");
+    farm.await_session("web-1", "moved", |session| session["host"] == "host-1" && session["state"] == "idle");
+    page.through(farm, "stratavore pull");
+    assert_eq!(
+        farm.laptop("git show stratavore/web-1:README stratavore/web-1:draft"),
+        "first\nsecond\nuncommitted\n"
+    );
+    page.through(farm, "sessions import");
+    assert!(farm.said("web-2", "transcript", "person").iter().any(|said| said.contains("hello farm")));
+    page.finish(farm);
+}
+
+#[test]
+fn a_budget() {
+    let (farm, mut page) = (&mut laptop(1), Reader::open("docs/tasks/budget.md"));
+    let session = farm.chat(&[]);
+    page.through(farm, "budget status");
+    farm.cli(&["budget", "set", "--scope", "project:web", "daily", "1"]).ok();
+    // A host that has not heard of the budget yet lets a turn through.
+    eventually_true("the session to be parked", PATIENCE, || {
+        let turns = farm.session(&session)["turns"].as_u64();
+        farm.say(&session, "hello");
+        let is_parked = |shown: &serde_json::Value| shown["state"] == "parked";
+        is_parked(&farm.await_session(&session, "parked or through", |shown| {
+            is_parked(shown) || shown["turns"].as_u64() > turns
+        }))
+    });
+    assert!(page.through(farm, "--state parked").contains(&session));
+    page.through(farm, "daily 80M");
+    farm.await_session(&session, "idle", |session| session["state"] == "idle");
+    page.finish(farm);
+    assert!(farm.laptop("cat bill.csv").lines().count() > 1);
+}
+
+#[test]
+fn answering_from_the_telephone() {
+    let address = format!("127.0.0.1:{}", Ports::free().grpc);
+    let plan =
+        Plan::default().configured(&format!("web: {{listen: '{address}', url: 'http://{address}'}}\n"));
+    let (farm, mut page) = (&mut SessionFarm::start(plan, 1), Reader::open("docs/tasks/telephone.md"));
+    let bot = Telegram::start();
+    page.means("--chat 123456789", &format!("--chat 42 --url {}", bot.url));
+    page.typing(farm, "notify add telegram", Telegram::TOKEN);
+    let session = farm.asking_script();
+    let id = farm.ask(&session, "one");
+    bot.press(&bot.question("echo one"), "allow");
+    assert_eq!(farm.went_on_once(&session, &id, "one")["answered_through"], "message");
+
+    assert!(page.through(farm, "ui --phone").contains(&address));
+    let link = device_link(farm, &farm.admin_context());
+    Rest::plain(&format!("http://{address}")).admitted(&link);
+    let devices = farm.cli(&["users", "devices", "-o", "name"]).ok().stdout;
+    page.means("5f3a9c01", devices.lines().next().unwrap());
+    page.finish(farm);
+}
