@@ -23,27 +23,51 @@ fn pages(command: &Command, parent: Option<&str>, dir: &Path) -> io::Result<()> 
     // The options that every command has stand on the first page only.
     let is_repeated = |arg: &clap::Arg| parent.is_some() && arg.get_help_heading() == Some("Global options");
     let own = command.clone().mut_args(|arg| if is_repeated(&arg) { arg.hide(true) } else { arg });
-    // clap_mangen would run the examples together into one paragraph.
-    let man = Man::new(own.after_help(None::<&str>).after_long_help(None::<&str>))
+    let man = Man::new(own)
         .title(name.to_uppercase())
         .date(env!("CARGO_PKG_VERSION"))
         .source("Stratavore")
         .manual("Stratavore Manual");
     let mut page = Vec::new();
-    man.render(&mut page)?;
+    man.render_title(&mut page)?;
+    // An option that is hyphenated cannot be searched for or copied.
+    page.write_all(b".nh\n.ad l\n")?;
+    man.render_name_section(&mut page)?;
+    // clap_mangen's synopsis lacks the `--` before a command, and it would run the examples together.
+    page.write_all(synopsis(command).render().as_bytes())?;
+    man.render_description_section(&mut page)?;
+    man.render_options_section(&mut page)?;
+    if command.has_subcommands() {
+        man.render_subcommands_section(&mut page)?;
+    }
     page.write_all(ending(command, parent).render().as_bytes())?;
     std::fs::write(dir.join(format!("{name}.1")), page)?;
     let mut visible = command.get_subcommands().filter(|inner| !inner.is_hide_set());
     visible.try_for_each(|inner| pages(inner, Some(name), dir))
 }
 
+fn synopsis(command: &Command) -> Roff {
+    let mut roff = Roff::new();
+    roff.control("SH", ["SYNOPSIS"]);
+    for line in command.clone().render_usage().to_string().trim_start_matches("Usage:").lines() {
+        roff.text([roman(line.trim())]).control("br", []);
+    }
+    roff
+}
+
 fn ending(command: &Command, parent: Option<&str>) -> Roff {
     let mut roff = Roff::new();
     let after = command.get_after_long_help().or_else(|| command.get_after_help());
     if let Some(after) = after.map(ToString::to_string) {
-        roff.control("SH", [if after.starts_with("Example") { "EXAMPLES" } else { "NOTES" }]);
-        for line in after.lines().filter(|line| !matches!(*line, "Example:" | "Examples:")) {
-            roff.text([roman(line.trim())]).control("br", []);
+        if !after.starts_with("Example") {
+            roff.control("SH", ["NOTES"]);
+        }
+        for line in after.lines().map(str::trim) {
+            match line {
+                "Example:" | "Examples:" => roff.control("SH", ["EXAMPLES"]),
+                "" => roff.control("PP", []),
+                _ => roff.text([roman(line)]).control("br", []),
+            };
         }
     }
     match parent {

@@ -5,6 +5,7 @@ use std::path::Path;
 use rustix::process::Signal;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan};
+use stratavore_chaos::ran::run;
 use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::terminal::Terminal;
 use stratavore_chaos::tmux::Tmux;
@@ -84,6 +85,9 @@ fn a_question_that_was_answered_elsewhere_takes_no_answer_and_others_see_only_th
     let top = farm.terminal(&["top"], 24, 100);
     let first = farm.ask(&name, "one");
     top.shows("echo one");
+    let context = farm.admin_context().to_string_lossy().into_owned();
+    let line = ["--", "stratavore", "--context", &context, "--timeout", "1m", "inbox", "answer", ""];
+    run(farm.bare_command(&line).env("COMPLETE", "fish")).ok().says(&[&first]);
 
     viewer.shows("1 waiting");
     assert!(text_of(&viewer).contains(&name));
@@ -113,6 +117,9 @@ fn a_question_that_was_answered_elsewhere_takes_no_answer_and_others_see_only_th
     press(&top, "m", &format!("> {other}"));
     press(&top, "\r", &format!("has moved to {other}"));
     assert_eq!(farm.session(&name)["host"], other.as_str());
+    press(&top, "Ky", "r resume");
+    press(&top, "r", "m move");
+    assert_eq!(farm.session(&name)["live"], true);
 }
 
 #[test]
@@ -132,6 +139,7 @@ fn it_filters_attaches_explains_and_kills_and_texts_of_others_stay_text() {
     back(&top);
     press(&top, "5", "$0.00 of $50.00");
     press(&top, "4", "> picky");
+    top.shows("no host fits");
     press(&top, "e", "gpu=yes");
     back(&top);
     press(&top, "3", "ready");

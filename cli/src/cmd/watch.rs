@@ -151,7 +151,10 @@ impl Shown {
         if rows.len() > fit {
             let kept = fit.saturating_sub(1).max(1);
             rows.select_nth_unstable_by_key(kept - 1, |runner| {
-                (view::runner::is_ended(runner), std::cmp::Reverse(runner.created_at_unix_ms), &runner.id)
+                (
+                    view::runner::is_ended(runner),
+                    std::cmp::Reverse((runner.created_at_unix_ms, runner.name.len(), &runner.name)),
+                )
             });
             rows.truncate(kept);
         }

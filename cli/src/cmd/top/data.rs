@@ -65,7 +65,13 @@ impl Entry {
         let detail = match exit {
             Some(exit) => view::runner::exit_detail(exit),
             None if is_told => runner.activity_detail.clone(),
-            None => runner.reason.clone(),
+            None => match runner.reason.as_str() {
+                "quota_reached" => "a quota is used up",
+                "no_capacity" => "no host has room",
+                "no_host" => "no host fits",
+                other => other,
+            }
+            .to_owned(),
         };
         let spec = runner.spec.as_ref();
         let is_live = !view::runner::is_ended(runner);
@@ -75,7 +81,11 @@ impl Entry {
             name: cell(&runner.name),
             project: cell(&runner.project),
             host: cell(&runner.host),
-            state: cell(if is_told { activity } else { view::runner::state_word(state) }),
+            state: cell(match state {
+                _ if is_told => activity,
+                RunnerState::Terminated if has_erred => "failed",
+                _ => view::runner::state_word(state),
+            }),
             group,
             is_live,
             priority: spec.map_or(0, |spec| spec.priority),

@@ -133,6 +133,10 @@ impl Pager {
         self.rows.len().saturating_sub(self.height)
     }
 
+    pub(super) fn rows_below(&self) -> usize {
+        self.below_first() - self.top
+    }
+
     /// Which part is seen; empty when that is all of it.
     pub(super) fn position(&self) -> String {
         if self.below_first() == 0 {
@@ -205,13 +209,13 @@ impl Ask {
         let (is_ready, choices) = (self.is_ready(now_ms), self.question.choices.len());
         match (&mut self.typed, key) {
             (Some(_), Key::Esc) if is_ready => self.typed = None,
+            // No letter closes it: the rest of a sentence that is being typed would go to the list.
             (_, Key::Esc) => return Step::Close(None),
             (Some(typed), Key::Enter) if is_ready && !typed.trim().is_empty() => {
                 let text = typed.clone();
                 return self.send(String::new(), text);
             }
             (Some(typed), Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl(_)) => edit(typed, key),
-            (None, Key::Char('q')) => return Step::Close(None),
             (None, Key::Char('t')) if is_ready && self.question.takes_text => {
                 (self.typed, self.chosen) = (Some(String::new()), None);
             }

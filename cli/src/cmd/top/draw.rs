@@ -277,7 +277,11 @@ fn question(ask: &mut Ask, width: usize, room: usize, now_ms: i64) -> (Lines, St
     let waited = time::span(now_ms - question.asked_at_unix_ms);
     let title =
         format!("{} asks: {} ({}, for {waited})", question.session_name, asks(&question), question.project);
-    let rule = Line::styled("─".repeat(width), style(Tone::Quiet));
+    // Blank lines must not make a long command look as if it had ended.
+    let rule = match ask.text.rows_below() {
+        0 => Line::styled("─".repeat(width), style(Tone::Quiet)),
+        more => Line::styled(format!("{:─<width$}", format!("── ↓ {more} more to read ")), style(Tone::Care)),
+    };
     let lines = [vec![title_line(&title, &ask.text.position(), width)], text, vec![rule], below].concat();
     let keys = match ask.phase {
         Phase::Gone => "Esc back".into(),

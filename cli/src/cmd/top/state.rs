@@ -303,7 +303,9 @@ impl State {
             }
             'c' => Ok(self.read(Content::Conversation, "conversation of", &entry)),
             's' => command(&["exec", &entry.session]),
-            'r' => command(&["resume", &entry.session]),
+            'r' if entry.is_live => Err(format!("{name} is live already")),
+            // It may have to wait for a place, and the list shows that.
+            'r' => command(&["resume", "--detach", &entry.session]),
             _ if !entry.is_live && entry.session.is_empty() => {
                 Err(format!("{name} has ended; l shows its logs"))
             }

@@ -2,7 +2,7 @@
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
-use stratavore_proto::v1::{Question, Runner, RunnerState, WatchRunnersResponse};
+use stratavore_proto::v1::{GetQuestionResponse, Question, Runner, RunnerState, WatchRunnersResponse};
 
 use super::draw::draw;
 use super::keys::Decoder;
@@ -103,6 +103,19 @@ fn no_other_row_inherits_the_selection_of_one_that_is_gone() {
     screen(&mut state, 80, 24);
     assert_eq!(typed(&mut state, "Ky"), []);
     assert_eq!(typed(&mut state, "jKy"), [Effect::Kill { runner: "id-a".into(), name: "a".into() }]);
+}
+
+#[test]
+fn what_a_question_has_below_the_screen_is_pointed_out() {
+    let mut state = asked();
+    typed(&mut state, "a");
+    let full_text = format!("ls{}rm x", "\n".repeat(100));
+    let whole = GetQuestionResponse { full_text, ..Default::default() };
+    state.take(Message::Question { id: "q1".into(), whole: Ok(Box::new(whole)) });
+    assert!(screen(&mut state, 80, 24).contains("more to read"));
+    typed(&mut state, "G");
+    let end = screen(&mut state, 80, 24);
+    assert!(end.contains("rm x") && !end.contains("more to read"));
 }
 
 #[test]
