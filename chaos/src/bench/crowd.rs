@@ -68,7 +68,8 @@ pub fn ten_thousand() -> Vec<Figure> {
     let context = farm.admin_context().to_string_lossy().into_owned();
     let completion = median(|| {
         let line = ["--", "stratavore", "--context", &context, "--timeout", "1m", "attach", "bench-999"];
-        run(farm.bare_command(&line).env("COMPLETE", "fish")).ok().says(&["bench-9999"]);
+        let offered = run(farm.bare_command(&line).env("COMPLETE", "fish")).ok();
+        assert!(offered.stdout.contains("bench-9999"), "{offered}");
     });
     let mut figures = vec![
         Figure::new("crowd_status", ask(&["status"]), "ms", "< 50 ms"),

@@ -87,7 +87,8 @@ fn a_question_that_was_answered_elsewhere_takes_no_answer_and_others_see_only_th
     top.shows("echo one");
     let context = farm.admin_context().to_string_lossy().into_owned();
     let line = ["--", "stratavore", "--context", &context, "--timeout", "1m", "inbox", "answer", ""];
-    run(farm.bare_command(&line).env("COMPLETE", "fish")).ok().says(&[&first]);
+    let offered = run(farm.bare_command(&line).env("COMPLETE", "fish")).ok();
+    assert!(offered.stdout.contains(&first), "{offered}");
 
     viewer.shows("1 waiting");
     assert!(text_of(&viewer).contains(&name));
