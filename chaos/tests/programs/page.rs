@@ -62,8 +62,18 @@ fn an_open_page_outlives_a_leader_an_outage_and_thousands_of_runners() {
     farm.project("web");
     let (runner, leader) = (farm.running("web", &[], &SHELL), farm.leader());
     let endpoints: Vec<_> = (0..3).map(|step| farm.nodes[(leader + step) % 3].endpoint()).collect();
-    let pid = farm.node_pids()[leader].to_string();
-    drive(&farm, &endpoints.join(","), "recovery", &[&runner, &pid]);
+    let pids = [0, 1, 2].map(|step| farm.node_pids()[(leader + step) % 3].to_string());
+    drive(&farm, &endpoints.join(","), "recovery", &[&runner, &pids[0], &pids[1], &pids[2]]);
+}
+
+#[test]
+fn a_telephone_starts_a_shell_and_reads_awkward_diffs_until_it_is_removed() {
+    let (farm, _) = stratavore_chaos::rest::farm_with_web(Plan::default());
+
+    std::fs::write(farm.work().join("list"), "apples\npears\n").unwrap();
+    std::fs::write(farm.work().join("gone"), "soon\n").unwrap();
+    farm.project("web");
+    drive(&farm, &farm.endpoints(), "telephone", &[]);
 }
 
 fn grid(shown: &Value) -> Grid {

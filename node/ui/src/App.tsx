@@ -2,7 +2,7 @@
 
 import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure, outdated, refusal, request } from "./api/http";
-import { capital, compact, span } from "./format";
+import { capital, compact, sentence, span } from "./format";
 import { Keys, PLACES, showsKeys } from "./keyboard";
 import { Dialog } from "./parts/Dialog";
 import { Icon } from "./parts/Icon";
@@ -186,7 +186,7 @@ function Gate() {
       <h1>{refusal.value ? "This browser is not signed in" : "Waiting for the cluster"}</h1>
       {refusal.value ? (
         <>
-          <p class="quiet">{capital(refusal.value.message)}</p>
+          <p class="quiet">{sentence(refusal.value.message)}</p>
           <p>
             On a computer, run <code>stratavore ui</code>.
           </p>

@@ -1,10 +1,10 @@
 // A page that stays open through a fail-over, an outage and an upgrade, with thousands of runners and many tabs.
-// Arguments: a shell's runner, and the process of the leader, through which `stratavore ui` goes at first.
+// Arguments: a shell's runner, and the processes of the nodes in the order in which `stratavore ui` tries them, the leader first.
 
 import assert from "node:assert/strict";
 import { cli, enter, go, press, scenario, sees, serve, shows, terminalText, until, visit } from "./browser.mjs";
 
-const [runner, leader] = process.argv.slice(2);
+const [runner, leader, , third] = process.argv.slice(2);
 /** More than one answer of the overview holds. */
 const MANY = 2500;
 
@@ -63,7 +63,6 @@ async function many(page) {
 
 /** With a waiting request in each, the seventh tab would find no connection. */
 async function tabs(page) {
-  const waiting = new Set();
   const context = page.context();
   await go(page, "#/cluster");
   const all = [page];
@@ -73,21 +72,25 @@ async function tabs(page) {
     await tab.locator(".connection.good").waitFor();
     all.push(tab);
   }
-  await until("three tabs to wait", async () => {
-    for (const { name } of (await page.evaluate("navigator.locks.query()")).held) waiting.add(name);
-    return waiting.size === 3;
-  });
+  await until("three tabs to wait", async () => (await page.evaluate("navigator.locks.query()")).held.length === 3);
   await cli("launch web --detach --name one-more --label nowhere=yes -- true");
   for (const tab of all) {
     await go(tab, "#/sessions?q=one-more");
     await tab.locator(".row").waitFor();
   }
+  for (const tab of all.slice(1)) await tab.close();
   await press(page, "Dark colours");
   await page.reload();
   await page.locator("html[data-theme=dark]").waitFor();
 }
 
+async function noQuorum(page) {
+  process.kill(Number(third), "SIGKILL");
+  await sees(page, "No leader");
+  await sees(page, /What you see is \d+ (s|min) old/);
+}
+
 await scenario(async () => {
   const page = await visit(await serve().link());
-  for (const step of [failOver, outageAndUpgrade, many, tabs]) await step(page);
+  for (const step of [failOver, outageAndUpgrade, many, tabs, noQuorum]) await step(page);
 });

@@ -114,6 +114,23 @@ async function behindProxies() {
   await polled.close();
 }
 
+async function restartsAndEnds() {
+  await cli(
+    "launch web --detach --no-tty --name piped -- sh -c",
+    "echo one; echo start-$(ls | grep -c ^start); mktemp startXXX; read x; echo bye-$x; exit 4",
+  );
+  const page = await visit(await ui.link());
+  await go(page, "#/sessions/piped");
+  await shows(page, "one\nstart-0");
+  await cli("restart piped");
+  await shows(page, "start-1");
+  await enter(page, "now");
+  await sees(page, "The program has ended with code 4");
+  await page.reload();
+  await shows(page, "bye-now");
+  await page.close();
+}
+
 async function picture() {
   const page = await attached();
   // The shim answers queries; an answer of the page too would be typed into the shell.
@@ -146,5 +163,6 @@ async function picture() {
 await scenario(async () => {
   await telephone();
   await behindProxies();
+  await restartsAndEnds();
   await picture();
 });

@@ -14,6 +14,7 @@ export class Failure extends Error {
     readonly next = "",
     /** The gRPC code's name. */
     readonly code = "UNAVAILABLE",
+    readonly reason = "",
   ) {
     super(message);
   }
@@ -32,9 +33,10 @@ export interface WireError {
   code: string;
   message: string;
   next_step: string;
+  reason: string;
 }
 
-export const failureOf = (error: WireError) => new Failure(error.message, error.next_step, error.code);
+export const failureOf = (error: WireError) => new Failure(error.message, error.next_step, error.code, error.reason);
 
 /** Why the node no longer admits this browser. */
 export const refusal = signal<Failure | undefined>(undefined);

@@ -12,7 +12,7 @@ export function Explanation({ runner }: { runner: string }) {
       {({ summary, advice, queue_position, hosts }) => (
         <div class="explanation">
           <p>
-            <Prose text={sentence(summary)} />
+            <Prose text={sentence(summary.replace(/^[a-z]+_[a-z_]+: /, ""))} />
           </p>
           {queue_position > 0 && <p class="quiet">Number {number(queue_position)} in the queue.</p>}
           {advice && (

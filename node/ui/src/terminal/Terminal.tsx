@@ -38,6 +38,8 @@ export function Terminal({ runner, live }: { runner: string; live: boolean }) {
         text = /[ @-_a-z]/.test(text) ? String.fromCharCode(text.charCodeAt(0) & 0x1f) : text;
         setControl((holdsControl.current = false));
       }
+      // A pipe has no terminal that would turn Enter into a line end.
+      if (terminal.options.convertEol) text = text.replaceAll("\r", "\n");
       attachment.type(new TextEncoder().encode(text));
     });
     terminal.onBinary((text) => attachment.type(Uint8Array.from(text, (character) => character.charCodeAt(0))));

@@ -19,7 +19,7 @@ type Way = (typeof WAYS)[number];
 let goodWay: Way = "websocket";
 
 export interface Response {
-  ready?: { epoch?: object; driver: boolean; driver_name: string; tty: boolean; taken?: number };
+  ready?: { epoch?: object; driver: boolean; driver_name: string; tty: boolean; size?: Size; taken?: number };
   snapshot?: { data: string; offset: number; size?: Size; scrollback: string };
   output?: { data: string; offset: number };
   exit?: { exit?: { code?: number; reason: string } };
@@ -57,6 +57,8 @@ export class Attachment {
   private drawing?: number;
   private backlog = 0;
   private drives = false;
+  /** Somebody else had the keyboard: it is taken only when the person asks for it. */
+  private observes = false;
   private typing = new Typing(uuid());
   private warning?: string;
 
@@ -75,6 +77,7 @@ export class Attachment {
       runner: this.runner,
       epoch: this.epoch,
       steal,
+      observe: this.observes,
       size,
       from_offset: this.next,
       input_id: this.typing.id,
@@ -98,7 +101,8 @@ export class Attachment {
 
   /** Takes the keyboard from whoever has it. */
   takeOver(): void {
-    this.next = undefined;
+    // An input that the host knows already is taken for one that reconnects, and replaces nobody.
+    [this.next, this.observes, this.typing] = [undefined, false, new Typing(uuid())];
     this.connect(true);
   }
 
@@ -141,6 +145,7 @@ export class Attachment {
       if (this.next === undefined) this.screen.clear(ready.tty);
       if (this.typing.opened(ready.taken, ready.driver ? TYPING_PATIENCE_MS : 0))
         this.warning = "The last keys that you typed may not have arrived.";
+      if (!ready.driver && ready.size) this.screen.resize(ready.size);
       this.seat(ready.driver, ready.driver_name);
       this.fit();
       this.flush();
@@ -179,7 +184,7 @@ export class Attachment {
   }
 
   private seat(drives: boolean, name: string): void {
-    this.drives = drives;
+    [this.drives, this.observes] = [drives, !drives && name !== ""];
     if (drives) this.tell("driving", "");
     else this.tell("watching", name ? `${name.replace(/^user\//, "")} has the keyboard; you watch.` : "You watch.");
   }
@@ -202,6 +207,10 @@ export class Attachment {
 
   private broken(heard: boolean, failure?: Failure): void {
     this.close();
+    if (failure?.reason === "driver_taken" && !this.observes) {
+      this.observes = true;
+      return this.connect();
+    }
     if (failure && !failure.passing && this.epoch) {
       // That start is over, and the runner may have another by now.
       [this.epoch, this.next] = [undefined, undefined];

@@ -1,0 +1,39 @@
+// A telephone, admitted by the link of a QR code, starts a shell and reads awkward diffs until it is removed.
+
+import assert from "node:assert/strict";
+import { cli, enter, follow, NARROW, press, scenario, sees, shows, until, visit } from "./browser.mjs";
+
+await scenario(async () => {
+  const { url, device } = JSON.parse(await cli("ui --phone -o json"));
+  const page = await visit(url, { viewport: NARROW, isMobile: true, hasTouch: true });
+  await follow(page, "New session");
+  await page.getByLabel("Shell").check();
+  await page.getByLabel("Works in").selectOption("WORKTREE");
+  await press(page, "Start session");
+  await enter(
+    page,
+    String.raw`mkdir -p 'a b'; mv list 'a b/c d'; rm gone; printf '\0\1' >bytes; printf -- '-- x\n++ y' >"$(printf 'two\nlines')"; echo do''ne`,
+  );
+  await shows(page, "done");
+
+  await follow(page, "Changes");
+  const headers = () => page.locator(".file summary").allTextContents();
+  await until("four files", async () => (await headers()).length === 4);
+  assert.deepEqual(await headers(), [
+    "a b/c d renamed from list +0 −0",
+    "bytes new, binary +0 −0",
+    "gone deleted +0 −1",
+    "two‹U+000A›lines new +2 −0",
+  ]);
+  assert.deepEqual(await page.locator(".diff .added code").allTextContents(), ["-- x", "++ y"]);
+
+  await cli("exec web-1 -- sh -c", "seq 1 300000 >huge");
+  await press(page, "Refresh");
+  await sees(page, "This diff is too long for the page");
+  await sees(page, "6 files");
+  assert.ok((await page.locator(".diff div").count()) < 2000);
+
+  await cli(`users devices --remove ${device}`);
+  await sees(page, "This browser is not signed in");
+  assert.doesNotMatch(await page.innerText("body"), /huge/);
+});
