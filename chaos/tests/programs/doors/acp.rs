@@ -233,7 +233,8 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
     farm.cli(&["budget", "set", "--scope", "session:web-1", "total", "1", "--action", "stop"]).ok();
     farm.rest("web-1");
     let prompt = editor.begin("say: too much");
-    assert_eq!(editor.peer.response(prompt)["error"]["data"]["reason"], "budget_exhausted");
+    let error = editor.peer.response(prompt)["error"].clone();
+    assert!(text(&error, "message").contains("total budget of 1 tokens"), "{error}");
 }
 
 #[test]
