@@ -47,17 +47,16 @@ pub(super) fn frames(socket: &mut WebSocket<TcpStream>) -> impl Iterator<Item = 
 }
 
 /// Reads the terminal's messages until it has shown `wanted`.
-#[track_caller]
-pub(super) fn shows(messages: impl Iterator<Item = Value>, wanted: &str) {
+pub(super) fn shows(messages: impl Iterator<Item = Value>, wanted: &str) -> Result<(), String> {
     let mut shown = Vec::new();
     for message in messages.take(20) {
         let data = message["output"]["data"].as_str().or_else(|| message["snapshot"]["data"].as_str());
         shown.extend(BASE64.decode(data.unwrap_or_default().as_bytes()).unwrap());
         if String::from_utf8_lossy(&shown).contains(wanted) {
-            return;
+            return Ok(());
         }
     }
-    panic!("no {wanted:?} in {:?}", String::from_utf8_lossy(&shown));
+    Err(format!("no {wanted:?} in {:?}", String::from_utf8_lossy(&shown)))
 }
 
 pub(super) fn typing(text: &str) -> Value {
@@ -77,7 +76,7 @@ fn a_terminal_is_typed_into_over_a_websocket_and_by_plain_requests_of_its_owner_
 
     let mut socket = browser.socket(&path).unwrap();
     socket.send(Message::text(typing("one\r").to_string())).unwrap();
-    shows(frames(&mut socket).map(|mut frame| frame["message"].take()), "ONE");
+    shows(frames(&mut socket).map(|mut frame| frame["message"].take()), "ONE").unwrap();
     socket.send(Message::text(r#"{"nonsense":1}"#)).unwrap();
     assert_eq!(frames(&mut socket).last().unwrap()["error"]["reason"], "bad_argument");
     let mut missing = browser.socket("runners/none/terminal").unwrap();
@@ -91,7 +90,7 @@ fn a_terminal_is_typed_into_over_a_websocket_and_by_plain_requests_of_its_owner_
     feed(&nobody.bearing(&rest::api_token(&farm, "--as admin").1), "foreign\r")
         .refused(404, "channel_not_found");
     feed(&browser, "two\r").ok();
-    shows(events.by_ref().map(|(_, data)| data), "TWO");
+    shows(events.by_ref().map(|(_, data)| data), "TWO").unwrap();
     assert!(!browser.get(&format!("runners/{runner}/screen")).ok().to_string().contains("foreign"));
     farm.cli(&["kill", &runner, "--force"]).ok();
     assert_eq!(events.last().unwrap().0, "end");

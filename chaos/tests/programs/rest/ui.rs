@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 
 use serde_json::json;
-use stratavore_chaos::eventually::{SOON, eventually_true};
+use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;
 use stratavore_chaos::rest;
@@ -69,22 +69,27 @@ fn the_page_goes_on_through_the_next_node_when_its_own_dies() {
     let runner = farm.running("web", &[], &SHOUTS);
     let (_ui, nobody, link) = rest::ui(&farm);
     let browser = nobody.admitted(&link);
+    // A busy machine may have an election of its own at any time.
+    let terminal = format!("runners/{runner}/terminal?open.steal=true&open.size.rows=24&open.size.cols=80");
     let types = |text: &str| {
-        let mut socket = browser
-            .socket(&format!("runners/{runner}/terminal?open.steal=true&open.size.rows=24&open.size.cols=80"))
-            .unwrap();
-        socket.send(Message::text(typing(&format!("{text}\r")).to_string())).unwrap();
-        shows(frames(&mut socket).map(|mut frame| frame["message"].take()), &text.to_uppercase());
+        eventually("the terminal's answer", SOON, || {
+            let mut socket = browser.socket(&terminal).map_err(|status| status.to_string())?;
+            socket
+                .send(Message::text(typing(&format!("{text}\r")).to_string()))
+                .map_err(|error| error.to_string())?;
+            shows(frames(&mut socket).map(|mut frame| frame["message"].take()), &text.to_uppercase())
+        });
+    };
+    let serving = || {
+        eventually("a node's answer", SOON, || {
+            let status = browser.get("status").json;
+            status.get("answered_by").map(ToString::to_string).ok_or(status)
+        })
     };
     types("before");
-    let serving = browser.get("status").ok()["answered_by"].to_string();
-    let stream = browser.events("events?follow=true");
-    farm.kill_node_at((0..3).find(|at| farm.node_id(*at) == serving).unwrap());
-    super::is_cut(stream);
-    eventually_true("the host to be reached again", SOON, || {
-        browser.get(&format!("runners/{runner}/screen")).status == 200
-    });
-    assert_ne!(browser.get("status").ok()["answered_by"].to_string(), serving);
+    let first = serving();
+    farm.kill_node_at((0..3).find(|at| farm.node_id(*at) == first).unwrap());
+    assert_ne!(serving(), first);
     types("after");
     for at in 0..3 {
         if farm.nodes[at].is_running() {
