@@ -18,15 +18,23 @@ const RUNNERS: usize = 200;
 /// Every page hears of each.
 const CHANGE_EVERY: Duration = Duration::from_millis(500);
 
+#[derive(Default)]
+struct Counts {
+    /// Pages that have had their first answer.
+    loaded: AtomicU64,
+    answers: AtomicU64,
+}
+
 /// An open page is one call of `GetOverview` that waits for news, again and again, on a connection of its own.
-async fn page(client: reqwest::Client, browser: rest::Rest, answers: Arc<AtomicU64>) -> reqwest::Result<()> {
+async fn page(client: reqwest::Client, browser: rest::Rest, counts: Arc<Counts>) -> reqwest::Result<()> {
     let mut cursor = json!("");
     loop {
         let request =
             client.post(format!("{}/api/v1/rpc/GetOverview", browser.base)).headers(browser.headers.clone());
         let answer = request.json(&json!({"cursor": cursor, "wait_ms": 20_000})).send().await?;
-        cursor = answer.error_for_status()?.json::<Value>().await?["cursor"].take();
-        answers.fetch_add(1, Ordering::Relaxed);
+        let next = answer.error_for_status()?.json::<Value>().await?["cursor"].take();
+        counts.loaded.fetch_add((std::mem::replace(&mut cursor, next) == "").into(), Ordering::Relaxed);
+        counts.answers.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -49,12 +57,12 @@ pub fn thousand(effort: Effort) -> Vec<Figure> {
             .ok()
     };
     launch(RUNNERS);
-    let (runtime, answers, node) = (api::runtime(), Arc::new(AtomicU64::new(0)), farm.node_pids()[0]);
+    let (runtime, counts, node) = (api::runtime(), Arc::new(Counts::default()), farm.node_pids()[0]);
     let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().expect("an HTTP client");
-    let open = |browser: &rest::Rest| runtime.spawn(page(client.clone(), browser.clone(), answers.clone()));
+    let open = |browser: &rest::Rest| runtime.spawn(page(client.clone(), browser.clone(), counts.clone()));
     let pages: Vec<_> = browsers.iter().cycle().take(PAGES as usize).map(open).collect();
-    eventually_true("every page's first answer", SOON, || answers.load(Ordering::Relaxed) >= PAGES);
-    let (began, before, heard) = (Instant::now(), cpu_time(node), answers.load(Ordering::Relaxed));
+    eventually_true("every page's first answer", SOON, || counts.loaded.load(Ordering::Relaxed) >= PAGES);
+    let (began, before, heard) = (Instant::now(), cpu_time(node), counts.answers.load(Ordering::Relaxed));
     while began.elapsed() < Duration::from_secs(effort.seconds(10)) {
         launch(1);
         std::thread::sleep(CHANGE_EVERY);
@@ -66,7 +74,7 @@ pub fn thousand(effort: Effort) -> Vec<Figure> {
         Figure::new("open_pages_rss", memory_kib(node).0 as f64 / 1024.0, "MiB", "< 200 MiB"),
         Figure::new(
             "open_pages_answers",
-            (answers.load(Ordering::Relaxed) - heard) as f64 / seconds,
+            (counts.answers.load(Ordering::Relaxed) - heard) as f64 / seconds,
             "1/s",
             "",
         ),

@@ -120,15 +120,16 @@ impl Web {
         match (&parts.method, path.as_str()) {
             (&Method::GET, "openapi.json") => return Ok(reply::json(&parts, openapi::document())),
             (&Method::POST, "login") => {
-                return self.login(&read(&parts, body, STRANGER_BODY_BYTES_MAX).await?).await;
+                return Box::pin(self.login(&read(&parts, body, STRANGER_BODY_BYTES_MAX).await?)).await;
             }
             _ => {}
         }
-        let caller = self.identify(&parts, connection).await?;
+        // Boxed, or each call that waits for news would keep room for all of these.
+        let caller = Box::pin(self.identify(&parts, connection)).await?;
         let body = read(&parts, body, BODY_BYTES_MAX).await?;
         match (&parts.method, path.as_str(), path.strip_prefix("channels/")) {
             (&Method::GET, "whoami", _) => Ok(reply::json(&parts, self.whoami(&caller).to_string().into())),
-            (&Method::POST, "logout", _) => self.logout(&caller).await,
+            (&Method::POST, "logout", _) => Box::pin(self.logout(&caller)).await,
             (&Method::POST, _, Some(channel)) => self.streams.feed(&caller, channel, &body).await,
             _ => Box::pin(self.call(parts, &path, caller, &body)).await,
         }
