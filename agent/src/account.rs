@@ -4,7 +4,7 @@
 //! ACCOUNTS/uids/UID                  a link that names cluster and person: all agents of a machine share the numbers
 //!          HOST/PERSON/              root's, and open to that person's group only
 //!                      home/         the account's own, like the next
-//!                      sessions/ID/  see `sessions::place`
+//!                      sessions/ID/  see `sessions::session_dir`
 //!                      stays/ID/     root's: what the agent tells a runner that waits for its files
 //! ```
 //!
@@ -26,7 +26,7 @@ use stratavore_proto::v1;
 use crate::config::{AgentSection, Isolation};
 use crate::failure::{Code, Failure};
 use crate::membership::Membership;
-use crate::sessions::inside::OWN_PROGRAM;
+use crate::sessions::entrypoint::OWN_PROGRAM;
 
 /// Below it are the system's own users.
 const UID_MIN: u32 = 1000;
@@ -41,7 +41,7 @@ pub(crate) struct Accounts {
     host: String,
     data: PathBuf,
     /// Why there are none.
-    lack: Option<String>,
+    mark_missing: Option<String>,
 }
 
 /// One person's. Its group has the same number.
@@ -71,23 +71,24 @@ impl Accounts {
                 "set agent.accounts_dir to an absolute path outside of the data directory",
             ));
         }
-        match lack(uid_min, uid_max) {
-            Some(lack) if config.isolation == Isolation::User => {
-                Err(wrong(lack, "change that, or set agent.isolation to process"))
+        match mark_missing(uid_min, uid_max) {
+            Some(mark_missing) if config.isolation == Isolation::User => {
+                Err(wrong(mark_missing, "change that, or set agent.isolation to process"))
             }
-            lack => Ok(Self {
+            mark_missing => Ok(Self {
                 config: config.clone(),
                 cluster: membership.cluster_id.clone(),
                 host: membership.host_id.clone(),
                 data: data.into(),
-                lack,
+                mark_missing,
             }),
         }
     }
 
     /// What placement and `doctor` need to know.
     pub(crate) fn features(&self) -> Vec<String> {
-        let all = [("isolation:user", self.lack.is_none()), ("isolation:always", self.isolates(false))];
+        let all =
+            [("isolation:user", self.mark_missing.is_none()), ("isolation:always", self.isolates(false))];
         all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.into()).collect()
     }
 
@@ -98,8 +99,8 @@ impl Accounts {
 
     /// Makes what is missing of a person's account. Blocks.
     pub(crate) fn of(&self, person: &str) -> io::Result<Account> {
-        if let Some(lack) = &self.lack {
-            return Err(io::Error::other(lack.clone()));
+        if let Some(mark_missing) = &self.mark_missing {
+            return Err(io::Error::other(mark_missing.clone()));
         }
         let name = short_name(person)
             .ok_or_else(|| io::Error::other("the nodes do not say whose runner it is; update them"))?;
@@ -184,7 +185,7 @@ fn short_name(person: &str) -> Option<&str> {
 }
 
 /// Why this agent cannot run anything under another user.
-fn lack(uid_min: u32, uid_max: u32) -> Option<String> {
+fn mark_missing(uid_min: u32, uid_max: u32) -> Option<String> {
     let needed = CapabilitySet::SETUID
         | CapabilitySet::SETGID
         | CapabilitySet::CHOWN

@@ -13,8 +13,8 @@ use crate::epoch::RunnerKey;
 use crate::ledger::unstarted;
 use crate::registry::Registry;
 use crate::runner::{Adoption, Client, Launcher};
-use crate::seen::Seen;
 use crate::supervisor::Inventory;
+use crate::watermarks::Watermarks;
 
 /// Directories looked at together: each may wait for a mute shim, and a thousand must not take minutes.
 const ADOPTIONS_MAX: usize = 32;
@@ -60,7 +60,7 @@ pub(crate) struct Adopted {
 pub(crate) async fn adopt_all(
     launcher: &Launcher,
     registry: &Arc<Registry>,
-    seen: Seen,
+    seen: Watermarks,
 ) -> io::Result<Adopted> {
     launcher.take_back(&registry.dir().runners());
     let mut inventory = Inventory { seen: seen.index, ..Inventory::default() };
@@ -94,7 +94,7 @@ pub(crate) async fn adopt_all(
             Ok(Found::Ended(report)) => inventory.observed.push(report),
             Ok(Found::Intent) => inventory.intended.push(key),
             Err(error) => {
-                warn!(runner = %key, error, "a runner's directory cannot be judged yet");
+                warn!(runner = %key, error, "the state of a runner's directory cannot be determined yet");
                 inventory.unclear.push(key);
             }
         }

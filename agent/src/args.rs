@@ -25,7 +25,7 @@ pub(crate) enum Command {
     Run(Run),
     /// End the agent; with --runners also everything it runs, even when no node can be reached
     Stop(Stop),
-    /// Say where the cluster is now, after a restore that this host does not find by itself
+    /// Point this host at a restored cluster that it cannot find by itself
     Trust(Trust),
     /// Print the version
     Version,
@@ -51,7 +51,7 @@ pub(crate) struct Join {
     /// Label that placement can ask for, may be given several times
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub(crate) labels: Vec<(String, String)>,
-    /// Runners that fit on this host at once
+    /// How many runners this host can run at once
     #[arg(long, default_value_t = SLOTS_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=SLOTS_MAX))]
     pub(crate) slots: u32,
 }
@@ -71,10 +71,10 @@ pub(crate) struct Stop {
     /// The directory given to `join`
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Also end every runner, each by its stop ladder
+    /// Also stop every runner: interrupt, then SIGTERM, then SIGKILL
     #[arg(long)]
     pub(crate) runners: bool,
-    /// The machine goes down: what may run elsewhere goes on there
+    /// The machine is shutting down: runners that can move are restarted on other hosts
     #[arg(long, requires = "runners")]
     pub(crate) shutdown: bool,
     /// How long to wait for the end
@@ -87,7 +87,7 @@ pub(crate) struct Trust {
     /// The directory given to `join`
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Agent ports of nodes, by default 50052; the first that the cluster's CA certifies is believed
+    /// Agent ports of nodes, by default 50052; the first with a certificate of the cluster's CA is trusted
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', required = true)]
     pub(crate) node: Vec<String>,
 }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::shell::Input;
-use crate::shim::doors::short;
+use crate::shim::listeners::short;
 use crate::supervisor::Finish;
 
 /// File name in the data directory, and beside the shims' sockets, where the first release looks for it.
@@ -105,7 +105,7 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, leave: Cancellat
     };
     match request {
         Ok(Request::Leave) => {
-            info!("told to leave; runners live on");
+            info!("told to exit; runners keep running");
             leave.cancel();
         }
         Ok(Request::StopRunners) => {

@@ -87,7 +87,7 @@ impl DataDir {
 
     /// Blank directories that will be moved to `runners/`.
     #[must_use]
-    pub(crate) fn stock(&self) -> PathBuf {
+    pub(crate) fn dir_pool(&self) -> PathBuf {
         self.root.join("stock")
     }
 

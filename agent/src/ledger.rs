@@ -15,14 +15,14 @@ use tracing::{error, warn};
 
 use crate::clock;
 use crate::data_dir::DataDir;
+use crate::dir_pool::DirPool;
 use crate::disk::{Disk, is_no_space};
 use crate::epoch::{Epoch, RunnerKey};
-use crate::owed::Owed;
+use crate::missing_intents::MissingIntents;
 use crate::retention;
 use crate::runner;
-use crate::seen::{Seen, SeenFile};
-use crate::stock::Stock;
 use crate::supervisor::{RunnerEvent, blank_report};
+use crate::watermarks::{WatermarkFile, Watermarks};
 
 /// Record of an epoch that ended without a shim, in its otherwise empty directory.
 const UNSTARTED_FILE: &str = "unstarted.json";
@@ -56,7 +56,7 @@ pub(crate) enum Op {
     /// Look at the free space again.
     CheckDisk,
     /// Make one blank directory ready for a start to come.
-    Restock,
+    RefillDirPool,
 }
 
 /// What a batch did.
@@ -70,17 +70,17 @@ pub(crate) struct Done {
     /// The number asked for; the error is for the log.
     pub(crate) connection: Option<io::Result<u64>>,
     /// Another blank directory should be made when there is time.
-    pub(crate) stock_low: bool,
+    pub(crate) dir_pool_low: bool,
 }
 
 /// Owner of the files; one batch at a time.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     dir: DataDir,
-    seen: SeenFile,
+    seen: WatermarkFile,
     disk: Disk,
-    stock: Stock,
-    owed: Owed,
+    dir_pool: DirPool,
+    missing_intents: MissingIntents,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -94,17 +94,17 @@ impl Ledger {
     /// Opens the files of `dir`, whose lock the caller holds.
     ///
     /// # Errors
-    /// Those of [`SeenFile::open`].
+    /// Those of [`WatermarkFile::open`].
     pub(crate) fn open(dir: DataDir) -> io::Result<Self> {
-        let seen = SeenFile::open(dir.root())?;
+        let seen = WatermarkFile::open(dir.root())?;
         let mut disk = Disk::new(dir.root());
         disk.check();
-        let stock = Stock::open(dir.stock());
-        Ok(Self { dir, seen, disk, stock, owed: Owed::default() })
+        let dir_pool = DirPool::open(dir.dir_pool());
+        Ok(Self { dir, seen, disk, dir_pool, missing_intents: MissingIntents::default() })
     }
 
     /// What is durable now.
-    pub(crate) fn seen(&self) -> Seen {
+    pub(crate) fn seen(&self) -> Watermarks {
         self.seen.value()
     }
 
@@ -113,7 +113,7 @@ impl Ledger {
         let mut done = Done::default();
         let mut intended = Vec::new();
         let mut seen = self.seen.value().index;
-        let mut stocking = true;
+        let mut refilling = true;
         for op in ops {
             match op {
                 Op::Intend { keys, seen: ordered } => {
@@ -127,10 +127,10 @@ impl Ledger {
                 Op::Discard { key } => self.discard(&key),
                 Op::NextConnection { above } => done.connection = Some(self.next_connection(above)),
                 Op::CheckDisk => done.disk_full = Some(self.disk.check()),
-                Op::Restock => stocking = self.stock.fill(),
+                Op::RefillDirPool => refilling = self.dir_pool.fill(),
             }
         }
-        done.stock_low = stocking && self.stock.is_low();
+        done.dir_pool_low = refilling && self.dir_pool.is_low();
         self.save_seen(seen, intended, &mut done);
         done
     }
@@ -138,20 +138,21 @@ impl Ledger {
     fn next_connection(&mut self, above: u64) -> io::Result<u64> {
         let value = self.seen.value();
         let connection = value.connection.max(above).saturating_add(1);
-        self.seen.save(Seen { connection, ..value })?;
+        self.seen.save(Watermarks { connection, ..value })?;
         Ok(connection)
     }
 
     fn intend(&mut self, key: RunnerKey, intended: &mut Vec<RunnerKey>, done: &mut Done) {
         let path = self.dir.runner(&key);
-        let made = if self.stock.take(&path) { Ok(()) } else { self.with_reserve(done, || make_dir(&path)) };
+        let made =
+            if self.dir_pool.take(&path) { Ok(()) } else { self.with_reserve(done, || make_dir(&path)) };
         match made {
             Ok(()) => {
-                self.owed.settle(&key);
+                self.missing_intents.settle(&key);
                 intended.push(key);
             }
             Err(error) => {
-                self.owed.lack(&key);
+                self.missing_intents.mark_missing(&key);
                 let cause = cause(&error, "the runner's directory cannot be made");
                 done.events.push((key, RunnerEvent::IntentFailed { cause }));
             }
@@ -159,16 +160,16 @@ impl Ledger {
     }
 
     fn save_seen(&mut self, seen: Epoch, intended: Vec<RunnerKey>, done: &mut Done) {
-        let index = self.owed.durable(seen);
+        let index = self.missing_intents.durable(seen);
         let value = self.seen.value();
-        let saved = if index > value.index { self.seen.save(Seen { index, ..value }) } else { Ok(()) };
+        let saved = if index > value.index { self.seen.save(Watermarks { index, ..value }) } else { Ok(()) };
         if let Err(error) = &saved {
-            error!(%error, "what was seen cannot be made durable; nothing is started");
+            error!(%error, "the last seen state index cannot be synced to disk; nothing is started");
         }
         let durable = self.seen.value().index;
         for key in intended {
             let event = match &saved {
-                Ok(()) => self.owed.made(&key, durable),
+                Ok(()) => self.missing_intents.made(&key, durable),
                 Err(error) => {
                     RunnerEvent::IntentFailed { cause: cause(error, "the order cannot be made durable") }
                 }
@@ -183,12 +184,12 @@ impl Ledger {
             Unstarted { state: state.as_str_name().to_owned(), reason, ended_at_unix_ms: clock::unix_ms() };
         match self.with_reserve(done, || make_dir(&path).and_then(|()| write_record(&path, &record))) {
             Ok(()) => {
-                self.owed.settle(&key);
+                self.missing_intents.settle(&key);
                 done.events.push((key.clone(), RunnerEvent::Concluded(report_of(&key, &record))));
             }
             Err(error) => {
                 warn!(runner = %key, %error, "the end of a runner that never started cannot be recorded yet");
-                self.owed.lack(&key);
+                self.missing_intents.mark_missing(&key);
                 done.again.push(Op::Conclude { key, state, reason: record.reason });
             }
         }
@@ -202,9 +203,9 @@ impl Ledger {
     }
 
     fn discard(&mut self, key: &RunnerKey) {
-        self.owed.settle(key);
+        self.missing_intents.settle(key);
         if let Err(error) = runner::forget(&self.dir.runner(key)) {
-            warn!(runner = %key, %error, "an unwanted intent cannot be removed");
+            warn!(runner = %key, %error, "the directory of a cancelled start cannot be removed");
         }
     }
 
@@ -287,7 +288,7 @@ mod tests {
         let done = ledger.run(vec![Op::Intend { keys: vec![key(5)], seen: Epoch::new(1, 7) }]);
         assert_eq!(done.events, vec![(key(5), RunnerEvent::Intended)]);
         assert!(ledger.dir.runner(&key(5)).is_dir());
-        assert_eq!(SeenFile::open(ledger.dir.root()).unwrap().value().index, Epoch::new(1, 7));
+        assert_eq!(WatermarkFile::open(ledger.dir.root()).unwrap().value().index, Epoch::new(1, 7));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use stratavore_agent::sessions::{inside, proxy, worker};
+use stratavore_agent::sessions::{entrypoint, proxy, worker};
 
 fn main() -> ExitCode {
     // Before anything else: a shim has no runtime, no log, no argument parser, and one thread.
@@ -13,8 +13,8 @@ fn main() -> ExitCode {
     if command == stratavore_agent::shim::zygote::ARGUMENT {
         stratavore_agent::shim::zygote::main();
     }
-    if command == inside::SESSION {
-        return inside::session();
+    if command == entrypoint::SESSION {
+        return entrypoint::session();
     }
     if command == stratavore_adapter::questions::HOOK {
         stratavore_adapter::questions::hook(&Vec::from_iter(std::env::args_os().skip(2)));
@@ -23,8 +23,8 @@ fn main() -> ExitCode {
     if command == proxy::ARGUMENT {
         return proxy::main();
     }
-    if command == inside::EXEC || command == inside::EXEC_ISOLATED {
-        return inside::exec(command == inside::EXEC_ISOLATED);
+    if command == entrypoint::EXEC || command == entrypoint::EXEC_ISOLATED {
+        return entrypoint::exec(command == entrypoint::EXEC_ISOLATED);
     }
     if command == worker::ARGUMENT {
         return worker::main();

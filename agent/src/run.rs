@@ -61,7 +61,7 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
         Trust::first(&membership)
     });
     let (shell, inputs, receiver) = Shell::new(parts);
-    let link = Link::new(link::Parts {
+    let link = Link::new(link::LinkParts {
         dir: dir.clone(),
         credentials: Arc::new(credentials),
         trust,
@@ -89,9 +89,9 @@ pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure
 
 fn conclude(ending: Ending, membership: &Membership) -> Result<(), Failure> {
     match ending {
-        Ending::Left => info!("leaving; runners live on and are adopted at the next start"),
+        Ending::Left => info!("exiting; runners keep running and are adopted at the next start"),
         Ending::Finished(Finish::HostStopped | Finish::HostShutdown) => {
-            info!("every runner is stopped; leaving")
+            info!("every runner is stopped; exiting")
         }
         Ending::Finished(Finish::Removed) => {
             let cause = format!(
@@ -131,7 +131,7 @@ async fn supervise(
     config: &AgentConfig,
     sockets: PathBuf,
     move_on: mpsc::Sender<Move>,
-) -> Result<shell::Parts, Failure> {
+) -> Result<shell::ShellParts, Failure> {
     let unusable = |error: std::io::Error| {
         Failure::of(Code::Generic, &error, format!("check {} and the disk it is on", dir.root().display()))
     };
@@ -164,7 +164,7 @@ async fn supervise(
         facts,
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    Ok(shell::Parts {
+    Ok(shell::ShellParts {
         open: adopted.open,
         sessions: Sessions::start(
             Arc::clone(&registry),

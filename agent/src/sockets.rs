@@ -19,7 +19,7 @@ pub(crate) fn sockets(dir: &DataDir, membership: &Membership) -> Result<PathBuf,
     let chosen = choose(membership)?;
     let text = chosen.to_string_lossy();
     if let Err(error) = stratavore_settings::write::replace_private(&dir.sockets(), text.as_bytes()) {
-        warn!(%error, "where the sockets are cannot be noted; `stop` may look elsewhere");
+        warn!(%error, "the socket directory cannot be recorded; `stop` may look elsewhere");
     }
     Ok(chosen)
 }

@@ -21,9 +21,9 @@ use crate::join::data_dir;
 use crate::membership::{JOIN_FIRST, Membership};
 use crate::registry::Registry;
 use crate::runner::{Client, ClientError, Launcher};
-use crate::seen::Seen;
 use crate::sockets::{choose, launcher, noted};
 use crate::supervisor::Finish;
+use crate::watermarks::Watermarks;
 
 /// Between two looks at the lock of an agent that is ending.
 const LOCK_POLL: Duration = Duration::from_millis(20);
@@ -38,7 +38,7 @@ const CANNOT_ASK: Duration = Duration::from_secs(5);
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a shim that cannot be talked to has to end its runner in order.
-const SILENT_PATIENCE: Duration = Duration::from_secs(8);
+const SILENT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Ends the agent of `args.data_dir`; says what was done.
 pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
@@ -56,7 +56,7 @@ pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
     let _lock = ending.await.map_err(|_| late(None))?.map_err(late)?;
     let _host_lock = wait_for(deadline, || lock_host(&sockets)).await.map_err(late)?;
     if !args.runners {
-        return Ok("the agent has ended; its runners live on".into());
+        return Ok("the agent has ended; its runners keep running".into());
     }
     // Whatever the agent did not end, or left when it died, ends here.
     let ended = timeout_at(deadline, stop_left(&dir, &membership, sockets, finish.reason()))
@@ -127,7 +127,7 @@ async fn stop_left(
 ) -> Result<usize, Failure> {
     let launcher = launcher(membership, sockets);
     let registry = Arc::new(Registry::new(dir.clone()));
-    let adopted = adopt_all(&launcher, &registry, Seen::default())
+    let adopted = adopt_all(&launcher, &registry, Watermarks::default())
         .await
         .map_err(|error| Failure::of(Code::Generic, &error, "check the data directory"))?;
     let mut tasks = JoinSet::new();
@@ -158,7 +158,7 @@ async fn end(
     let mut asked: Option<Instant> = None;
     loop {
         if let Some(client) = client.take() {
-            match run_ladder(client, reason).await {
+            match run_stop_sequence(client, reason).await {
                 Ok(()) | Err(ClientError::Gone) => {}
                 Err(error) => warn!(runner = %key, error = chain(&error), "the shim does not answer"),
             }
@@ -167,9 +167,9 @@ async fn end(
         match look(&launcher, &dir, &key).await {
             Ok(Found::Live(again, _)) => client = Some(again),
             Ok(Found::Silent(_, cause)) => {
-                let force = asked.is_some_and(|asked| asked.elapsed() > SILENT_PATIENCE);
+                let force = asked.is_some_and(|asked| asked.elapsed() > SILENT_TIMEOUT);
                 asked.get_or_insert_with(Instant::now);
-                warn!(runner = %key, cause, force, "the shim cannot be talked to and is told by a signal");
+                warn!(runner = %key, cause, force, "the shim does not respond, so it is sent a signal");
                 if let Err(error) = launcher.end(&dir.runner(&key), force) {
                     warn!(runner = %key, %error, "its directory cannot be read");
                 }
@@ -177,14 +177,14 @@ async fn end(
             }
             Ok(Found::Ended(_) | Found::Intent) => return,
             Err(error) => {
-                warn!(runner = %key, error, "the runner's directory cannot be judged yet");
+                warn!(runner = %key, error, "the state of the runner's directory cannot be determined yet");
                 tokio::time::sleep(LOOK_PAUSE).await;
             }
         }
     }
 }
 
-async fn run_ladder(client: Client, reason: &str) -> Result<(), ClientError> {
+async fn run_stop_sequence(client: Client, reason: &str) -> Result<(), ClientError> {
     let mut watch = client.watch();
     if !is_over(&watch.borrow_and_update().clone()) {
         client.stop(false, reason).await?;

@@ -23,7 +23,7 @@ pub(crate) fn trust(args: &args::Trust) -> Result<String, Failure> {
             "the agent runs, and would not notice",
             format!("it holds {}", dir.root().display()),
             format!(
-                "stop it first with `stratavore-agent stop --data-dir {}`; its runners live on",
+                "stop it first with `stratavore-agent stop --data-dir {}`; its runners keep running",
                 args.data_dir.display()
             ),
         ),

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::eventually::eventually;
 use crate::farm::{LocalFarm, text};
-use crate::sessions::{PATIENCE, SessionFarm};
+use crate::sessions::{SessionFarm, TIMEOUT};
 
 /// Claude Code that asks before it changes anything.
 pub const ASKING_CLAUDE: [&str; 3] = ["claude", "--permission-mode", "manual"];
@@ -22,11 +22,11 @@ impl LocalFarm {
     #[track_caller]
     pub fn await_question(&self, session: &str, words: &str) -> String {
         let began = std::time::Instant::now();
-        eventually(&format!("{session} to ask about {words:?}"), PATIENCE, || {
+        eventually(&format!("{session} to ask about {words:?}"), TIMEOUT, || {
             let all = self.cli_until_ok(&["inbox", "--session", session, "-o", "json"]).items("QuestionList");
             let found = all.iter().find(|it| it["state"] == "open" && text(it, "text").contains(words));
             found.map(|question| text(question, "id")).ok_or_else(|| {
-                match began.elapsed() > PATIENCE * 3 / 4 {
+                match began.elapsed() > TIMEOUT * 3 / 4 {
                     true => format!("{all:?}\n{}", self.cli(&["screen", session])),
                     false => String::new(),
                 }
@@ -37,7 +37,7 @@ impl LocalFarm {
     /// The question, once it is neither open nor waits for its receipt.
     #[track_caller]
     pub fn await_receipt(&self, id: &str) -> Value {
-        eventually(&format!("the end of question {id}"), PATIENCE, || {
+        eventually(&format!("the end of question {id}"), TIMEOUT, || {
             let question = self.question(id);
             if question["state"] == "answered" || question["state"] == "closed" {
                 Ok(question)
@@ -96,7 +96,7 @@ impl SessionFarm {
             let ran = self.cli_until_ok(&["exec", name, "--", "sh", "-c", "cat went-on; true"]);
             ran.stdout.lines().filter(|line| *line == word).count()
         };
-        eventually(&format!("{word} to be written"), PATIENCE, || {
+        eventually(&format!("{word} to be written"), TIMEOUT, || {
             (runs() > 0).then_some(()).ok_or("it is not")
         });
         self.await_session(name, "idle", |session| session["state"] == "idle");

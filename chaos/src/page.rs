@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::farm::LocalFarm;
 use crate::spawned::Spawned;
 
-const PATIENCE: Duration = Duration::from_secs(540);
+const TIMEOUT: Duration = Duration::from_secs(540);
 /// For whoever works on the page; `node/ui/test/browser.mjs` says what they do.
 const PASSED_ON: [&str; 3] =
     ["STRATAVORE_PAGE_PICTURES", "STRATAVORE_PAGE_FILES", "STRATAVORE_PAGE_PATIENCE"];
@@ -35,6 +35,6 @@ pub fn drive(farm: &LocalFarm, endpoints: &str, script: &str, arguments: &[&str]
     command.env("STRATAVORE_PAGE_CLI", cli.to_string());
     command.envs(PASSED_ON.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
     let mut node = Spawned::start("node", &mut command, &farm.path(&format!("logs/{script}.log")));
-    assert!(node.wait_for(PATIENCE).success(), "{script}.mjs:\n{}", node.log());
+    assert!(node.wait_for(TIMEOUT).success(), "{script}.mjs:\n{}", node.log());
     node.log()
 }

@@ -22,7 +22,7 @@ pub const KEY: &str = "sk-ant-made-up-0123456789-for-tests-only";
 /// Claude Code that may run commands.
 pub const CLAUDE: [&str; 4] = ["claude", "--permission-mode", "manual", "--allowedTools=Bash"];
 /// For whatever includes the start of an agent program on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(240);
+pub const TIMEOUT: Duration = Duration::from_secs(240);
 const MACHINE: &str = include_str!("../machine.sh");
 
 /// See the module.
@@ -183,7 +183,7 @@ impl SessionFarm {
     #[track_caller]
     pub fn await_session(&self, name: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let began = std::time::Instant::now();
-        eventually(&format!("session {name} to be {what}"), PATIENCE, || {
+        eventually(&format!("session {name} to be {what}"), TIMEOUT, || {
             let ran = self.cli(&["sessions", "show", name, "-o", "json"]);
             let session =
                 if ran.code == Some(0) { ran.items("SessionList").swap_remove(0) } else { Value::Null };
@@ -192,7 +192,7 @@ impl SessionFarm {
             }
             let told = || format!("{ran}\n{}", self.cli(&["logs", name, "--tail", "40"]));
             assert!(session["state"] != "failed" || session["live"] == true, "not {what}: {}", told());
-            Err(if began.elapsed() > PATIENCE * 3 / 4 { told() } else { String::new() })
+            Err(if began.elapsed() > TIMEOUT * 3 / 4 { told() } else { String::new() })
         })
     }
 
@@ -244,6 +244,6 @@ impl SessionFarm {
     pub fn request_with(&self, words: &str) -> String {
         let find =
             || self.stub.requests().into_iter().rfind(|request| request.body.contains(words)).ok_or("none");
-        eventually(&format!("a request with {words:?}"), PATIENCE, find).body
+        eventually(&format!("a request with {words:?}"), TIMEOUT, find).body
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::eventually::{eventually, eventually_true};
 use crate::processes::Seen;
-use crate::sessions::{PATIENCE, SessionFarm};
+use crate::sessions::{SessionFarm, TIMEOUT};
 
 const LIGHT: &str = include_str!("../light-agent.sh");
 
@@ -59,13 +59,13 @@ impl SessionFarm {
             &format!("ROUNDS={rounds}"),
         ];
         self.cli(&[&own, flags, &["--", &program.to_string_lossy()]].concat()).ok();
-        eventually_true("the light agents to start", PATIENCE, || self.light_logins().len() == wanted);
+        eventually_true("the light agents to start", TIMEOUT, || self.light_logins().len() == wanted);
     }
 
     /// Waits until so many sessions are in a state, while none fails.
     #[track_caller]
     pub fn await_sessions(&self, count: usize, state: &str) {
-        eventually(&format!("{count} sessions to be {state}"), PATIENCE, || {
+        eventually(&format!("{count} sessions to be {state}"), TIMEOUT, || {
             let all = self.cli_until_ok(&["sessions", "-o", "json"]).items("SessionList");
             assert_eq!(all.iter().find(|session| session["state"] == "failed"), None);
             let found = all.iter().filter(|session| session["state"] == state).count();
@@ -75,7 +75,7 @@ impl SessionFarm {
 
     #[track_caller]
     pub fn await_requests(&self, count: usize) {
-        eventually_true(&format!("{count} requests"), PATIENCE, || self.stub.requests().len() >= count);
+        eventually_true(&format!("{count} requests"), TIMEOUT, || self.stub.requests().len() >= count);
     }
 
     /// Tokens, by the stub's own count.
@@ -87,7 +87,7 @@ impl SessionFarm {
     /// The lines of the bill, once it has exactly the stub's tokens.
     #[track_caller]
     pub fn exact_bill(&self, by: &str) -> Vec<Value> {
-        eventually("the bill to equal the stub's count", PATIENCE / 4, || {
+        eventually("the bill to equal the stub's count", TIMEOUT / 4, || {
             let lines = self.cli_until_ok(&["tokens", "--by", by, "-o", "json"]).items("UsageList");
             let served = self.served();
             if sum(&lines, "tokens") == served { Ok(lines) } else { Err(format!("{served}: {lines:?}")) }

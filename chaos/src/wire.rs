@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 /// A server that has not hung up on a peer after this long keeps it.
-const PATIENCE: Duration = Duration::from_secs(45);
+const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What a server did with a hostile peer.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ async fn say(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> F
     stream.write_all(bytes).await.ok();
     stream.flush().await.ok();
     let mut answer = Vec::new();
-    match timeout(PATIENCE, stream.read_to_end(&mut answer)).await {
+    match timeout(TIMEOUT, stream.read_to_end(&mut answer)).await {
         Ok(_) => Fate::Closed(answer),
         Err(_) => Fate::Kept,
     }
@@ -82,7 +82,7 @@ pub async fn quic(port: u16, who: &Credentials, bytes: &[u8]) -> anyhow::Result<
     if let Ok((mut send, _receive)) = connection.open_bi().await {
         send.write_all(bytes).await.ok();
         send.finish().ok();
-        if let Ok(reason) = timeout(PATIENCE, connection.closed()).await {
+        if let Ok(reason) = timeout(TIMEOUT, connection.closed()).await {
             return Ok(Fate::Closed(reason.to_string().into_bytes()));
         }
         return Ok(Fate::Kept);

@@ -354,6 +354,68 @@ fn files_can_be_read_at_once() {
     assert!(long.is_empty(), "more than {LINES_MAX} lines: {long:?}");
 }
 
+/// True if `text` cites a rule of docs/protocol.md. `S3` is also a storage service, so it counts only as `(S3` or `S3:`.
+fn cites_a_rule(text: &str) -> bool {
+    let is_rule = |word: &str| {
+        let number = word.strip_prefix(['P', 'I', 'S']).and_then(|number| number.parse::<u8>().ok());
+        number.is_some_and(|number| (1..=30).contains(&number)) && word != "S3"
+    };
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').any(is_rule)
+        || text.contains("(S3")
+        || text.contains("// S3:")
+}
+
+/// The lines of a Rust file that can reach a user: code with its strings, and the doc comments that clap shows as help.
+fn visible_lines(source: &str) -> Vec<&str> {
+    let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let (mut visible, mut in_clap_item) = (Vec::new(), false);
+    for line in product.lines() {
+        if line.starts_with("#[derive(") {
+            in_clap_item =
+                ["Args", "Parser", "Subcommand", "ValueEnum"].iter().any(|name| names_word(line, name));
+        } else if line == "}" {
+            in_clap_item = false;
+        }
+        let line = line.trim_start();
+        if !line.starts_with("//") {
+            visible.extend(line.split(" // ").next());
+        } else if in_clap_item && line.starts_with("///") {
+            visible.push(line);
+        }
+    }
+    visible
+}
+
+#[test]
+fn users_and_operators_read_no_rule_numbers() {
+    let sample =
+        "/// P1\n#[derive(Args)]\nstruct A {\n    /// P2\n}\nwarn!(\"I3\"); // S4\nwarn!(\"S3 bucket\");";
+    let cited: Vec<_> = visible_lines(sample).into_iter().filter(|line| cites_a_rule(line)).collect();
+    assert_eq!(cited, ["/// P2", "warn!(\"I3\");"]);
+
+    let mut found = Vec::new();
+    let mut check = |path: &Path, lines: Vec<&str>| {
+        let cited = lines.into_iter().filter(|line| cites_a_rule(line));
+        found.extend(cited.map(|line| format!("{}: {line}", path.display())));
+    };
+    for path in files(false) {
+        let name = path.to_str().unwrap();
+        let is_test =
+            name.contains("/tests/") || name.ends_with("tests.rs") || name.ends_with("properties.rs");
+        if !is_test && !name.starts_with("chaos/") {
+            check(&path, visible_lines(&std::fs::read_to_string(root().join(&path)).unwrap()));
+        }
+    }
+    // The comments of the public .proto files end up in the OpenAPI document.
+    for dir in ["proto/proto/stratavore/v1", "deploy/config", "deploy/prometheus", "deploy/systemd"] {
+        for entry in root().join(dir).read_dir().unwrap() {
+            let path = entry.unwrap().path();
+            check(&path, std::fs::read_to_string(&path).unwrap().lines().collect());
+        }
+    }
+    assert!(found.is_empty(), "say it in words, without the rule's number: {found:#?}");
+}
+
 #[test]
 fn every_crate_obeys_the_lints_of_the_workspace() {
     let read = |path: PathBuf| std::fs::read_to_string(path).unwrap();

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// How a check came out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Verdict {
+pub(crate) enum CheckStatus {
     Ok,
     Warn,
     Fail,
@@ -15,7 +15,7 @@ pub(crate) enum Verdict {
 #[derive(Debug, Serialize)]
 pub(crate) struct Check {
     pub(crate) name: String,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: CheckStatus,
     pub(crate) detail: String,
     pub(crate) next: Option<String>,
 }
@@ -23,16 +23,16 @@ pub(crate) struct Check {
 impl Check {
     /// All is well.
     pub(crate) fn ok(name: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: Verdict::Ok, detail: detail.into(), next: None }
+        Self { name: name.into(), verdict: CheckStatus::Ok, detail: detail.into(), next: None }
     }
 
     /// It works, but less than it could.
     pub(crate) fn warn(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: Verdict::Warn, detail: detail.into(), next: Some(next.into()) }
+        Self { name: name.into(), verdict: CheckStatus::Warn, detail: detail.into(), next: Some(next.into()) }
     }
 
     /// It does not work.
     pub(crate) fn fail(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { name: name.into(), verdict: Verdict::Fail, detail: detail.into(), next: Some(next.into()) }
+        Self { name: name.into(), verdict: CheckStatus::Fail, detail: detail.into(), next: Some(next.into()) }
     }
 }

@@ -19,7 +19,7 @@ use crate::keys as key_names;
 use crate::{client, filter, read, view};
 
 /// Longer than this and the person has typed on. `--timeout` on the line gives a far cluster more.
-const PATIENCE: Duration = Duration::from_millis(300);
+const TIMEOUT: Duration = Duration::from_millis(300);
 
 const DESCRIPTION_CHARS_MAX: usize = 80;
 
@@ -192,8 +192,8 @@ fn offer(ask: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static) -> Ar
 fn asked(ask: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
     let app = App::new(typed_globals());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let patience = app.globals.timeout.unwrap_or(PATIENCE);
-    let names = runtime.block_on(async { tokio::time::timeout(patience, ask(&app)).await });
+    let max_wait = app.globals.timeout.unwrap_or(TIMEOUT);
+    let names = runtime.block_on(async { tokio::time::timeout(max_wait, ask(&app)).await });
     runtime.shutdown_background();
     names.ok()?.ok()
 }

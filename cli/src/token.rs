@@ -23,7 +23,7 @@ pub(crate) enum TokenRole {
 
 /// What a new token is to admit.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct TokenSpec {
     pub(crate) role: TokenRole,
     pub(crate) roles: Option<v1::Roles>,
     pub(crate) ttl: Option<Duration>,
@@ -31,7 +31,7 @@ pub(crate) struct Wanted {
     pub(crate) request_id: Option<Uuid>,
 }
 
-impl Wanted {
+impl TokenSpec {
     fn ttl_ms(&self) -> u64 {
         self.ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
     }
@@ -41,7 +41,7 @@ impl Wanted {
 ///
 /// # Errors
 /// The cluster's refusal.
-pub(crate) async fn create(app: &App, wanted: Wanted) -> Result<(JoinToken, v1::CreateTokenResponse)> {
+pub(crate) async fn create(app: &App, wanted: TokenSpec) -> Result<(JoinToken, v1::CreateTokenResponse)> {
     let credentials = app.target()?.credentials()?;
     let (role, wire) = match wanted.role {
         TokenRole::Node => (Role::Node, v1::Role::Node),
@@ -94,7 +94,7 @@ pub(crate) fn sha256(secret: &str) -> [u8; 32] {
 ///
 /// # Errors
 /// The cluster's refusal.
-pub(crate) async fn create_for_api(app: &App, wanted: Wanted) -> Result<(String, v1::TokenInfo)> {
+pub(crate) async fn create_for_api(app: &App, wanted: TokenSpec) -> Result<(String, v1::TokenInfo)> {
     let token = format!("sva1.{}", new_secret());
     let request = CreateTokenRequest {
         role: v1::Role::Api.into(),

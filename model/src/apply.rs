@@ -152,7 +152,7 @@ fn check_actor(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     match (state.cluster().is_some(), &entry.command) {
         (false, Command::InitCluster(_)) => return Ok(()),
         (false, _) => {
-            let next = "found it with `stratavored init`";
+            let next = "create it with `stratavored init`";
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", next));
         }
         (true, _) => {}
@@ -178,7 +178,7 @@ fn check_actor(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
 fn check_request_id(tx: &Tx<'_>, request_id: uuid::Uuid) -> Result<(), Rejected> {
     let clock = tx.state().clock();
     if tx.state().dedup_rows() >= dedup::ROWS_MAX {
-        let message = "too many requests are remembered at the moment";
+        let message = "too many request ids are remembered at the moment";
         return Err(Rejected::new(Code::TooMany, message, "retry in a minute"));
     }
     let Some(minted) = v7_time(&request_id) else { return Ok(()) };

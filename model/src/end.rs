@@ -161,7 +161,7 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
     let may_live = end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep;
     match follows(cause, Asked::of(runner)) {
         Follows::Elsewhere if may_live && runner.spec.on_disconnect == OnDisconnect::Stop => Next::Stays,
-        Follows::Elsewhere if runner.is_brought() => Next::Stays,
+        Follows::Elsewhere if runner.is_command_unknown() => Next::Stays,
         Follows::Stays => Next::Stays,
         Follows::AtOnce => Next::Again { retry: before, why: end.reason.clone() },
         Follows::Elsewhere => {

@@ -68,7 +68,7 @@ fn derived_data_is_exact(state: &State, found: &mut Vec<Violation>) {
         found.push(Violation("the indexes differ from those rebuilt from rows".into()));
     }
     if state.digest() != state.recomputed_digest() {
-        found.push(Violation("the digest differs from the recomputed one (P24)".into()));
+        found.push(Violation("the digest differs from the recomputed one".into()));
     }
 }
 
@@ -102,15 +102,15 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
         (!placed || runner.admitted, "is placed without a quota place"),
         (!ended || (!runner.admitted && runner.ended_at.is_some()), "has ended and holds a quota place"),
         (ended || (runner.settled && runner.exit.is_none()), "lives and has an end"),
-        (!placed || runner.hold_ms > 0, "is placed without a hold (P9)"),
-        (!pending || unplaced, "is pending under a policy of its last placement (P9)"),
+        (!placed || runner.hold_ms > 0, "is placed without a hold"),
+        (!pending || unplaced, "is pending under a policy of its last placement"),
         (
             runner.lost != Some(Lost::HostRebooted) || host.is_some_and(|host| host.rebooted.is_some()),
-            "waits for a reboot that nobody confirms (P8)",
+            "waits for a reboot that nobody confirms",
         ),
         (
             runner.lost != Some(Lost::HostRemoved) || host.is_some_and(|h| h.state == HostState::Removed),
-            "is lost with a host that is there (P18)",
+            "is lost with a host that is there",
         ),
         (
             // From version 6 on every runner that went on by itself remembers how often.
@@ -125,7 +125,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
         ),
         (
             runner.marks.boot.is_none() || host.is_some_and(|host| host.rebooted.is_some()),
-            "waits for an earlier boot that nobody looks at (P8)",
+            "waits for an earlier boot that nobody looks at",
         ),
     ]
 }
@@ -145,15 +145,12 @@ fn host_rules(state: &State, host: &HostRecord) -> [(bool, &'static str); 6] {
     let removed = host.state == HostState::Removed;
     let alone = state.hosts_present() == 1;
     [
-        (host.fenced.is_none() || !holds, "holds a host epoch beside one that has ended (P3)"),
-        (
-            host.covered.is_empty() || !holds,
-            "holds a host epoch, and what was covered is not shown dead (P3)",
-        ),
-        (!removed || !holds, "is removed and holds a host epoch (P18)"),
-        (!host.unlisted || !holds, "holds a host epoch and has not listed (P30)"),
+        (host.fenced.is_none() || !holds, "holds a host epoch beside one that has ended"),
+        (host.covered.is_empty() || !holds, "holds a host epoch, and what was covered is not shown dead"),
+        (!removed || !holds, "is removed and holds a host epoch"),
+        (!host.unlisted || !holds, "holds a host epoch and has not listed"),
         (!host.draining || host.cordoned, "is emptied and takes new runners"),
-        (removed || alone || host.lease.bound != LeaseBound::Unbounded, "is unbounded beside others (P13)"),
+        (removed || alone || host.lease.bound != LeaseBound::Unbounded, "is unbounded beside others"),
     ]
 }
 
@@ -163,7 +160,7 @@ fn covered_epochs_are_over(state: &State, found: &mut Vec<Violation>) {
         for (id, epoch) in &host.covered {
             let runner = state.runner(*id).filter(|runner| runner.is_live());
             if runner.is_some_and(|runner| runner.epoch.is_some_and(|present| present <= *epoch)) {
-                found.push(Violation(format!("runner {id} lives under {epoch}, which a fence covered (I1)")));
+                found.push(Violation(format!("runner {id} lives under {epoch}, which a fence covered")));
             }
         }
     }
@@ -172,7 +169,7 @@ fn covered_epochs_are_over(state: &State, found: &mut Vec<Violation>) {
 fn members_apply_what_the_cluster_does(state: &State, found: &mut Vec<Violation>) {
     let version = state.cluster().map_or(0, |cluster| cluster.version);
     for node in state.nodes().filter(|node| !node.removed && node.max_version < version) {
-        found.push(Violation(format!("node {} cannot apply cluster version {version} (P22)", node.id)));
+        found.push(Violation(format!("node {} cannot apply cluster version {version}", node.id)));
     }
 }
 
@@ -216,7 +213,7 @@ pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) 
         let fenced = said(&[EventKind::RunnerFenced], old.id, old.epoch);
         let kept = crate::query::effective_policy(before, old) == OnDisconnect::Keep;
         if fenced && kept {
-            found.push(Violation(format!("runner {} was fenced and is to be kept (P9)", old.id)));
+            found.push(Violation(format!("runner {} was fenced and is to be kept", old.id)));
         }
     }
     found
@@ -270,10 +267,10 @@ fn keys_belong_to_someone(state: &State, found: &mut Vec<Violation>) {
         let removed = host.state == HostState::Removed;
         let mut keys = state.keys_of(&Actor::Host(host.id));
         if removed && keys.any(|key| !key.removed) {
-            found.push(Violation(format!("host {} is removed and has a valid key (P18)", host.id)));
+            found.push(Violation(format!("host {} is removed and has a valid key", host.id)));
         }
         if host.state == HostState::Ready && host.host_epoch.is_none() {
-            found.push(Violation(format!("host {} is ready without host epoch (P3)", host.id)));
+            found.push(Violation(format!("host {} is ready without host epoch", host.id)));
         }
     }
 }
@@ -284,7 +281,7 @@ fn tokens_admit_one_key(state: &State, found: &mut Vec<Violation>) {
         if let Some(token) = key.token
             && !admitted.insert(token)
         {
-            found.push(Violation(format!("token {token} admitted two keys (I9)")));
+            found.push(Violation(format!("token {token} admitted two keys")));
         }
     }
     for token in state.tokens() {
@@ -310,7 +307,7 @@ fn events_are_counted_in_order(state: &State, found: &mut Vec<Violation>) {
             (old, None) => old.is_none(),
         };
         if !follows {
-            found.push(Violation(format!("the audit chain is broken before event {} (I15)", new.first)));
+            found.push(Violation(format!("the audit chain is broken before event {}", new.first)));
         }
     }
 }
@@ -365,8 +362,8 @@ mod tests {
             }
         });
         let words = found(rows);
-        assert!(words.contains("which a fence covered (I1)"), "{words}");
-        assert!(words.contains("what was covered is not shown dead (P3)"), "{words}");
+        assert!(words.contains("which a fence covered"), "{words}");
+        assert!(words.contains("what was covered is not shown dead"), "{words}");
     }
 
     #[test]
@@ -375,11 +372,11 @@ mod tests {
         lab.two_hosts(4);
         type Change = fn(&mut HostRecord);
         let cases: [(Change, &str); 5] = [
-            (|host| host.fenced = host.host_epoch, "beside one that has ended (P3)"),
-            (|host| host.state = HostState::Removed, "is removed and holds a host epoch (P18)"),
-            (|host| host.unlisted = true, "has not listed (P30)"),
+            (|host| host.fenced = host.host_epoch, "beside one that has ended"),
+            (|host| host.state = HostState::Removed, "is removed and holds a host epoch"),
+            (|host| host.unlisted = true, "has not listed"),
             (|host| host.draining = true, "is emptied and takes new runners"),
-            (|host| host.lease.bound = LeaseBound::Unbounded, "is unbounded beside others (P13)"),
+            (|host| host.lease.bound = LeaseBound::Unbounded, "is unbounded beside others"),
         ];
         for (change, expected) in cases {
             let words = found(with(&lab.state, |row| {
@@ -394,7 +391,7 @@ mod tests {
                 Arc::make_mut(node).max_version = 1
             }
         }));
-        let expected = format!("cannot apply cluster version {} (P22)", crate::COMMAND_VERSION);
+        let expected = format!("cannot apply cluster version {}", crate::COMMAND_VERSION);
         assert!(words.contains(&expected), "{words}");
     }
 
@@ -437,6 +434,6 @@ mod tests {
         assert!(check_step(&before, &after, &[later])[0].0.contains("without its end"));
         let failed = event.clone();
         Arc::make_mut(&mut event).kind = EventKind::RunnerFenced;
-        assert!(check_step(&before, &after, &[failed, event])[0].0.contains("is to be kept (P9)"));
+        assert!(check_step(&before, &after, &[failed, event])[0].0.contains("is to be kept"));
     }
 }

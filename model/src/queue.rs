@@ -18,7 +18,7 @@ pub const PRIORITY_STEP_MS: u64 = 60 * 60_000;
 
 /// Pending runners of a project: one lane for each priority, each in the order of arrival.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Lanes(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), Pending>>);
+pub(crate) struct PriorityLevels(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), Pending>>);
 
 /// The row itself: among a million, a search by id takes longer than finding it a host.
 type Pending = (Fingerprint, Arc<RunnerRecord>);
@@ -29,7 +29,7 @@ type Fingerprint = u64;
 /// The lanes of a project, merged.
 #[derive(Debug)]
 pub struct InOrder<'a> {
-    lanes: Vec<Peekable<btree_map::Values<'a, (QueuePlace, RunnerId), Pending>>>,
+    levels: Vec<Peekable<btree_map::Values<'a, (QueuePlace, RunnerId), Pending>>>,
     skipped: BTreeSet<Fingerprint>,
 }
 
@@ -44,26 +44,26 @@ impl<'a> Iterator for InOrder<'a> {
     type Item = &'a RunnerRecord;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.lanes.retain_mut(|lane| {
-            while lane.next_if(|(fingerprint, _)| self.skipped.contains(fingerprint)).is_some() {}
-            lane.peek().is_some()
+        self.levels.retain_mut(|level| {
+            while level.next_if(|(fingerprint, _)| self.skipped.contains(fingerprint)).is_some() {}
+            level.peek().is_some()
         });
         let turn = |runner: &RunnerRecord| {
             let head_start = i128::from(runner.spec.priority) * i128::from(PRIORITY_STEP_MS);
             (i128::from(runner.created_at.0) - head_start, runner.queued)
         };
-        let first = match self.lanes.len() {
+        let first = match self.levels.len() {
             1 => 0,
             _ => {
-                let lanes = self.lanes.iter_mut().enumerate();
-                lanes.filter_map(|(at, lane)| Some((turn(&lane.peek()?.1), at))).min()?.1
+                let levels = self.levels.iter_mut().enumerate();
+                levels.filter_map(|(at, level)| Some((turn(&level.peek()?.1), at))).min()?.1
             }
         };
-        self.lanes[first].next().map(|(_, runner)| &**runner)
+        self.levels[first].next().map(|(_, runner)| &**runner)
     }
 }
 
-impl Lanes {
+impl PriorityLevels {
     pub(crate) fn insert(&mut self, runner: &Arc<RunnerRecord>) {
         self.0
             .entry(runner.spec.priority)
@@ -72,9 +72,9 @@ impl Lanes {
     }
 
     pub(crate) fn remove(&mut self, runner: &RunnerRecord) {
-        let Some(lane) = self.0.get_mut(&runner.spec.priority) else { return };
-        lane.remove(&(runner.queued, runner.id));
-        if lane.is_empty() {
+        let Some(level) = self.0.get_mut(&runner.spec.priority) else { return };
+        level.remove(&(runner.queued, runner.id));
+        if level.is_empty() {
             self.0.remove(&runner.spec.priority);
         }
     }
@@ -85,12 +85,12 @@ impl Lanes {
 
     /// The first of each lane.
     pub(crate) fn heads(&self) -> impl Iterator<Item = &RunnerRecord> {
-        self.0.values().filter_map(|lane| Some(&*lane.values().next()?.1))
+        self.0.values().filter_map(|level| Some(&*level.values().next()?.1))
     }
 
     pub(crate) fn in_order(&self) -> InOrder<'_> {
-        let lanes = self.0.values().map(|lane| lane.values().peekable()).collect();
-        InOrder { lanes, skipped: BTreeSet::new() }
+        let levels = self.0.values().map(|level| level.values().peekable()).collect();
+        InOrder { levels, skipped: BTreeSet::new() }
     }
 
     /// Those of the same batch as `runner`, which stand side by side.
@@ -104,7 +104,7 @@ impl Lanes {
             .get(&runner.spec.priority)
             .zip(batch)
             .into_iter()
-            .flat_map(move |(lane, first)| lane.range((first, lowest)..));
+            .flat_map(move |(level, first)| level.range((first, lowest)..));
         behind.map(|(_, (_, other))| &**other).take_while(move |other| other.batch() == batch)
     }
 }

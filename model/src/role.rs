@@ -71,7 +71,7 @@ impl Roles {
     }
 
     #[must_use]
-    pub fn has_somewhere(&self, role: UserRole) -> bool {
+    pub fn has_in_any_project(&self, role: UserRole) -> bool {
         self.has(role, None) || self.projects.values().any(|held| *held >= role)
     }
 
@@ -164,7 +164,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RemovePolicy(wish) => {
             state.policy(&wish.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
         }
-        Command::AddChannel(_) if !roles.has_somewhere(Developer) => Err(roles.refusal(Developer, "")),
+        Command::AddChannel(_) if !roles.has_in_any_project(Developer) => Err(roles.refusal(Developer, "")),
         // What a channel is told is decided by the roles of each moment.
         Command::AddChannel(_) => Ok(()),
         Command::RemoveChannel(wish) if *actor == Actor::User(wish.owner.clone()) => Ok(()),

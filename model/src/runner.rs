@@ -284,7 +284,7 @@ pub struct EarlierBoot {
 
 impl RunnerRecord {
     /// P14: a host has listed it, and the cluster does not know its command.
-    pub(crate) fn is_brought(&self) -> bool {
+    pub(crate) fn is_command_unknown(&self) -> bool {
         self.created_by == Actor::System && self.spec.command.is_empty()
     }
 

@@ -15,14 +15,14 @@ use stratavore_settings::project::NAME;
 use crate::convert;
 use crate::link::hub::Hub;
 use crate::peer::channels::Channels;
-use crate::peer::terminal::Way;
+use crate::peer::terminal::HostRoute;
 
 /// Of hosts whose agent answers.
 const FEATURE: &str = "project-file";
 const HOSTS_MAX: usize = 32;
 /// So that one silent host delays no launch.
 const ASKED_AT_ONCE: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub(crate) struct ProjectFiles {
 
 /// What the hosts have said.
 #[derive(Debug, Default)]
-pub(crate) struct Reading {
+pub(crate) struct HostReplies {
     /// None: no host that has the directory has answered.
     pub(crate) file: Option<ProjectFile>,
     pub(crate) warnings: Vec<String>,
@@ -58,7 +58,7 @@ impl ProjectFiles {
         person: &Actor,
         project: &ProjectName,
         spec: &RunnerSpec,
-    ) -> Result<Reading, Rejected> {
+    ) -> Result<HostReplies, Rejected> {
         let (hosts, path) = self.raft.read(|state| {
             (
                 hosts(state, project, spec),
@@ -69,15 +69,15 @@ impl ProjectFiles {
         let asked = hosts.into_iter().map(|host| Box::pin(self.ask(host, person, directory)));
         let mut answers =
             futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).filter_map(std::future::ready);
-        let Ok(answer) = tokio::time::timeout(PATIENCE, answers.next()).await else {
+        let Ok(answer) = tokio::time::timeout(TIMEOUT, answers.next()).await else {
             let warning =
-                format!("a host does not answer, so {NAME}, if there is one, counts as it was last read");
-            return Ok(Reading { file: None, warnings: vec![warning] });
+                format!("a host does not answer, so {NAME}, if there is one, is used as it was last read");
+            return Ok(HostReplies { file: None, warnings: vec![warning] });
         };
-        let Some((host, reply)) = answer else { return Ok(Reading::default()) };
+        let Some((host, reply)) = answer else { return Ok(HostReplies::default()) };
         if reply.error.is_empty() {
             let file = convert::project::file_of(reply.file.unwrap_or_default());
-            return Ok(Reading { file: Some(file), warnings: reply.warnings });
+            return Ok(HostReplies { file: Some(file), warnings: reply.warnings });
         }
         let message = format!(
             "{}/{NAME} on host {host} cannot be used: {}",
@@ -96,7 +96,7 @@ impl ProjectFiles {
     ) -> Option<(String, v1::ProjectFileReply)> {
         let (name, (way, _)) = self.raft.read(|state| {
             let host = state.host(host)?;
-            Some((host.name.to_string(), Way::to(host, self.node, &self.hub, &self.channels)?))
+            Some((host.name.to_string(), HostRoute::to(host, self.node, &self.hub, &self.channels)?))
         })?;
         let wish = stream_header::Request::ProjectFile(v1::ProjectFileStream { directory: directory.into() });
         let (up, down) = way.open(host, person, wish).await.ok()?;

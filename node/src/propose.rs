@@ -14,13 +14,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// (P25), and reports, which are idempotent by runner, epoch and revision. Dropping the future ends it.
 ///
 /// # Errors
-/// What does not pass by waiting, or the last error when `patience` is over.
+/// What does not pass by waiting, or the last error when `max_wait` is over.
 pub(crate) async fn until_committed(
     raft: &Handle,
     mut entry: Entry,
-    patience: Duration,
+    max_wait: Duration,
 ) -> Result<Applied, ProposeError> {
-    let give_up = Instant::now() + patience;
+    let give_up = Instant::now() + max_wait;
     loop {
         let error = match raft.propose(entry.clone()).await {
             Ok(applied) => return Ok(applied),

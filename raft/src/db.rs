@@ -145,11 +145,11 @@ fn refused(path: &Path, error: &rocksdb::Error) -> OpenError {
 
 /// The refusal that names the file and the way out.
 pub(crate) fn corrupt(file: PathBuf, detail: impl Into<String>) -> OpenError {
-    OpenError::Corrupt { file, detail: detail.into(), way_out: WAY_OUT.into() }
+    OpenError::Corrupt { file, detail: detail.into(), way_out: RECOVERY_ADVICE.into() }
 }
 
 /// What a person can do about a damaged or shortened log.
-pub(crate) const WAY_OUT: &str = "nothing was changed: restore the data directory from a copy; or, in a \
+pub(crate) const RECOVERY_ADVICE: &str = "nothing was changed: restore the data directory from a copy; or, in a \
      cluster of one node, keep what is readable with `stratavored recover --accept-loss --data-dir DIR`; or, in a \
      larger cluster, remove this node and let it join again with an empty directory";
 

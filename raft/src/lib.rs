@@ -30,7 +30,7 @@ pub use client::linearize::FRESH;
 pub use client::propose::stamp;
 pub use cluster::backup::{BackupHeader, ReservedNode};
 pub use cluster::bootstrap::{BootstrapParams, bootstrap, prepare_learner};
-pub use cluster::known::known;
+pub use cluster::inspect::known;
 pub use cluster::lost_quorum::recover_lost_quorum;
 pub use cluster::membership::{MemberInfo, MemberProgress, MembershipView};
 pub use cluster::presence::Presence;

@@ -12,7 +12,7 @@ use crate::client::handle::Handle;
 use crate::cluster::recovering;
 use crate::cluster::reserve;
 use crate::cluster::timings::RaftTimings;
-use crate::db::{self, Recovery, WAY_OUT};
+use crate::db::{self, RECOVERY_ADVICE, Recovery};
 use crate::error::OpenError;
 use crate::fatal::Fatal;
 use crate::layout::Layout;
@@ -178,7 +178,7 @@ fn check_mark(layout: &Layout, tail: &Tail, state: &StateStore, mark: &Mark) -> 
         dir: layout.root().to_path_buf(),
         have,
         mark,
-        way_out: WAY_OUT.into(),
+        way_out: RECOVERY_ADVICE.into(),
     };
     let entry = |id: Option<LogId>| match id {
         Some(id) => format!("entry {} of term {}", id.index(), id.committed_leader_id().term),

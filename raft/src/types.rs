@@ -86,12 +86,12 @@ pub(crate) struct Response {
 // openraft asks for serde here too, but a response never leaves the process.
 impl Serialize for Response {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-        Err(serde::ser::Error::custom("a response does not travel"))
+        Err(serde::ser::Error::custom("responses are never serialized"))
     }
 }
 
 impl<'de> Deserialize<'de> for Response {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-        Err(serde::de::Error::custom("a response does not travel"))
+        Err(serde::de::Error::custom("responses are never serialized"))
     }
 }

@@ -3,8 +3,8 @@
 use stratavore_model::constraints::{Amounts, NOTHING, enough_for};
 use stratavore_model::{HostId, HostLoad, Millis, Need, RunnerId, RunnerRecord, misfit};
 
-use crate::patience::PATIENCE_MS;
 use crate::planner::Planner;
+use crate::reservation::STARVATION_MS;
 use crate::view::View;
 
 /// Hosts for all of the batch, or none. One that has waited long takes the room that it finds all the same, so that those
@@ -20,7 +20,7 @@ pub(crate) fn place<'a>(
     let fits =
         room(view, first, batch.len(), &planner.shared, |at| planner.hosts.loads[at].clone()) == batch.len();
     if !fits
-        && (now.since(first.created_at) < PATIENCE_MS
+        && (now.since(first.created_at) < STARVATION_MS
             || room(view, first, batch.len(), &NOTHING, |_| HostLoad::default()) < batch.len())
     {
         return Vec::new();

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use stratavore_model::constraints::{Condition, EACH_HOST, Group};
 use stratavore_model::{HostLoad, HostRecord, Misfit, Need};
 
+use crate::host_rank::{CHECKED, GROUP_MEMBERS, HostRank, PREFERENCES, RUNNERS, SCORE, STARTS};
 use crate::score::score;
-use crate::standing::{CHECKED, CROWD, PREFERENCES, RUNNERS, SCORE, STARTS, Standing};
 use crate::view::View;
 
 /// The hosts of a view as a plan has filled them so far.
@@ -18,7 +18,7 @@ pub(crate) struct Hosts<'v, 'a> {
     records: Vec<&'a HostRecord>,
     pub(crate) loads: Vec<HostLoad>,
     /// For a runner without preferences.
-    plain: Vec<Standing>,
+    plain: Vec<HostRank>,
     /// Where this plan has put the first runner of a group.
     entered: BTreeMap<Group, Vec<usize>>,
 }
@@ -26,8 +26,8 @@ pub(crate) struct Hosts<'v, 'a> {
 impl<'v, 'a> Hosts<'v, 'a> {
     pub(crate) fn new(view: &'v View<'a>, starts: impl Fn(&HostRecord) -> bool) -> Self {
         let plain = view.hosts.iter().zip(0..).map(|((host, load), at)| {
-            let standing = Standing::of(at).with(STARTS, starts(host).into());
-            standing.with(SCORE, score(view.policy, host, load)).with(RUNNERS, load.runners)
+            let host_rank = HostRank::of(at).with(STARTS, starts(host).into());
+            host_rank.with(SCORE, score(view.policy, host, load)).with(RUNNERS, load.runners)
         });
         Self {
             view,
@@ -66,7 +66,7 @@ impl<'v, 'a> Hosts<'v, 'a> {
     }
 
     /// Without the crowd of a label's domain, which [`Spread`] adds.
-    fn standing(&self, at: usize, need: &Need<'_>, lasting: &[u8]) -> Standing {
+    fn host_rank(&self, at: usize, need: &Need<'_>, lasting: &[u8]) -> HostRank {
         let (load, constraints) = (&self.loads[at], need.constraints);
         let met = constraints.preferences().filter(|(condition, wanted)| {
             condition.group().is_some_and(|group| (load.members(group) > 0) == *wanted)
@@ -74,12 +74,12 @@ impl<'v, 'a> Hosts<'v, 'a> {
         let spread = constraints.group.as_ref().filter(|_| constraints.spread == EACH_HOST);
         self.plain[at]
             .with(PREFERENCES, u32::from(lasting[at]) + met.count().try_into().unwrap_or(0))
-            .with(CROWD, spread.map_or(0, |group| load.members(group)))
+            .with(GROUP_MEMBERS, spread.map_or(0, |group| load.members(group)))
             .with(CHECKED, 1)
     }
 
     /// For each host, how many it meets of those preferences that are not about a group.
-    fn lasting(&self, need: &Need<'a>, known: &mut Known<'a>) -> Rc<[u8]> {
+    fn lasting(&self, need: &Need<'a>, known: &mut CachedHosts<'a>) -> Rc<[u8]> {
         let asked = need.constraints.preferences().filter(|(condition, _)| condition.group().is_none());
         Rc::clone(known.lasting.entry(asked.collect()).or_insert_with_key(|asked| {
             let met = |(host, load): &(&HostRecord, HostLoad)| {
@@ -91,15 +91,17 @@ impl<'v, 'a> Hosts<'v, 'a> {
     }
 
     /// Of every host, whether it fits or not.
-    pub(crate) fn standings(&self, need: &Need<'a>, known: &mut Known<'a>) -> Vec<Standing> {
+    pub(crate) fn host_ranks(&self, need: &Need<'a>, known: &mut CachedHosts<'a>) -> Vec<HostRank> {
         let (spread, lasting) = (Spread::of(self, need, known), self.lasting(need, known));
-        (0..self.loads.len()).map(|at| spread.with_crowd(self.standing(at, need, &lasting))).collect()
+        (0..self.loads.len())
+            .map(|at| spread.with_group_members(self.host_rank(at, need, &lasting)))
+            .collect()
     }
 }
 
 /// What does not change within a plan, and is worked out for all hosts when the first runner asks.
 #[derive(Default)]
-pub(crate) struct Known<'a> {
+pub(crate) struct CachedHosts<'a> {
     /// By label, each host's domain: hosts with the same value share a number, and those without the label have 0.
     domains: BTreeMap<&'a str, Rc<[u32]>>,
     /// See [`Hosts::lasting`].
@@ -109,15 +111,15 @@ pub(crate) struct Known<'a> {
 /// How a group lies over the values of a label. Without one, all hosts are one domain.
 struct Spread {
     domains: Option<Rc<[u32]>>,
-    crowds: Vec<u32>,
+    group_members: Vec<u32>,
 }
 
 impl Spread {
-    fn of<'a>(hosts: &Hosts<'_, 'a>, need: &Need<'a>, known: &mut Known<'a>) -> Self {
+    fn of<'a>(hosts: &Hosts<'_, 'a>, need: &Need<'a>, known: &mut CachedHosts<'a>) -> Self {
         let label = need.constraints.spread.as_str();
         let Some(group) = need.constraints.group.as_ref().filter(|_| !["", EACH_HOST].contains(&label))
         else {
-            return Self { domains: None, crowds: vec![0] };
+            return Self { domains: None, group_members: vec![0] };
         };
         let domains = known.domains.entry(label).or_insert_with(|| {
             let (mut numbers, mut last) = (BTreeMap::new(), 0);
@@ -129,19 +131,22 @@ impl Spread {
             };
             hosts.view.hosts.iter().map(|(host, _)| host.labels.get(label).map_or(0, &mut number)).collect()
         });
-        let mut crowds = vec![0; domains.iter().max().map_or(0, |last| *last as usize) + 1];
+        let mut group_members = vec![0; domains.iter().max().map_or(0, |last| *last as usize) + 1];
         for at in hosts.with_group(group) {
-            crowds[domains[at] as usize] += hosts.loads[at].members(group);
+            group_members[domains[at] as usize] += hosts.loads[at].members(group);
         }
-        Self { domains: Some(Rc::clone(domains)), crowds }
+        Self { domains: Some(Rc::clone(domains)), group_members }
     }
 
     fn domain(&self, at: usize) -> usize {
         self.domains.as_ref().map_or(0, |domains| domains[at] as usize)
     }
 
-    fn with_crowd(&self, standing: Standing) -> Standing {
-        standing.with(CROWD, standing.get(CROWD) + self.crowds[self.domain(standing.at())])
+    fn with_group_members(&self, host_rank: HostRank) -> HostRank {
+        host_rank.with(
+            GROUP_MEMBERS,
+            host_rank.get(GROUP_MEMBERS) + self.group_members[self.domain(host_rank.at())],
+        )
     }
 }
 
@@ -153,8 +158,8 @@ pub(crate) struct Candidates<'a> {
     need: Need<'a>,
     spread: Spread,
     lasting: Rc<[u8]>,
-    heaps: Vec<BinaryHeap<Standing>>,
-    heads: BinaryHeap<Standing>,
+    heaps: Vec<BinaryHeap<HostRank>>,
+    heads: BinaryHeap<HostRank>,
 }
 
 impl<'a> Candidates<'a> {
@@ -163,10 +168,10 @@ impl<'a> Candidates<'a> {
         hosts: &Hosts<'_, 'a>,
         need: &Need<'a>,
         suitable: impl Iterator<Item = usize>,
-        known: &mut Known<'a>,
+        known: &mut CachedHosts<'a>,
     ) -> Self {
         let (spread, lasting) = (Spread::of(hosts, need, known), hosts.lasting(need, known));
-        let mut lists = vec![Vec::new(); spread.crowds.len()];
+        let mut lists = vec![Vec::new(); spread.group_members.len()];
         // A group is on few hosts: one that is avoided is taken to be absent, and one that is preferred is looked up.
         let avoided: u32 = need.constraints.avoid.iter().filter_map(Condition::group).map(|_| 1).sum();
         let mut sought = Vec::new();
@@ -179,7 +184,7 @@ impl<'a> Candidates<'a> {
             lists[spread.domain(at)].push(hosts.plain[at].with(PREFERENCES, met));
         }
         let heaps: Vec<_> = lists.into_iter().map(BinaryHeap::from).collect();
-        let heads = heaps.iter().filter_map(|heap| Some(spread.with_crowd(*heap.peek()?))).collect();
+        let heads = heaps.iter().filter_map(|heap| Some(spread.with_group_members(*heap.peek()?))).collect();
         Self { need: *need, spread, lasting, heaps, heads }
     }
 
@@ -187,7 +192,7 @@ impl<'a> Candidates<'a> {
         while let Some(mut head) = self.heads.peek_mut() {
             let best =
                 best_of(&mut self.heaps[self.spread.domain(head.at())], hosts, &self.need, &self.lasting);
-            match best.map(|best| self.spread.with_crowd(best)) {
+            match best.map(|best| self.spread.with_group_members(best)) {
                 Some(best) if best == *head => return Some(best.at()),
                 Some(best) => *head = best,
                 None => drop(PeekMut::pop(head)),
@@ -201,7 +206,7 @@ impl<'a> Candidates<'a> {
         let constraints = self.need.constraints;
         if self.spread.domains.is_some() && constraints.group.as_ref() == Some(group) {
             let domain = self.spread.domain(at);
-            self.spread.crowds[domain] += 1;
+            self.spread.group_members[domain] += 1;
         }
         let mut sought = constraints.require.iter().chain(&constraints.prefer);
         if sought.any(|condition| condition.group() == Some(group)) && hosts.loads[at].members(group) == 1 {
@@ -212,29 +217,29 @@ impl<'a> Candidates<'a> {
     /// The standing of a host has risen.
     pub(crate) fn enter(&mut self, hosts: &Hosts<'_, '_>, at: usize) {
         if hosts.passes(at, &self.need, |_| true) {
-            let standing = hosts.standing(at, &self.need, &self.lasting);
-            self.heaps[self.spread.domain(at)].push(standing);
-            self.heads.push(self.spread.with_crowd(standing));
+            let host_rank = hosts.host_rank(at, &self.need, &self.lasting);
+            self.heaps[self.spread.domain(at)].push(host_rank);
+            self.heads.push(self.spread.with_group_members(host_rank));
         }
     }
 }
 
 fn best_of(
-    heap: &mut BinaryHeap<Standing>,
+    heap: &mut BinaryHeap<HostRank>,
     hosts: &Hosts<'_, '_>,
     need: &Need<'_>,
     lasting: &[u8],
-) -> Option<Standing> {
+) -> Option<HostRank> {
     while let Some(mut top) = heap.peek_mut() {
         let at = top.at();
         let plain = hosts.plain[at];
         // Whatever changes a host within a plan adds a runner to it.
         if top.get(RUNNERS) != plain.get(RUNNERS) {
-            *top = plain.with(PREFERENCES, top.get(PREFERENCES)).with(CROWD, top.get(CROWD));
+            *top = plain.with(PREFERENCES, top.get(PREFERENCES)).with(GROUP_MEMBERS, top.get(GROUP_MEMBERS));
         } else if top.get(CHECKED) == 1 {
             return Some(*top);
         } else if hosts.passes(at, need, |misfit| misfit.is_resource() || misfit == Misfit::Affinity) {
-            *top = hosts.standing(at, need, lasting);
+            *top = hosts.host_rank(at, need, lasting);
         } else {
             PeekMut::pop(top);
         }

@@ -10,11 +10,11 @@ use stratavore_model::{
 use crate::advice::advice;
 use crate::batch;
 use crate::filter::{describe, shortage};
-use crate::patience::prefer;
+use crate::host_rank::GROUP_MEMBERS;
 use crate::planner::{Choice, Planner};
 use crate::queue::Queue;
+use crate::reservation::prefer;
 use crate::score::score;
-use crate::standing::CROWD;
 use crate::view::View;
 
 /// The planner's view of one runner.
@@ -71,7 +71,7 @@ fn verdict(
     host: &HostRecord,
     load: &HostLoad,
     runner: &RunnerRecord,
-    kept: &Kept,
+    kept: &Reservations,
     choice: Choice,
 ) -> HostVerdict {
     let need = Need::of(runner);
@@ -99,7 +99,7 @@ fn merits(
     host: &HostRecord,
     load: &HostLoad,
     need: &Need<'_>,
-    (has_tree, has_not_failed, standing): Choice,
+    (has_tree, has_not_failed, host_rank): Choice,
 ) -> Vec<String> {
     let mut merits = Vec::new();
     merits.extend(has_tree.then(|| "has the session's tree, or was asked for".into()));
@@ -111,14 +111,14 @@ fn merits(
     }
     match need.constraints.spread.as_str() {
         "" => {}
-        EACH_HOST => merits.push(format!("{} of its group here", standing.get(CROWD))),
-        label => merits.push(format!("{} of its group in this {label}", standing.get(CROWD))),
+        EACH_HOST => merits.push(format!("{} of its group here", host_rank.get(GROUP_MEMBERS))),
+        label => merits.push(format!("{} of its group in this {label}", host_rank.get(GROUP_MEMBERS))),
     }
     merits
 }
 
 /// Whom hosts keep their room for.
-type Kept = [(RunnerId, HostId)];
+type Reservations = [(RunnerId, HostId)];
 
 /// What a host carries together with those that it keeps room for before `runner`, and the first of them.
 fn with_kept<'a>(
@@ -126,7 +126,7 @@ fn with_kept<'a>(
     host: &HostRecord,
     load: &HostLoad,
     runner: &RunnerRecord,
-    kept: &Kept,
+    kept: &Reservations,
 ) -> (HostLoad, Option<&'a RunnerRecord>) {
     let others = kept.iter().filter(|(other, at)| *at == host.id && *other != runner.id);
     let others: Vec<_> = others.filter_map(|(other, _)| view.state.runner(*other)).collect();
@@ -139,7 +139,7 @@ fn keeper<'a>(
     host: &HostRecord,
     load: &HostLoad,
     runner: &RunnerRecord,
-    kept: &Kept,
+    kept: &Reservations,
 ) -> Option<&'a RunnerRecord> {
     let (need, (left, keeper)) = (Need::of(runner), with_kept(view, host, load, runner, kept));
     keeper.filter(|_| misfit(host, load, &need).is_none() && misfit(host, &left, &need).is_some())
@@ -171,13 +171,13 @@ fn summary(
     view: &View<'_>,
     runner: &RunnerRecord,
     hosts: &[HostVerdict],
-    kept: &Kept,
+    kept: &Reservations,
     now: Millis,
 ) -> String {
     match runner.shown_state() {
         ShownState::Pending => pending(view, runner, hosts, kept, now),
         ShownState::Terminated | ShownState::Failed => ended(runner),
-        ShownState::Lost => format!("its host {} does not say how it is", host_name(view, runner)),
+        ShownState::Lost => format!("its host {} does not report on it", host_name(view, runner)),
         ShownState::Stopping => format!("it is being stopped on host {}", host_name(view, runner)),
         ShownState::Starting | ShownState::Running | ShownState::Paused => {
             let epoch = runner.epoch.map(|epoch| epoch.to_string()).unwrap_or_default();
@@ -259,10 +259,10 @@ pub fn awaited(state: &State) -> Option<String> {
     let again = if forgotten.is_empty() {
         ""
     } else {
-        "; a forgotten one joined in history that is lost: `stratavore-agent join --again` there, with a new token"
+        "; a forgotten host joined after the state that was restored: `stratavore-agent join --again` there, with a new token"
     };
     Some(format!(
-        "{}{more} (bring them back, or vouch for their end with `stratavore hosts declare-dead HOST`{again})",
+        "{}{more} (bring them back, or declare them dead with `stratavore hosts declare-dead HOST`{again})",
         names.join(", ")
     ))
 }
@@ -270,8 +270,8 @@ pub fn awaited(state: &State) -> Option<String> {
 /// P30: why something from before a recovery waits though there is room.
 fn expected(view: &View<'_>, runner: &RunnerRecord) -> &'static str {
     if view.state.may_have_forgotten() && view.state.is_from_before(runner) {
-        "; what is from before a recovery waits for some seconds after an election, since hosts may turn up that joined \
-         in history that is lost"
+        "; runners from before a recovery wait a few seconds after an election, in case hosts connect that joined after \
+         the restored state"
     } else {
         ""
     }
@@ -281,7 +281,7 @@ fn pending(
     view: &View<'_>,
     runner: &RunnerRecord,
     hosts: &[HostVerdict],
-    kept: &Kept,
+    kept: &Reservations,
     now: Millis,
 ) -> String {
     let project = &runner.project;
@@ -300,11 +300,11 @@ fn pending(
     if view.state.may_live_unlisted(runner) {
         let hosts = awaited(view.state).unwrap_or_default();
         return format!(
-            "recovery: it may run on one of the hosts that have not said since what they run: {hosts}"
+            "recovery: it may run on one of the hosts that have not reported their runners since: {hosts}"
         );
     }
     if view.history_is_full {
-        return "history_backlog: the event log is full of events that are not yet where they are wanted \
+        return "history_backlog: the event log is full of events that Postgres or RabbitMQ does not have yet \
                 (`stratavore health` says why)"
             .into();
     }
@@ -356,11 +356,11 @@ fn pending(
 }
 
 /// What large runners that have waited long mean for this one.
-fn kept_room(view: &View<'_>, runner: &RunnerRecord, kept: &Kept) -> String {
+fn kept_room(view: &View<'_>, runner: &RunnerRecord, kept: &Reservations) -> String {
     let own = kept.iter().find(|(id, _)| *id == runner.id).and_then(|(_, host)| view.state.host(*host));
     if let Some(host) = own {
         return format!(
-            "; it is large and has waited long, so what gets free on {} is kept for it",
+            "; it is large and has waited long, so capacity that becomes free on {} is reserved for it",
             host.name
         );
     }

@@ -8,9 +8,9 @@ use stratavore_model::{HostId, Millis, Need, ProjectName, REVISED_SINCE, RunnerI
 
 use crate::batch;
 use crate::filter::Reason;
-use crate::patience::{Preferred, keep_shared, prefer};
 use crate::planner::Planner;
 use crate::queue::Queue;
+use crate::reservation::{Preferred, keep_shared, prefer};
 use crate::view::View;
 
 /// Entries that the leader fills from one plan. Each plan looks at all hosts anew, and who is launched meanwhile waits for the next.
@@ -124,7 +124,7 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
         };
         if found.as_ref().is_err_and(|reasons| !reasons.is_empty()) {
             keep_shared(&mut planner, runner, now);
-            if planner.is_hopeless(&Need::of(runner)) {
+            if planner.is_known_infeasible(&Need::of(runner)) {
                 queue.miss(&next);
             }
         }
@@ -144,7 +144,7 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
 }
 
 /// Who waits for a quota place is looked at in this number per project.
-pub(crate) const WAITING_LOOKED_AT: usize = 100;
+pub(crate) const QUOTA_WAITERS_MAX: usize = 100;
 
 /// Places runners that wait for a quota place, as many as there are in their project whom no host would take: those would
 /// use the quota up and run never. Apply moves the places.
@@ -161,7 +161,7 @@ fn lend(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis) {
         }
     }
     for (project, mut places) in lenders {
-        let waiting = state.waiting(project).take(WAITING_LOOKED_AT);
+        let waiting = state.waiting(project).take(QUOTA_WAITERS_MAX);
         for runner in waiting.filter(|runner| view.may_start(runner, now) && runner.batch().is_none()) {
             if places == 0 || !plan.has_room(1, 1) {
                 break;
@@ -177,7 +177,7 @@ fn lend(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis) {
 /// Where up to `count` runners of one need would go that are not in the state yet, best first. Fewer than asked for when
 /// the hosts fill up; none while others wait, who come first. `now` as in [`plan`]; who backs off does not count.
 #[must_use]
-pub fn plan_ahead<'a>(view: &View<'a>, need: &Need<'a>, count: usize, now: Millis) -> Vec<HostId> {
+pub fn plan_speculatively<'a>(view: &View<'a>, need: &Need<'a>, count: usize, now: Millis) -> Vec<HostId> {
     if view.state.queue().len() > view.state.backing_off(now).count() {
         return Vec::new();
     }

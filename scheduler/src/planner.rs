@@ -6,11 +6,11 @@ use std::sync::Arc;
 use stratavore_model::constraints::{Amounts, Condition, Group, count, enough_for};
 use stratavore_model::{HostId, Millis, Misfit, Need, RunnerRecord, fits_nowhere, session};
 
-use crate::candidates::{Candidates, Hosts, Known};
+use crate::candidates::{CachedHosts, Candidates, Hosts};
 use crate::filter::{Reason, reasons};
-use crate::quota::Ledger;
+use crate::host_rank::HostRank;
+use crate::quota::QuotaLedger;
 use crate::score::Policy;
-use crate::standing::Standing;
 use crate::view::View;
 
 /// So many runners that wait for another start because a host could not carry out the last one are not their own fault: new
@@ -21,7 +21,7 @@ const FAILING_SINCE: u32 = 3;
 const OPEN_MAX: usize = 256;
 
 /// The best host for one runner has the greatest: it has the session's tree, its last starts have not failed there.
-pub(crate) type Choice = (bool, bool, Standing);
+pub(crate) type Choice = (bool, bool, HostRank);
 
 pub(crate) struct Planner<'v, 'a> {
     pub(crate) view: &'v View<'a>,
@@ -29,7 +29,7 @@ pub(crate) struct Planner<'v, 'a> {
     pub(crate) hosts: Hosts<'v, 'a>,
     /// The same of the shared resources.
     pub(crate) shared: Amounts,
-    pub(crate) quotas: Ledger<'a>,
+    pub(crate) quotas: QuotaLedger<'a>,
     /// How many hosts were looked at, as a measure of the time taken.
     pub(crate) effort: usize,
     /// Runners with equal needs share their candidates in `open`, or why there are none.
@@ -39,7 +39,7 @@ pub(crate) struct Planner<'v, 'a> {
     watchers: BTreeMap<&'a Group, Vec<usize>>,
     /// By the fingerprint of a need, the hosts that would do but for what they run, or why none would.
     suitable: BTreeMap<u64, Result<Vec<usize>, Arc<[Reason]>>>,
-    known: Known<'a>,
+    known: CachedHosts<'a>,
     /// Needs that were asked about, and whether no host would meet them even if it were empty.
     nowhere: BTreeMap<Need<'a>, bool>,
 }
@@ -61,13 +61,13 @@ impl<'v, 'a> Planner<'v, 'a> {
                 failures.get(&host.id).is_none_or(|runners| *runners < FAILING_SINCE)
             }),
             shared: view.state.shared_in_use().clone(),
-            quotas: Ledger::of(view.state),
+            quotas: QuotaLedger::of(view.state),
             effort: 0,
             needs: BTreeMap::new(),
             open: Vec::new(),
             watchers: BTreeMap::new(),
             suitable: BTreeMap::new(),
-            known: Known::default(),
+            known: CachedHosts::default(),
             nowhere: BTreeMap::new(),
         }
     }
@@ -113,9 +113,9 @@ impl<'v, 'a> Planner<'v, 'a> {
         let failed = failed_on(runner);
         let tree = self.tree(runner, &failed);
         self.effort += self.view.hosts.len();
-        let standings = self.hosts.standings(&Need::of(runner), &mut self.known).into_iter().enumerate();
-        standings
-            .map(|(at, standing)| (tree == Some(at), !failed.contains(&self.view.hosts[at].0.id), standing))
+        let host_ranks = self.hosts.host_ranks(&Need::of(runner), &mut self.known).into_iter().enumerate();
+        host_ranks
+            .map(|(at, host_rank)| (tree == Some(at), !failed.contains(&self.view.hosts[at].0.id), host_rank))
             .collect()
     }
 
@@ -141,7 +141,7 @@ impl<'v, 'a> Planner<'v, 'a> {
     }
 
     /// Whether it is known that no need with this one's fingerprint finds a host in the rest of this plan.
-    pub(crate) fn is_hopeless(&self, need: &Need<'_>) -> bool {
+    pub(crate) fn is_known_infeasible(&self, need: &Need<'_>) -> bool {
         self.shared_room(need) == 0 || self.suitable.get(&need.fingerprint()).is_some_and(Result::is_err)
     }
 

@@ -88,7 +88,7 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
         {
             continue;
         }
-        let is_open = |room: &Room<'_>| room.kept_for.iter().all(|other| *other == runner.id);
+        let is_open = |room: &ProjectedHost<'_>| room.kept_for.iter().all(|other| *other == runner.id);
         if let Some(room) = rooms.values_mut().find(|room| is_open(room) && room.will_fit(&need)) {
             room.give(runner);
             limits.take(runner);
@@ -192,7 +192,7 @@ fn with<'a>(load: &HostLoad, runners: impl IntoIterator<Item = &'a RunnerRecord>
 }
 
 /// A host as it will be when those have left that are being stopped.
-struct Room<'a> {
+struct ProjectedHost<'a> {
     host: &'a HostRecord,
     /// Of those that stay whatever happens.
     fixed: HostLoad,
@@ -204,21 +204,21 @@ struct Room<'a> {
 fn rooms<'a>(
     view: &View<'a>,
     mut candidates: BTreeMap<HostId, Vec<Candidate<'a>>>,
-) -> BTreeMap<HostId, Room<'a>> {
+) -> BTreeMap<HostId, ProjectedHost<'a>> {
     let mut rooms = BTreeMap::new();
     for host in view.state.placeable().map(|(host, _)| host) {
         let candidates = candidates.remove(&host.id).unwrap_or_default();
         let ids: BTreeSet<_> = candidates.iter().map(|(runner, _)| runner.id).collect();
         let stays = view.state.runners_on(host.id).filter(|it| !is_leaving(it) && !ids.contains(&it.id));
         let fixed = with(&HostLoad::default(), stays.chain(view.nominees.on(view.state, host.id)));
-        rooms.insert(host.id, Room { host, fixed, candidates, kept_for: Vec::new() });
+        rooms.insert(host.id, ProjectedHost { host, fixed, candidates, kept_for: Vec::new() });
     }
     rooms
 }
 
 /// The fewest victims that lose work, then the lowest priority, the fewest in all, the youngest.
 fn best<'r, 'a: 'r>(
-    rooms: impl Iterator<Item = &'r Room<'a>>,
+    rooms: impl Iterator<Item = &'r ProjectedHost<'a>>,
     need: &Need<'_>,
     priority: i32,
     ready: bool,
@@ -232,7 +232,7 @@ fn best<'r, 'a: 'r>(
     Some(Victims { host, runners: victims.into_iter().map(|(runner, _)| runner).collect(), ready })
 }
 
-impl<'a> Room<'a> {
+impl<'a> ProjectedHost<'a> {
     fn give(&mut self, runner: &RunnerRecord) {
         self.fixed = with(&self.fixed, [runner]);
     }

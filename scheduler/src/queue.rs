@@ -8,8 +8,8 @@ use stratavore_model::constraints::{Amounts, count};
 use stratavore_model::queue::InOrder;
 use stratavore_model::{HostState, Millis, Need, QueuePlace, REVISED_SINCE, RunnerRecord, State};
 
-use crate::patience::PATIENCE_MS;
-use crate::plan::WAITING_LOOKED_AT;
+use crate::plan::QUOTA_WAITERS_MAX;
+use crate::reservation::STARVATION_MS;
 
 /// A project that has waited so long without a start has the next one, whatever the priorities and weights are.
 const STARVED_MS: u64 = 30 * 60_000;
@@ -26,7 +26,7 @@ pub(crate) struct Queue<'a> {
     /// Their countable resources, and the shared ones.
     named: Amounts,
     projects: Vec<Project<'a>>,
-    heap: BinaryHeap<Reverse<Place>>,
+    heap: BinaryHeap<Reverse<QueueKey>>,
 }
 
 struct Project<'a> {
@@ -43,7 +43,7 @@ struct Project<'a> {
 
 /// The least is next.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct QueueKey {
     starved_ms: Reverse<u64>,
     priority: Reverse<i32>,
     share: u128,
@@ -99,7 +99,7 @@ impl<'a> Queue<'a> {
         let (project, fingerprint) = (&mut self.projects[next.project], Need::of(next.runner).fingerprint());
         let misses = project.misses.entry(fingerprint).or_default();
         *misses += 1;
-        if *misses >= WAITING_LOOKED_AT {
+        if *misses >= QUOTA_WAITERS_MAX {
             project.rest.skip_all(fingerprint);
         }
     }
@@ -127,11 +127,11 @@ impl<'a> Queue<'a> {
         let uses = entry.placed.into_iter().zip(self.capacity).chain(named);
         let shares = uses.filter_map(|(placed, all)| placed.saturating_mul(WHOLE).checked_div(all));
         let has_global_quota = self.state.global_quotas() != stratavore_model::Quotas::default();
-        self.heap.push(Reverse(Place {
+        self.heap.push(Reverse(QueueKey {
             starved_ms: Reverse(if waited >= STARVED_MS { waited } else { 0 }),
             priority: Reverse(runner.spec.priority),
             share: shares.max().unwrap_or(0) / u128::from(entry.weight),
-            unserved_ms: Reverse(if has_global_quota && waited >= PATIENCE_MS { waited } else { 0 }),
+            unserved_ms: Reverse(if has_global_quota && waited >= STARVATION_MS { waited } else { 0 }),
             queued: runner.queued,
             project,
         }));

@@ -7,15 +7,15 @@ use stratavore_model::quota::{self, Excess, Quotas, Scope, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
 use stratavore_model::{Millis, Need, ProjectName, RunnerRecord, State, fits_nowhere};
 
-use crate::patience::PATIENCE_MS;
 use crate::queue::Queue;
+use crate::reservation::STARVATION_MS;
 use crate::view::View;
 
 /// Of the queue, for an explanation.
 const LOOKED_AT: usize = 1000;
 
 /// What a plan has given out of the quotas, and whom it keeps them for.
-pub(crate) struct Ledger<'a> {
+pub(crate) struct QuotaLedger<'a> {
     state: &'a State,
     usage: Usage<'a>,
     kept: BTreeMap<(Scope, Option<&'a ProjectName>), (&'a RunnerRecord, Excess)>,
@@ -23,7 +23,7 @@ pub(crate) struct Ledger<'a> {
     scarce: BTreeSet<(Scope, Option<&'a ProjectName>)>,
 }
 
-impl<'a> Ledger<'a> {
+impl<'a> QuotaLedger<'a> {
     pub(crate) fn of(state: &'a State) -> Self {
         Self { state, usage: Usage::of(state), kept: BTreeMap::new(), scarce: BTreeSet::new() }
     }
@@ -57,7 +57,7 @@ impl<'a> Ledger<'a> {
         }
         let Some(excess) = self.excess(runner, count) else { return true };
         if !excess.is_permanent()
-            && now.since(runner.created_at) >= PATIENCE_MS
+            && now.since(runner.created_at) >= STARVATION_MS
             && view.may_start(runner, now)
             && !fits_nowhere(self.state.hosts(), &Need::of(runner))
         {
@@ -111,7 +111,7 @@ pub(crate) fn why<'a>(view: &View<'a>, runner: &'a RunnerRecord, now: Millis) ->
     if !quota::applies(state, &runner.project, &runner.spec) {
         return None;
     }
-    let (mut ledger, mut queue) = (Ledger::of(state), Queue::of(state, now));
+    let (mut ledger, mut queue) = (QuotaLedger::of(state), Queue::of(state, now));
     if let Some(excess) = ledger.excess(runner, state.batch_of(runner).count().max(1)) {
         return Some(format!("{QUOTA_REACHED}: {excess}"));
     }

@@ -15,7 +15,7 @@ use stratavore_model::command::{
 use stratavore_model::{
     Command, Exit, HostId, HostLoad, Need, Reply, RestartPolicy, RunnerId, RunnerState, invariant, misfit,
 };
-use stratavore_scheduler::{Plan, Policy, View, explain, plan, plan_ahead};
+use stratavore_scheduler::{Plan, Policy, View, explain, plan, plan_speculatively};
 
 #[derive(Debug, Clone)]
 struct HostIs {
@@ -332,7 +332,7 @@ fn places_planned_ahead_are_those_of_the_loop_and_never_jump_the_queue() {
     let mut lab = farm(&[3, 1], &[0]);
     let launch = lab.launch_command("p0", 5);
     let ahead = |lab: &Lab, count| {
-        plan_ahead(&View::of(&lab.state), &Need::of_spec(&launch.spec, None), count, lab.now)
+        plan_speculatively(&View::of(&lab.state), &Need::of_spec(&launch.spec, None), count, lab.now)
     };
     let guessed = ahead(&lab, 5);
     lab.launch("p0", 5);
@@ -361,7 +361,7 @@ fn a_back_off_is_waited_out_explained_and_holds_nobody_up() {
     );
     let launch = lab.launch_command("p0", 1);
     let need = Need::of_spec(&launch.spec, None);
-    assert_eq!(plan_ahead(&View::of(&lab.state), &need, 1, lab.now), [host], "it is not in the way");
+    assert_eq!(plan_speculatively(&View::of(&lab.state), &need, 1, lab.now), [host], "it is not in the way");
     let other = lab.launch("p0", 1)[0];
     let plan = planned(&lab, Policy::Spread);
     assert_eq!(plan.assign, [(other, host)]);

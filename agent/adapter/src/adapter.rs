@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::dialogue::Dialogue;
 use crate::reader::Thread;
-use crate::{Env, Mode, Result, Said, Start, Status};
+use crate::{Env, Mode, Result, Start, Status, TranscriptEntry};
 
 /// Only `prepare` and `status` touch the machine. The defaults are those of a program without conversations.
 pub(crate) trait Adapter {
@@ -43,7 +43,7 @@ pub(crate) trait Adapter {
         file
     }
 
-    fn read(&self, _thread: &mut Thread, _line: &Value) -> Vec<Said> {
+    fn read(&self, _thread: &mut Thread, _line: &Value) -> Vec<TranscriptEntry> {
         Vec::new()
     }
 

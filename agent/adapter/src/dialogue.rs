@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::said::{self, Loose};
-use crate::{Activity, Said, questions};
+use crate::{Activity, TranscriptEntry, questions};
 
 pub(crate) trait Dialogue {
     fn begin(&mut self) -> Vec<Effect>;
@@ -43,7 +43,7 @@ pub(crate) trait Dialogue {
 pub(crate) enum Effect {
     /// A line for the program.
     Send(String),
-    Show(Said),
+    Show(TranscriptEntry),
     /// A line for a transcript that we write ourselves.
     Record(&'static str, Value),
     Identify(String),
@@ -64,7 +64,7 @@ impl Effect {
     }
 
     pub(crate) fn note(text: &str) -> Effect {
-        Effect::Show(Said::note(text))
+        Effect::Show(TranscriptEntry::note(text))
     }
 
     /// A request of JSON-RPC. No method is called twice at a time, so its name serves as the id.
@@ -131,19 +131,19 @@ impl Part {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Verdict {
+pub(crate) enum PermissionAnswer {
     Once,
     Always,
     No,
 }
 
-impl Verdict {
+impl PermissionAnswer {
     /// Only a clear yes allows.
-    pub(crate) fn of(answers: &[String]) -> Verdict {
+    pub(crate) fn of(answers: &[String]) -> PermissionAnswer {
         match answers.concat().trim().to_lowercase().as_str() {
-            "y" | "yes" | "allow" => Verdict::Once,
-            "always" => Verdict::Always,
-            _ => Verdict::No,
+            "y" | "yes" | "allow" => PermissionAnswer::Once,
+            "always" => PermissionAnswer::Always,
+            _ => PermissionAnswer::No,
         }
     }
 }

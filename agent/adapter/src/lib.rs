@@ -30,7 +30,7 @@ pub use home::{Home, HomeFile};
 pub use order::Order;
 pub use reader::{Reader, Summary};
 pub use run::{Start, has_own_route, run};
-pub use said::Said;
+pub use said::TranscriptEntry;
 pub use status::{Activity, Status, forget_state};
 
 /// The names that hosts look for.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::said::{self, Loose, Said};
+use crate::said::{self, Loose, TranscriptEntry};
 use crate::{Activity, Kind, Status, status};
 
 /// Conversations and sub-agents that are remembered; the one that was silent longest goes first.
@@ -100,7 +100,7 @@ impl Thread {
         grown(self.counted, self.counted, self.reported)
     }
 
-    fn hear(&mut self, Said { role, text }: &Said) {
+    fn hear(&mut self, TranscriptEntry { role, text }: &TranscriptEntry) {
         match role.as_str() {
             "person" if self.title.is_empty() && self.in_turn => {
                 self.title = said::cut(text.lines().next().unwrap_or(""), 80);
@@ -127,7 +127,7 @@ impl Reader {
     }
 
     /// Lines that are torn or unknown say nothing.
-    pub fn read(&mut self, file: &str, line: &[u8]) -> Vec<Said> {
+    pub fn read(&mut self, file: &str, line: &[u8]) -> Vec<TranscriptEntry> {
         let Ok(line) = serde_json::from_slice::<Value>(line) else { return Vec::new() };
         let key = self.kind.adapter().thread_of(file);
         if self.threads.len() >= THREADS_MAX && !self.threads.contains_key(key) {

@@ -13,7 +13,7 @@ use crate::drive::{Keyboard, drive};
 use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, said, status};
 
 /// For a program that only has to print something, on a host that may be very busy.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Start {
@@ -187,7 +187,7 @@ pub(crate) fn output(command: &mut Command) -> io::Result<Option<String>> {
     let mut file = tempfile::tempfile()?;
     let mut child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(Stdio::null()).spawn()?;
     let began = Instant::now();
-    while child.try_wait()?.is_none() && began.elapsed() < PATIENCE && file.metadata()?.len() < 1 << 20 {
+    while child.try_wait()?.is_none() && began.elapsed() < TIMEOUT && file.metadata()?.len() < 1 << 20 {
         std::thread::sleep(Duration::from_millis(5));
     }
     child.kill().ok();

@@ -9,35 +9,35 @@ use serde_json::Value;
 const SHORT: usize = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Said {
+pub struct TranscriptEntry {
     /// `person`, `agent`, `tool`, `result` or `note`.
     pub role: String,
     /// Has no control characters but line ends and tabs.
     pub text: String,
 }
 
-impl Said {
-    pub(crate) fn new(role: &str, text: &str) -> Said {
+impl TranscriptEntry {
+    pub(crate) fn new(role: &str, text: &str) -> TranscriptEntry {
         let most = if matches!(role, "person" | "agent") { usize::MAX } else { SHORT };
-        Said { role: role.to_owned(), text: cut(text, most) }
+        TranscriptEntry { role: role.to_owned(), text: cut(text, most) }
     }
 
-    pub(crate) fn note(text: &str) -> Said {
-        Said::new("note", text)
+    pub(crate) fn note(text: &str) -> TranscriptEntry {
+        TranscriptEntry::new("note", text)
     }
 
     /// Only the main thread speaks with the person.
-    pub(crate) fn of_sub_agent(self) -> Said {
+    pub(crate) fn of_sub_agent(self) -> TranscriptEntry {
         match self.role.as_str() {
-            "person" => Said::note(&format!("To a sub-agent: {}", self.text)),
-            "agent" => Said::note(&format!("Sub-agent: {}", self.text)),
+            "person" => TranscriptEntry::note(&format!("To a sub-agent: {}", self.text)),
+            "agent" => TranscriptEntry::note(&format!("Sub-agent: {}", self.text)),
             _ => self,
         }
     }
 }
 
 /// As tasks and chats print it.
-impl fmt::Display for Said {
+impl fmt::Display for TranscriptEntry {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let (first, further) = match self.role.as_str() {
             "person" => ("> ", "\n> "),

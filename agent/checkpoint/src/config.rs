@@ -48,7 +48,7 @@ fn is_harmless(key: &str) -> bool {
 }
 
 /// For another machine, or from one.
-pub(crate) fn travelling(config: &Config) -> Config {
+pub(crate) fn for_other_machine(config: &Config) -> Config {
     let clean = |value: &str| text(&without_logins(value.as_bytes()));
     config
         .iter()

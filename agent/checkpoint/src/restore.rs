@@ -26,7 +26,7 @@ impl Vault {
             place.fill(&store, &store.folder(&checkpoint.commit, "tree")?, &manifest.tree, progress)?;
             for (number, state) in manifest.repositories.iter().enumerate() {
                 let repository =
-                    state.create(&place.top(&state.prefix.0)?, &config::travelling(&state.config))?;
+                    state.create(&place.top(&state.prefix.0)?, &config::for_other_machine(&state.config))?;
                 objects_of(&store, checkpoint, number, state)?.export(
                     &state.reach,
                     &[],

@@ -55,7 +55,7 @@ impl State {
             refs: BTreeMap::new(),
             symbolic: BTreeMap::new(),
             files: BTreeMap::new(),
-            config: config::travelling(&repository.config),
+            config: config::for_other_machine(&repository.config),
             index,
             lfs: repository.lfs_objects().is_dir()
                 || config::get(&repository.config, "filter.lfs.clean").is_some(),
@@ -74,7 +74,7 @@ impl State {
             }
         }
         if let Some(branch) = repository.ask("symbolic-ref -q HEAD").accept(1).run()?.strip_suffix(b"\n") {
-            state.put_on(branch);
+            state.set_branch(branch);
         }
         for (dir, names) in [(&repository.git_dir, OWN), (&repository.common_dir, SHARED)] {
             for file in Listing::of(dir, names.split(' ').map(Path::new)).files {
@@ -93,7 +93,7 @@ impl State {
     }
 
     /// The branch gets the commit against which the index was read, even if it has moved since.
-    pub(crate) fn put_on(&mut self, branch: &[u8]) {
+    pub(crate) fn set_branch(&mut self, branch: &[u8]) {
         self.symbolic.insert(Raw(b"HEAD".into()), Raw(branch.into()));
         self.refs.remove(branch);
         self.refs.extend(self.head.clone().map(|head| (Raw(branch.into()), head)));

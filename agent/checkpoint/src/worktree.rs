@@ -73,7 +73,7 @@ fn clone(source: &Repository, mut state: State, top: &Path, branch: &str) -> Res
         state.refs.retain(|name, _| {
             !Path::new(branch).starts_with(path(&name.0)) && !path(&name.0).starts_with(branch)
         });
-        state.put_on(branch.as_bytes());
+        state.set_branch(branch.as_bytes());
     }
     let clone = state.create(top, &config::staying(&source.config))?;
     // A `git gc` may move objects meanwhile, into a pack that the next round finds.

@@ -40,7 +40,7 @@ pub struct Ticket {
 }
 
 #[derive(Debug)]
-pub enum Verdict {
+pub enum AdmitDecision {
     Go(Box<Entry>),
     /// Until this time since the boot.
     Throttled(u64),
@@ -77,12 +77,12 @@ impl Runner {
 
 impl Ticket {
     /// `not_before`: a wait that this process knows of. Blocks. The caller syncs the entry.
-    pub fn admit(&self, not_before: u64) -> io::Result<Verdict> {
+    pub fn admit(&self, not_before: u64) -> io::Result<AdmitDecision> {
         let Runner { name, path, dir, is_over, clocks, books, .. } = &*self.runner;
         let Clocks { boot_ms, unix_ms } = clocks;
         // S8: however long it has waited.
         if is_over(dir, name) {
-            return Ok(Verdict::Refused(ENDED.into()));
+            return Ok(AdmitDecision::Refused(ENDED.into()));
         }
         let (mut books, _lock) = (locked(books), files::lock(path)?);
         let (terms, limits): (Terms, Limits) =
@@ -92,7 +92,7 @@ impl Ticket {
         let (until_ms, now) = (own.map(|it| it.until_ms).fold(not_before, u64::max), boot_ms());
         if now < until_ms {
             self.show(Waiting { until_ms, ..Waiting::default() }, now)?;
-            return Ok(Verdict::Throttled(until_ms));
+            return Ok(AdmitDecision::Throttled(until_ms));
         }
         let price = price_of(&dir.prices(), &self.item.model);
         let (usage, (ledger, tally)) = (self.estimate.priced(price), &mut *books);
@@ -102,11 +102,11 @@ impl Ticket {
         let need = cost(&self.item, usage);
         if !terms.covers(tally.taken(), need, now) {
             if terms.given.stop && terms.ticket == self.number {
-                return Ok(Verdict::Refused(terms.given.refusal));
+                return Ok(AdmitDecision::Refused(terms.given.refusal));
             }
             let parked = if terms.given.stop { String::new() } else { terms.given.refusal };
             self.show(Waiting { need: Some(need), parked, ..Waiting::default() }, now)?;
-            return Ok(Verdict::Parked);
+            return Ok(AdmitDecision::Parked);
         }
         // A further request has to leave room for all of this answer, so only one of a session can overrun.
         let most = cost(&self.item, Tokens { output: self.output_max, ..self.estimate }.priced(price));
@@ -118,7 +118,7 @@ impl Ticket {
         };
         let entry = Entry { position: ledger.append(&slot)?, slot, price, counter: None };
         self.hide();
-        Ok(Verdict::Go(Box::new(entry)))
+        Ok(AdmitDecision::Go(Box::new(entry)))
     }
 
     /// One request of a runner is shown at a time. One that needs a grant goes first, since the agent has to act on it.

@@ -15,7 +15,6 @@
 
 mod admit;
 mod files;
-pub mod keeper;
 mod ledger;
 mod limits;
 mod relay;
@@ -26,6 +25,7 @@ mod serve;
 mod tests;
 mod upstream;
 mod usage;
+pub mod watchdog;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -38,8 +38,8 @@ pub type IsOver = fn(&Dir, &str) -> bool;
 
 /// What admits, counts and reports requests without a socket, for whoever runs it in another time than the machine's: the
 /// simulation in `chaos/sim`.
-pub mod cores {
-    pub use crate::admit::{Entry, Runner, Ticket, Verdict};
+pub mod sans_io {
+    pub use crate::admit::{AdmitDecision, Entry, Runner, Ticket};
     pub use crate::usage::{Counter, Tokens};
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use crate::admit::{Entry, Ticket, Verdict};
+use crate::admit::{AdmitDecision, Entry, Ticket};
 use crate::serve::Proxy;
 use crate::usage::{self, Counter, Question};
 use crate::{ENDED, Provider, boot_ms, limits, random, unix_ms, upstream};
@@ -38,7 +38,7 @@ const LOOK_MAX: Duration = Duration::from_millis(500);
 const METERED: [&str; 5] = ["messages", "responses", "compact", "completions", "embeddings"];
 const EVENTS: &str = "text/event-stream";
 
-pub(crate) type Answer = Response<BoxStream<'static, io::Result<Bytes>>>;
+pub(crate) type HttpResponse = Response<BoxStream<'static, io::Result<Bytes>>>;
 
 enum Failure {
     /// Ends the turn, with a sentence for the person.
@@ -77,7 +77,7 @@ struct Exchange {
     is_held: Arc<AtomicBool>,
 }
 
-pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Answer {
+pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> HttpResponse {
     let (head, body) = request.into_parts();
     let Some((runner, provider, path)) = proxy.find(head.uri.path()) else {
         return refusal(StatusCode::NOT_FOUND, "this address belongs to no session of this host");
@@ -221,7 +221,7 @@ impl Exchange {
         Ok(response.map(|response| (response, entry)))
     }
 
-    async fn run(self) -> Result<Answer, Failure> {
+    async fn run(self) -> Result<HttpResponse, Failure> {
         let mut not_before = 0;
         loop {
             let admitted = if self.is_metered { Some(self.admitted(not_before).await?) } else { None };
@@ -273,18 +273,21 @@ impl Exchange {
             let (tell, verdict) = oneshot::channel();
             let synced = spawn_blocking(move || {
                 let verdict = ticket.admit(until);
-                let position =
-                    if let Ok(Verdict::Go(entry)) = &verdict { Some(entry.position.clone()) } else { None };
+                let position = if let Ok(AdmitDecision::Go(entry)) = &verdict {
+                    Some(entry.position.clone())
+                } else {
+                    None
+                };
                 drop(tell.send(verdict));
                 position.map_or(Ok(()), |position| position.sync())
             });
             let until = match verdict.await.map_err(io::Error::other)?? {
                 // Another request was told to wait while this one was written down.
-                Verdict::Go(_) if gate.until() > boot_ms() => gate.until(),
-                Verdict::Go(entry) => return Ok((entry, synced)),
-                Verdict::Refused(why) => return Err(Failure::Final(why)),
-                Verdict::Throttled(until) => until,
-                Verdict::Parked => 0,
+                AdmitDecision::Go(_) if gate.until() > boot_ms() => gate.until(),
+                AdmitDecision::Go(entry) => return Ok((entry, synced)),
+                AdmitDecision::Refused(why) => return Err(Failure::Final(why)),
+                AdmitDecision::Throttled(until) => until,
+                AdmitDecision::Parked => 0,
             };
             self.is_held.store(true, Ordering::Relaxed);
             let left = Duration::from_millis(until.saturating_sub(boot_ms()));
@@ -320,7 +323,7 @@ impl Exchange {
     }
 }
 
-fn relayed(mut response: reqwest::Response, entry: Option<Box<Entry>>) -> Answer {
+fn relayed(mut response: reqwest::Response, entry: Option<Box<Entry>>) -> HttpResponse {
     let (status, headers) = (response.status(), upstream::end_to_end(std::mem::take(response.headers_mut())));
     let chunks = stream::unfold((response, entry), |(mut response, mut entry)| async move {
         let chunk = response.chunk().await.map_err(io::Error::other).transpose();
@@ -338,7 +341,7 @@ fn relayed(mut response: reqwest::Response, entry: Option<Box<Entry>>) -> Answer
 }
 
 /// Begins the stream before the provider has. A refusal then breaks it, and the program hears that at its next try.
-fn pinging(answer: BoxFuture<'static, Answer>, api: &str) -> Answer {
+fn pinging(answer: BoxFuture<'static, HttpResponse>, api: &str) -> HttpResponse {
     let ping =
         if api == "completions" { ": ping\n\n" } else { "event: ping\ndata: {\"type\": \"ping\"}\n\n" };
     let parts = stream::unfold(Some(answer), move |answer| async move {
@@ -354,7 +357,7 @@ fn pinging(answer: BoxFuture<'static, Answer>, api: &str) -> Answer {
     typed(StatusCode::OK, EVENTS, once(ping).chain(parts.flatten()).boxed())
 }
 
-fn refusal(status: StatusCode, why: &str) -> Answer {
+fn refusal(status: StatusCode, why: &str) -> HttpResponse {
     let kind = if status.is_server_error() { "api_error" } else { "invalid_request_error" };
     let body = json!({"type": "error", "error": {"type": kind, "message": format!("Stratavore: {why}")}});
     typed(status, "application/json", once(body.to_string()))
@@ -364,7 +367,11 @@ fn once(bytes: impl Into<Bytes>) -> BoxStream<'static, io::Result<Bytes>> {
     stream::iter([Ok(bytes.into())]).boxed()
 }
 
-fn typed(status: StatusCode, kind: &'static str, body: BoxStream<'static, io::Result<Bytes>>) -> Answer {
+fn typed(
+    status: StatusCode,
+    kind: &'static str,
+    body: BoxStream<'static, io::Result<Bytes>>,
+) -> HttpResponse {
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));

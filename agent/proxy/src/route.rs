@@ -14,11 +14,10 @@ use stratavore_proto::v1::Epoch;
 
 use crate::random;
 
-pub(crate) const SEALED: &str = "sk-stratavore-";
+pub(crate) const SEALED_KEY_PREFIX: &str = "sk-stratavore-";
 const SUBSCRIPTION: &str = "CLAUDE_CODE_OAUTH_TOKEN";
 /// Claude Code gives a request up after ten minutes, and a turn after ten of those. The proxy watches for silence instead.
-const PATIENCE: [(&str, &str); 2] =
-    [("API_TIMEOUT_MS", "2147483647"), ("CLAUDE_ENABLE_STREAM_WATCHDOG", "0")];
+const TIMEOUT: [(&str, &str); 2] = [("API_TIMEOUT_MS", "2147483647"), ("CLAUDE_ENABLE_STREAM_WATCHDOG", "0")];
 
 /// An environment.
 pub type Variables = BTreeMap<String, String>;
@@ -78,7 +77,7 @@ impl Provider {
         env.retain(|name, value| {
             name != self.endpoint
                 && self.keys().all(|key| key != name)
-                && !PATIENCE.contains(&(name.as_str(), value.as_str()))
+                && !TIMEOUT.contains(&(name.as_str(), value.as_str()))
         });
         env.extend(url.map(|url| (self.endpoint.into(), url)));
     }
@@ -305,7 +304,7 @@ impl Route {
             let list = format!("127.0.0.1,{no_proxy}").trim_end_matches(',').to_owned();
             env.extend(["NO_PROXY", "no_proxy"].map(|name| (name.into(), list.clone())));
         }
-        for (name, value) in PATIENCE.into_iter().filter(|_| self.is_metered()) {
+        for (name, value) in TIMEOUT.into_iter().filter(|_| self.is_metered()) {
             env.entry(name.into()).or_insert_with(|| value.into());
         }
         Ok(())
@@ -328,11 +327,11 @@ impl Route {
                 .ok()
         };
         self.cipher().and_then(seal).ok_or_else(|| io::Error::other("the route of the runner is damaged"))?;
-        Ok(format!("{SEALED}{}", BASE64URL_NOPAD.encode(&[&nonce[..], &bytes].concat())))
+        Ok(format!("{SEALED_KEY_PREFIX}{}", BASE64URL_NOPAD.encode(&[&nonce[..], &bytes].concat())))
     }
 
     pub(crate) fn open(&self, endpoint: &Endpoint, sealed: &str) -> Option<String> {
-        let mut bytes = BASE64URL_NOPAD.decode(sealed.strip_prefix(SEALED)?.as_bytes()).ok()?;
+        let mut bytes = BASE64URL_NOPAD.decode(sealed.strip_prefix(SEALED_KEY_PREFIX)?.as_bytes()).ok()?;
         let (nonce, rest) = bytes.split_first_chunk_mut()?;
         let key = self
             .cipher()?

@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::admit::Runner;
 use crate::route::Network;
-use crate::{Clocks, Dir, IsOver, boot_ms, keeper, locked, relay, upstream};
+use crate::{Clocks, Dir, IsOver, boot_ms, locked, relay, upstream, watchdog};
 
 const CONNECTIONS_MAX: usize = 16_384;
 /// A buffer stays as large as it once was, for as long as the answer streams.
@@ -123,7 +123,7 @@ pub(crate) async fn serve(listener: TcpListener, dir: Dir, is_over: IsOver, reti
         tokio::select! {
             biased;
             () = retire.cancelled() => break,
-            _ = tend.tick() => match keeper::is_needed(&proxy.dir, is_over) {
+            _ = tend.tick() => match watchdog::is_needed(&proxy.dir, is_over) {
                 true => proxy.forget(),
                 false => retire.cancel(),
             },
@@ -154,7 +154,7 @@ fn framed(
     proxy: Arc<Proxy>,
     request: Request<Incoming>,
 ) -> BoxFuture<'static, Result<Response<UnsyncBoxBody<Bytes, std::io::Error>>, Infallible>> {
-    let boxed = |answer: relay::Answer| {
+    let boxed = |answer: relay::HttpResponse| {
         Ok(answer.map(|body| UnsyncBoxBody::new(StreamBody::new(body.map_ok(Frame::data)))))
     };
     relay::answer(proxy, request).map(boxed).boxed()

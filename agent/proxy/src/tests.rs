@@ -14,7 +14,7 @@ const ESTIMATE: u64 = BODY.len().div_ceil(4) as u64;
 const STREAM: &str = "200 OK\r\ncontent-type: text/event-stream";
 const START: &str = "data: {\"type\":\"message_start\",\"message\":{\"usage\":{\"input_tokens\":70,\"output_tokens\":1}}}\n\n";
 const END: &str = "data: {\"usage\":{\"output_tokens\":5}}\n\ndata: {\"type\":\"message_stop\"}\n\n";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn variables(pairs: &[(&str, &str)]) -> Variables {
     pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
@@ -27,7 +27,7 @@ fn eventually<T>(mut look: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = look() {
             return found;
         }
-        assert!(began.elapsed() < PATIENCE);
+        assert!(began.elapsed() < TIMEOUT);
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -84,7 +84,7 @@ impl Host {
     fn ask_for(&self, what: &str) -> TcpStream {
         let (address, path) = self.env["ANTHROPIC_BASE_URL"]["http://".len()..].split_once('/').unwrap();
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let headers = format!(
             "x-api-key: {}\r\nx-novel: 1\r\ncontent-length: {}",
             self.env["ANTHROPIC_API_KEY"],
@@ -192,7 +192,7 @@ fn a_strange_answer_is_relayed_or_explained_and_charged_only_if_it_is_one() {
 #[test]
 fn a_wrong_secret_or_key_goes_nowhere() {
     for (name, part, status) in
-        [("ANTHROPIC_BASE_URL", "one_", " 404 "), ("ANTHROPIC_API_KEY", route::SEALED, " 402 ")]
+        [("ANTHROPIC_BASE_URL", "one_", " 404 "), ("ANTHROPIC_API_KEY", route::SEALED_KEY_PREFIX, " 402 ")]
     {
         let mut host = Host::new();
         host.env.insert(name.into(), host.env[name].replace(part, &format!("{part}AAAA")));

@@ -6,7 +6,7 @@ use http::header::{ACCEPT_ENCODING, AUTHORIZATION};
 use http::{HeaderMap, HeaderValue};
 use reqwest::{Certificate, Client, NoProxy, Proxy};
 
-use crate::route::{Endpoint, Network, Route, SEALED};
+use crate::route::{Endpoint, Network, Route, SEALED_KEY_PREFIX};
 
 const CONNECT: Duration = Duration::from_secs(30);
 /// Providers end an answer without streaming after ten minutes.
@@ -58,7 +58,7 @@ pub(crate) fn authorize(headers: &mut HeaderMap, route: &Route, endpoint: &Endpo
     // In no other header: a provider may quote those in an error.
     for (name, scheme) in [("x-api-key", ""), ("authorization", "Bearer ")] {
         let said = headers.get(name).and_then(|value| value.to_str().ok()?.strip_prefix(scheme));
-        if let Some(sealed) = said.filter(|said| said.starts_with(SEALED)) {
+        if let Some(sealed) = said.filter(|said| said.starts_with(SEALED_KEY_PREFIX)) {
             let mut value =
                 HeaderValue::try_from(format!("{scheme}{}", route.open(endpoint, sealed)?)).ok()?;
             value.set_sensitive(true);

@@ -8,7 +8,7 @@ const WAIT_MIN: Duration = Duration::from_millis(200);
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// A link that held this long counts as good: the next loss starts from the shortest wait again.
-pub(super) const GOOD_AFTER: Duration = Duration::from_secs(10);
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Backoff {

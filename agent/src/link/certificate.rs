@@ -79,7 +79,7 @@ pub(super) fn follow_ca(dir: &DataDir, present: &Credentials, ca_der: &[u8]) -> 
             Some(trusting)
         }
         Err(error) => {
-            warn!(%error, "the cluster's new CA cannot be kept; the former one stays until the next welcome");
+            warn!(%error, "the cluster's new CA cannot be kept; the former one is used until the next connection");
             None
         }
     }

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::followed::{Followed, is_decision};
+use super::followed::{FollowedIncarnation, is_decision};
 use crate::membership::{Gateway, Trust};
 use crate::shell::Input;
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
@@ -92,7 +92,7 @@ pub(super) enum DialError {
     ByNode { code: String, message: String },
     #[error("not followed: {0}")]
     NotFollowed(String),
-    #[error("not followed while nodes of the present incarnation may be there: {0}")]
+    #[error("ignored while nodes of the current incarnation may still be up: {0}")]
     Later(String),
     #[error("the agent cannot make its hello now")]
     NoHello,
@@ -117,13 +117,13 @@ pub(super) fn refusal(error: &ConnectionError) -> Option<Refusal> {
 pub(super) struct Dialer {
     pub(super) credentials: Arc<Credentials>,
     pub(super) trust: Trust,
-    pub(super) followed: Followed,
+    pub(super) followed: FollowedIncarnation,
     pub(super) gso: bool,
     pub(super) inputs: mpsc::Sender<Input>,
 }
 
 /// A connection after its handshake; the node has not been greeted yet.
-struct Shaken {
+struct Handshaken {
     node: Gateway,
     endpoint: Endpoint,
     connection: quinn::Connection,
@@ -142,14 +142,14 @@ impl Dialer {
         order: Vec<Gateway>,
         greeting: &AtomicBool,
     ) -> Result<Option<Welcomed>, Revoked> {
-        let mut seen = Seen::default();
+        let mut seen = RoundFindings::default();
         let mut found = self.pass(order, self.trust.incarnation, greeting, &mut seen).await;
         if found.is_none() && !seen.later.is_empty() {
             if self.followed.is_lost() {
                 let later = std::mem::take(&mut seen.later);
                 found = self.pass(later, ANY_INCARNATION, greeting, &mut seen).await;
             } else {
-                info!("only nodes of a later incarnation answer; those of the present one are waited for");
+                info!("only nodes of a later incarnation answer; waiting for those of the current one");
             }
         }
         if found.is_none() && seen.unknown {
@@ -168,14 +168,14 @@ impl Dialer {
         mut order: Vec<Gateway>,
         follows: u64,
         greeting: &AtomicBool,
-        seen: &mut Seen,
+        seen: &mut RoundFindings,
     ) -> Option<Welcomed> {
         while !order.is_empty() {
-            let shaken = self.first(&order, seen).await?;
-            let node = shaken.node.clone();
+            let handshaken = self.first(&order, seen).await?;
+            let node = handshaken.node.clone();
             order.retain(|other| other.id != node.id);
             let Gateway { id, quic } = &node;
-            match self.greet(shaken, follows, greeting).await {
+            match self.greet(handshaken, follows, greeting).await {
                 Ok(welcomed) => {
                     info!(node = id, address = quic, "welcomed");
                     return Some(welcomed);
@@ -201,14 +201,14 @@ impl Dialer {
 
     /// The first node that completes a handshake. Dead nodes give no sign, so the next is tried beside a slow one;
     /// earlier nodes have a head start each.
-    async fn first(&self, order: &[Gateway], seen: &mut Seen) -> Option<Shaken> {
+    async fn first(&self, order: &[Gateway], seen: &mut RoundFindings) -> Option<Handshaken> {
         let mut waiting = order.iter();
         let mut racing = FuturesUnordered::new();
         racing.push(self.shake(waiting.next()?));
         loop {
             tokio::select! {
-                Some((node, shaken)) = racing.next() => match shaken {
-                    Ok(shaken) => return Some(shaken),
+                Some((node, handshaken)) = racing.next() => match handshaken {
+                    Ok(handshaken) => return Some(handshaken),
                     Err(error) => {
                         seen.refused(&error);
                         warn!(node = node.id, address = node.quic, error = chain(&error), "no link");
@@ -226,11 +226,11 @@ impl Dialer {
         }
     }
 
-    async fn shake<'a>(&self, node: &'a Gateway) -> (&'a Gateway, Result<Shaken, DialError>) {
+    async fn shake<'a>(&self, node: &'a Gateway) -> (&'a Gateway, Result<Handshaken, DialError>) {
         (node, self.shake_any(node).await)
     }
 
-    async fn shake_any(&self, node: &Gateway) -> Result<Shaken, DialError> {
+    async fn shake_any(&self, node: &Gateway) -> Result<Handshaken, DialError> {
         let mut last = DialError::NoAddress;
         for address in tokio::net::lookup_host(&node.quic).await.map_err(DialError::Resolve)? {
             match self.shake_address(node, address).await {
@@ -244,20 +244,20 @@ impl Dialer {
         Err(last)
     }
 
-    async fn shake_address(&self, node: &Gateway, address: SocketAddr) -> Result<Shaken, DialError> {
+    async fn shake_address(&self, node: &Gateway, address: SocketAddr) -> Result<Handshaken, DialError> {
         let endpoint = endpoint(address, &self.credentials, self.trust.keys(), self.gso)?;
         let connecting = endpoint.connect(address, tls::SERVER_NAME)?;
         let connection = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(|_| DialError::Silent)??;
-        Ok(Shaken { node: node.clone(), endpoint, connection })
+        Ok(Handshaken { node: node.clone(), endpoint, connection })
     }
 
     async fn greet(
         &self,
-        shaken: Shaken,
+        handshaken: Handshaken,
         follows: u64,
         greeting: &AtomicBool,
     ) -> Result<Welcomed, DialError> {
-        let Shaken { node, endpoint, connection } = shaken;
+        let Handshaken { node, endpoint, connection } = handshaken;
         greeting.store(true, Ordering::Relaxed);
         // Our side of the handshake is done; whether the node takes our certificate shows with its first answer.
         let greeted = timeout(WELCOME_TIMEOUT, greet(&connection, &self.inputs, &self.trust, follows)).await;
@@ -291,7 +291,7 @@ const ANY_INCARNATION: u64 = 0;
 
 /// What a round has met besides a welcome.
 #[derive(Default)]
-struct Seen {
+struct RoundFindings {
     /// Nodes of a later incarnation than the one that is followed.
     later: Vec<Gateway>,
     /// Some node says that this host was removed.
@@ -300,7 +300,7 @@ struct Seen {
     unknown: bool,
 }
 
-impl Seen {
+impl RoundFindings {
     fn refused(&mut self, error: &DialError) {
         self.revoked |= matches!(error, DialError::Refused(Refusal::Revoked));
         self.unknown |= matches!(error, DialError::Refused(Refusal::UnknownKey));

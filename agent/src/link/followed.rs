@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long no node of it may have answered before another incarnation is followed: several elections.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a refusal with this code is a decision of the cluster, which only one that serves can make.
 #[must_use]
@@ -18,17 +18,17 @@ pub fn is_decision(code: &str) -> bool {
 /// Whether another incarnation may be followed when no node of the present one has answered for so long.
 #[must_use]
 pub const fn may_be_left(silent: Duration) -> bool {
-    silent.as_nanos() >= PATIENCE.as_nanos()
+    silent.as_nanos() >= TIMEOUT.as_nanos()
 }
 
 /// When a node of the incarnation that is followed answered last: a renewal, or a hello, be it with a refusal. Shared by
 /// everybody who dials.
 #[derive(Debug, Clone)]
-pub(super) struct Followed {
+pub(super) struct FollowedIncarnation {
     answered: Arc<Mutex<Instant>>,
 }
 
-impl Followed {
+impl FollowedIncarnation {
     /// A host that has just started gives the old nodes the same time.
     pub(super) fn new() -> Self {
         Self { answered: Arc::new(Mutex::new(Instant::now())) }
@@ -67,12 +67,12 @@ mod tests {
 
     #[test]
     fn p1_an_incarnation_is_given_up_when_nobody_of_it_has_answered_for_long() {
-        let followed = Followed::new();
-        let later = Instant::now() + PATIENCE;
+        let followed = FollowedIncarnation::new();
+        let later = Instant::now() + TIMEOUT;
         assert!(!followed.is_lost() && followed.is_lost_at(later));
         followed.has_answered();
         assert!(!followed.is_lost_at(later - Duration::from_millis(1)), "since the last answer");
-        followed.has_allowed(PATIENCE);
-        assert!(!followed.is_lost_at(later + PATIENCE / 2), "an idle host has not asked meanwhile");
+        followed.has_allowed(TIMEOUT);
+        assert!(!followed.is_lost_at(later + TIMEOUT / 2), "an idle host has not asked meanwhile");
     }
 }

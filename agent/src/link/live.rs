@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::dial::{Welcomed, refusal};
-use super::pulse::{Pulse, Written};
+use super::liveness::{LivenessProbe, Written};
 use crate::sessions::Sessions;
 use crate::shell::Input;
 use crate::streams;
@@ -113,8 +113,8 @@ impl LiveLink {
 
 impl LiveLink {
     /// What tells a living node from a dead one.
-    pub(super) fn pulse(&self) -> Pulse {
-        Pulse::new(self.connection.clone(), self.written.clone())
+    pub(super) fn liveness(&self) -> LivenessProbe {
+        LivenessProbe::new(self.connection.clone(), self.written.clone())
     }
 
     /// Says goodbye and waits a moment for it to leave, so that the gateway knows at once.
@@ -187,7 +187,7 @@ impl Sinks {
                 }
                 Err(error) => {
                     if connection.close_reason().is_none() {
-                        warn!(%error, "the gateway sent what is no frame of this protocol; the connection is closed");
+                        warn!(%error, "the gateway sent an invalid frame; the connection is closed");
                         connection.close(VarInt::from_u32(CLOSE_BAD_FRAME), error.to_string().as_bytes());
                     }
                     return;

@@ -4,10 +4,10 @@ mod backoff;
 mod certificate;
 mod choose;
 mod dial;
+mod failover;
 pub(crate) mod followed;
 mod live;
-mod pulse;
-mod search;
+mod liveness;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -25,16 +25,16 @@ use crate::membership::Trust;
 use crate::sessions::Sessions;
 use crate::shell::Input;
 use crate::supervisor::{Move, MoveKind};
-use backoff::{Backoff, GOOD_AFTER};
+use backoff::{Backoff, STABLE_AFTER};
 use dial::{Dialer, Revoked, Welcomed};
-use followed::Followed;
+use failover::Failover;
+use followed::FollowedIncarnation;
 use live::{End, LiveLink};
-use pulse::Pulse;
-use search::Search;
+use liveness::LivenessProbe;
 
 /// A search that was under way when the link ended is waited for this long before all nodes are dialled anew: it may
 /// have left out the very node that is back.
-const SEARCH_PATIENCE: Duration = Duration::from_secs(2);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// P30: the pause between two rounds over all nodes, and a round in vain. For so long a restored cluster waits for hosts that it does
 /// not know, and everybody for what its backup has waiting.
@@ -42,7 +42,7 @@ pub const SILENT_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial::HANDSHAK
 
 /// What the link needs.
 #[derive(Debug)]
-pub(crate) struct Parts {
+pub(crate) struct LinkParts {
     pub(crate) dir: DataDir,
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) trust: Trust,
@@ -56,14 +56,14 @@ pub(crate) struct Parts {
 /// Owner of the connection.
 #[derive(Debug)]
 pub(crate) struct Link {
-    parts: Parts,
+    parts: LinkParts,
     backoff: Backoff,
     current: Option<LiveLink>,
     /// On the way to another node.
-    search: Option<Search>,
+    search: Option<Failover>,
     /// The node of the link that was lost last.
     avoid: Option<u64>,
-    followed: Followed,
+    followed: FollowedIncarnation,
 }
 
 /// What happened on a link that is up.
@@ -79,14 +79,14 @@ enum News {
 }
 
 impl Link {
-    pub(crate) fn new(parts: Parts) -> Self {
+    pub(crate) fn new(parts: LinkParts) -> Self {
         Self {
             parts,
             backoff: Backoff::default(),
             current: None,
             search: None,
             avoid: None,
-            followed: Followed::new(),
+            followed: FollowedIncarnation::new(),
         }
     }
 
@@ -116,7 +116,7 @@ impl Link {
     async fn establish(&mut self) -> Result<(), Revoked> {
         let found = match &mut self.search {
             Some(search) => {
-                let found = tokio::time::timeout(SEARCH_PATIENCE, search.found()).await;
+                let found = tokio::time::timeout(SEARCH_TIMEOUT, search.found()).await;
                 // Whether this host was removed is for a round over all nodes to say.
                 found.ok().flatten().and_then(Result::ok)
             }
@@ -140,7 +140,7 @@ impl Link {
     }
 
     fn dialer(&self) -> Dialer {
-        let Parts { credentials, trust, gso, inputs, .. } = &self.parts;
+        let LinkParts { credentials, trust, gso, inputs, .. } = &self.parts;
         Dialer {
             credentials: Arc::clone(credentials),
             trust: trust.clone(),
@@ -153,15 +153,15 @@ impl Link {
     /// Stays with the link until it ends, or until another has taken its place.
     async fn keep(&mut self) -> Result<(), Revoked> {
         let mut certificate = tokio::time::interval(certificate::CHECK_PERIOD);
-        let Some(mut pulse) = self.current.as_ref().map(LiveLink::pulse) else { return Ok(()) };
+        let Some(mut liveness) = self.current.as_ref().map(LiveLink::liveness) else { return Ok(()) };
         loop {
-            match self.news(&mut pulse, &mut certificate).await {
+            match self.news(&mut liveness, &mut certificate).await {
                 News::Ended(end) => return self.on_end(end).await,
                 News::Move(wish) => self.look_for_another(&wish),
                 News::Granted(pause) => {
                     self.followed.has_allowed(pause);
                     self.parts.sessions.set_idle(!pause.is_zero());
-                    if self.search.as_ref().is_some_and(Search::is_pointless) {
+                    if self.search.as_ref().is_some_and(Failover::is_obsolete) {
                         info!("the present node answers again; the link stays");
                         self.search = None;
                     }
@@ -198,7 +198,7 @@ impl Link {
         }
     }
 
-    async fn news(&mut self, pulse: &mut Pulse, certificate: &mut tokio::time::Interval) -> News {
+    async fn news(&mut self, liveness: &mut LivenessProbe, certificate: &mut tokio::time::Interval) -> News {
         let Self { current, search, parts, .. } = self;
         let Some(link) = current else { return std::future::pending().await };
         let found = async {
@@ -210,8 +210,8 @@ impl Link {
         tokio::select! {
             end = link.ended() => News::Ended(end),
             Some(wish) = parts.move_on.recv() => News::Move(wish),
-            () = pulse.lost() => {
-                News::Move(Move { reason: "the node gives no sign of life".into(), kind: MoveKind::Silent })
+            () = liveness.lost() => {
+                News::Move(Move { reason: "the node does not respond".into(), kind: MoveKind::Silent })
             }
             found = found => News::Found(found),
             Ok(()) = link.granted.changed() => News::Granted(Duration::from_millis((*link.granted.borrow()).into())),
@@ -225,12 +225,12 @@ impl Link {
     fn look_for_another(&mut self, wish: &Move) {
         let Some(present) = self.current.as_ref().map(|link| link.node) else { return };
         // A search that was only advised leaves the present node out; when that falls silent, it may be back there.
-        if self.search.as_ref().is_some_and(|search| !search.is_outdone_by(wish.kind)) {
+        if self.search.as_ref().is_some_and(|search| !search.is_superseded_by(wish.kind)) {
             return;
         }
         info!(reason = wish.reason, "another link is tried; the present one stays until that answers");
         let greeted = self.search.take().is_some_and(|search| search.has_greeted());
-        self.search = Some(Search::start(self.dialer(), present, wish.kind, greeted));
+        self.search = Some(Failover::start(self.dialer(), present, wish.kind, greeted));
     }
 
     async fn follow_to(&mut self, welcomed: Welcomed) {
@@ -249,7 +249,7 @@ impl Link {
         let Some(link) = self.current.take() else { return Ok(()) };
         let _ended = self.parts.inputs.send(Input::Down(link.id)).await;
         self.avoid = Some(link.node);
-        if link.since.elapsed() >= GOOD_AFTER {
+        if link.since.elapsed() >= STABLE_AFTER {
             self.backoff.reset();
         }
         let End::Broken(reason) = end else { return Err(Revoked) };
@@ -266,7 +266,7 @@ impl Link {
             if let Err(error) = trust.save(&self.parts.dir) {
                 warn!(
                     error = chain(&error),
-                    "the trust bundle cannot be stored; it counts until the agent ends"
+                    "the trust bundle cannot be stored; it is used until the agent exits"
                 );
             }
             self.parts.trust = trust;

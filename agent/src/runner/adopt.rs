@@ -11,10 +11,10 @@ use stratavore_proto::v1;
 use stratavore_settings::chain;
 
 use super::client::{Client, ClientError};
-use super::gone::Gone;
+use super::dead_shim::DeadShim;
 use super::launch::Launcher;
 use super::sweep::{self, lives, signal_exactly, sweep};
-use super::{home, silent};
+use super::{home, unresponsive};
 use crate::epoch::RunnerKey;
 use crate::lock;
 use crate::shim::deadline;
@@ -83,7 +83,7 @@ impl Launcher {
             // Whoever held it may be starting still.
             drop(lock);
             let Some(identity) = Identity::read(dir)? else { continue };
-            match Client::connect(identity.doors(&home)).await {
+            match Client::connect(identity.socket_paths(&home)).await {
                 Ok(client) => {
                     if !home::is_same(&home, dir) {
                         home::follow(dir, &home)?;
@@ -105,7 +105,7 @@ impl Launcher {
             signal_exactly(identity.pid, identity.start_ticks, Signal::KILL);
             return Ok(record.observation.map_or(Adoption::Empty, Adoption::Exited));
         }
-        Ok(Adoption::Silent { observation: silent::observation(&identity), cause })
+        Ok(Adoption::Silent { observation: unresponsive::observation(&identity), cause })
     }
 
     /// Where the living shim of `dir` keeps its files; `None` when there is none. `free`: nobody has locked `dir`.
@@ -155,7 +155,7 @@ impl Launcher {
             log.end_of_output();
             log.end()
         });
-        let gone = Gone {
+        let gone = DeadShim {
             rebooted,
             deadline_passed: deadline::has_passed(dir),
             leftovers,

@@ -14,7 +14,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::attach::{self, Attachment};
-use crate::shim::doors::short;
+use crate::shim::listeners::short;
 use crate::shim::wire::{self, PROTOCOL_MAX, PROTOCOL_MIN, REPLY_BYTES_MAX, kind};
 
 /// Requests waiting for one shim; its loop answers each within microseconds.
@@ -46,7 +46,7 @@ pub struct Client {
     observation: watch::Receiver<v1::Observation>,
     lease: Option<wire::Lease>,
     /// Where the shim listens; any of them will do.
-    doors: Vec<PathBuf>,
+    socket_paths: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -59,11 +59,11 @@ struct Request {
 type Reply = (u8, BytesMut);
 
 impl Client {
-    /// Connects by the first of `doors` that is there, and subscribes to the status.
-    pub(super) async fn connect(doors: Vec<PathBuf>) -> Result<Self, ClientError> {
+    /// Connects by the first of `socket_paths` that is there, and subscribes to the status.
+    pub(super) async fn connect(socket_paths: Vec<PathBuf>) -> Result<Self, ClientError> {
         let mut opened = Err(ClientError::Gone);
-        for door in &doors {
-            opened = Connection::open(door).await;
+        for socket_path in &socket_paths {
+            opened = Connection::open(socket_path).await;
             // Any other answer is the shim's.
             if !matches!(opened, Err(ClientError::Io(_))) {
                 break;
@@ -75,7 +75,7 @@ impl Client {
         let (sender, observation) = watch::channel(status);
         let (requests, incoming) = mpsc::channel(REQUESTS_MAX);
         tokio::spawn(Link { connection, status: sender, incoming, pending: VecDeque::new() }.run());
-        Ok(Self { requests, observation, lease: welcome.lease, doors })
+        Ok(Self { requests, observation, lease: welcome.lease, socket_paths })
     }
 
     /// The latest status.
@@ -170,8 +170,8 @@ impl Client {
     /// # Errors
     /// Refused with `driver_taken` unless observing or stealing.
     pub async fn attach(&self, open: v1::AttachOpen, viewer: &str) -> Result<Attachment, ClientError> {
-        for door in &self.doors {
-            match attach::open(door, open.clone(), viewer).await {
+        for socket_path in &self.socket_paths {
+            match attach::open(socket_path, open.clone(), viewer).await {
                 Err(ClientError::Gone) => {}
                 opened => return opened,
             }

@@ -10,7 +10,7 @@ use rustix::fs::FlockOperation;
 
 use crate::epoch::RunnerKey;
 use crate::shim::exit::{self, Reserved};
-use crate::shim::fence::descend::{Stat, all};
+use crate::shim::fence::descendants::{Stat, all};
 use crate::shim::identity::{LOCK, PROCESS_NAME};
 use crate::shim::log;
 use crate::shim::wire::Record;

@@ -19,8 +19,8 @@ use super::environment::Base;
 use super::host::{FencePreference, Host};
 use super::zygote::{Service, Zygote};
 use crate::epoch::{Epoch, KeyError, RunnerKey};
-use crate::shim::doors::beside;
 use crate::shim::identity::{COMMAND_NAME, boot_id};
+use crate::shim::listeners::beside;
 use crate::shim::wire::{Lease, Order, Readiness};
 use crate::shim::{SOCKET_PATH_MAX, exit};
 
@@ -169,15 +169,15 @@ impl Launcher {
         let observation = match readiness.record.and_then(|record| record.observation) {
             Some(observation) => observation,
             None if readiness.error.is_empty() => {
-                return Err(StartError::Shim("it ended without a word".into()));
+                return Err(StartError::Shim("it exited without reporting why".into()));
             }
             None => return Err(StartError::Shim(readiness.error)),
         };
         if observation.state() == v1::RunnerState::Failed {
             return Err(StartError::Failed(Box::new(observation)));
         }
-        let doors = vec![PathBuf::from(&order.socket), beside(Path::new(&order.dir))];
-        Client::connect(doors).await.map_err(StartError::Connect)
+        let socket_paths = vec![PathBuf::from(&order.socket), beside(Path::new(&order.dir))];
+        Client::connect(socket_paths).await.map_err(StartError::Connect)
     }
 
     /// Where the shim of an epoch listens.

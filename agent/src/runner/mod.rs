@@ -6,23 +6,23 @@
 mod adopt;
 mod attach;
 mod client;
+mod dead_shim;
 mod environment;
-mod gone;
+mod freeze;
 mod home;
 mod host;
 mod launch;
 mod logs;
-mod silent;
-mod still;
 mod stray;
 mod sweep;
+mod unresponsive;
 mod zygote;
 
 pub use adopt::{AdoptError, Adoption, forget, settle};
 pub use attach::Attachment;
 pub use client::{Client, ClientError};
+pub use dead_shim::DeadShim;
 pub(crate) use environment::{base_environment, search_path};
-pub use gone::Gone;
 pub(crate) use home::lives_elsewhere;
 pub use host::{FencePreference, Host};
 pub use launch::{Launcher, StartError, StartSpec};

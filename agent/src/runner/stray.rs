@@ -9,7 +9,7 @@ use tracing::{info, warn};
 use super::home;
 use super::launch::Launcher;
 use crate::epoch::RunnerKey;
-use crate::shim::fence::descend::{Stat, descendants};
+use crate::shim::fence::descendants::{Stat, descendants};
 use crate::shim::identity::Identity;
 
 impl Launcher {
@@ -23,8 +23,10 @@ impl Launcher {
             }
             let Some(identity) = self.identify(pid, &key, &home, runners) else { continue };
             match note(&dir, &identity) {
-                Ok(()) => info!(runner = %key, pid, "it lives, and its directory was missing"),
-                Err(error) => warn!(runner = %key, pid, %error, "it lives, and cannot be noted"),
+                Ok(()) => info!(runner = %key, pid, "the shim is running, but its directory was missing"),
+                Err(error) => {
+                    warn!(runner = %key, pid, %error, "the shim is running, but cannot be recorded")
+                }
             }
         }
     }

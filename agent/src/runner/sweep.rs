@@ -6,7 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::shim::fence::cgroup::Leaf;
-use crate::shim::fence::descend::{Stat, all, descendants, named};
+use crate::shim::fence::descendants::{Stat, all, descendants, named};
 use crate::shim::identity::Identity;
 
 /// Between two looks at what a dead shim left behind.

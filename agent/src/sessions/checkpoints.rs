@@ -13,10 +13,13 @@ use stratavore_proto::v1::LendStream;
 use stratavore_proto::v1::store_request::Verb;
 
 use super::owner::{Access, Subject};
-use super::{Error, Gateway, Owner, Place, Plan, Sessions, Stay, blocking, journal, locked, now_ms, place};
+use super::{
+    Error, Gateway, Owner, Plan, SessionDir, SessionRun, Sessions, blocking, journal, locked, now_ms,
+    session_dir,
+};
 
 /// Packs go to the store from the agent's own vault, and come into it. That of an account is another one. All of it blocks.
-impl Place {
+impl SessionDir {
     fn transit(&self) -> Result<Vault, Error> {
         Ok(Vault::open(&self.under(None).vault())?)
     }
@@ -66,7 +69,7 @@ impl Sessions {
     async fn store(
         &self,
         gateway: &Gateway,
-        (place, trees): (&Place, Trees<'_>),
+        (session_dir, trees): (&SessionDir, Trees<'_>),
         subject: Subject,
     ) -> Result<Option<Checkpoint>, Error> {
         self.check_tree(&subject.tree)?;
@@ -76,11 +79,11 @@ impl Sessions {
             None => (Some(project.lock().await), trees.histories(gateway).await?),
             Some(_) => (None, Vec::new()),
         };
-        let (place, voice) = (place.clone(), gateway.voice.for_job());
+        let (session_dir, status_writer) = (session_dir.clone(), gateway.status_writer.for_job());
         let (vault, taken) = self
             .heavy(move || {
-                let taken = place.owner.take(subject, histories, voice)?;
-                Ok((place.export(taken.as_ref().map_or(&[], |taken| &taken.new_packs))?, taken))
+                let taken = session_dir.owner.take(subject, histories, status_writer)?;
+                Ok((session_dir.export(taken.as_ref().map_or(&[], |taken| &taken.new_packs))?, taken))
             })
             .await?;
         let Some(mut taken) = taken else { return Ok(None) };
@@ -113,16 +116,17 @@ impl Sessions {
         let gateway = self.gateway(&wish.session, names::number(wish.epoch.unwrap_or_default()));
         let (owner, lock) =
             (Owner::of(self.account(&wish.person, wish.isolated).await?.as_ref()), self.lock_of("lent"));
-        let place =
-            Place { session: "lent".into(), root: self.registry.dir().sessions().join("lent"), owner };
+        let session_dir =
+            SessionDir { session: "lent".into(), root: self.registry.dir().sessions().join("lent"), owner };
         self.check_tree(wish.directory.as_ref())?;
         let _turn = lock.lock().await;
-        let subject = Subject { vault: place.vault(), tree: wish.directory.into(), ..Subject::default() };
+        let subject =
+            Subject { vault: session_dir.vault(), tree: wish.directory.into(), ..Subject::default() };
         let trees = Trees { scope: &wish.session, project: &wish.project };
-        let stored = self.store(&gateway, (&place, trees), subject).await;
+        let stored = self.store(&gateway, (&session_dir, trees), subject).await;
         blocking(move || {
-            let removed = place.owner.remove(place.work());
-            place::remove(&place.root)?;
+            let removed = session_dir.owner.remove(session_dir.work());
+            session_dir::remove(&session_dir.root)?;
             removed
         })
         .await?;
@@ -133,27 +137,29 @@ impl Sessions {
     pub(super) async fn with_fetched(
         &self,
         gateway: &Gateway,
-        (place, plan): (&Place, &Plan),
+        (session_dir, plan): (&SessionDir, &Plan),
         checkpoint: Checkpoint,
         work: impl FnOnce(Checkpoint) -> Result<(), Error> + Send + 'static,
     ) -> Result<(), Error> {
-        let (own, wanted) = (place.clone(), checkpoint.clone());
+        let (own, wanted) = (session_dir.clone(), checkpoint.clone());
         let (transit, packs) =
             blocking(move || Ok((own.transit()?, own.owner.missing(own.vault(), wanted)?))).await?;
-        Trees { scope: &place.session, project: &plan.project }.fetch(gateway, &transit, &packs).await?;
-        let place = place.clone();
+        Trees { scope: &session_dir.session, project: &plan.project }
+            .fetch(gateway, &transit, &packs)
+            .await?;
+        let session_dir = session_dir.clone();
         self.heavy(move || {
-            let done = place.import(&transit, &packs).and_then(|()| work(checkpoint));
-            place.owner.remove_packs(place.vault(), packs).ok();
+            let done = session_dir.import(&transit, &packs).and_then(|()| work(checkpoint));
+            session_dir.owner.remove_packs(session_dir.vault(), packs).ok();
             done
         })
         .await
     }
 }
 
-impl Stay {
+impl SessionRun {
     fn trees(&self) -> Trees<'_> {
-        Trees { scope: &self.place.session, project: &self.plan.project }
+        Trees { scope: &self.session_dir.session, project: &self.plan.project }
     }
 
     /// Returns when a majority has the tree as it is now.
@@ -166,7 +172,10 @@ impl Stay {
     pub(crate) async fn store_now(self: &Arc<Self>) -> Result<(), Error> {
         let before = locked(&self.seen).length;
         if self.plan.ended_ms == 0 {
-            self.journal(|stay, journal| journal.follow(&stay.place, &stay.secrets)).await?;
+            self.journal(|session_run, journal| {
+                journal.follow(&session_run.session_dir, &session_run.secrets)
+            })
+            .await?;
         }
         self.checkpoint(Why::Asked).await?;
         if locked(&self.seen).length != before {
@@ -182,14 +191,14 @@ impl Stay {
         let at_ms = now_ms();
         let [kept, newest] = [&base, &last].map(|mark| mark.as_ref().map(|mark| mark.checkpoint.clone()));
         let subject = Subject {
-            vault: self.place.vault(),
+            vault: self.session_dir.vault(),
             tree: self.tree().into(),
-            agent: Some((self.plan.start.kind, self.place.agent())),
+            agent: Some((self.plan.start.kind, self.session_dir.agent())),
             base: kept.clone(),
             last: newest.clone(),
             secrets: self.secrets.clone(),
         };
-        let taken = self.sessions.store(&self.gateway, (&self.place, self.trees()), subject).await?;
+        let taken = self.sessions.store(&self.gateway, (&self.session_dir, self.trees()), subject).await?;
         let is_marked = |mark: &Mark| {
             why == Why::Work || (mark.why != Why::Work && mark.turn == turn && why != Why::BeforeRewind)
         };
@@ -217,7 +226,7 @@ impl Stay {
             if !pack.shared && !keep.iter().any(|kept| kept.packs.contains(pack)) {
                 remote::ask(
                     &self.gateway,
-                    &names::pack(&self.place.session, "", pack),
+                    &names::pack(&self.session_dir.session, "", pack),
                     0,
                     Verb::Discard(true),
                 )
@@ -225,21 +234,21 @@ impl Stay {
                 .ok();
             }
         }
-        let place = self.place.clone();
-        self.sessions.heavy(move || place.owner.prune(place.vault(), keep)).await.ok();
+        let session_dir = self.session_dir.clone();
+        self.sessions.heavy(move || session_dir.owner.prune(session_dir.vault(), keep)).await.ok();
     }
 
     /// S6: gives the store what it has lost of the conversation and of the last tree.
     pub(super) async fn refill(self: &Arc<Self>) -> Result<(), Error> {
         let (scope, own) =
-            (&self.place.session, Point { epoch: self.plan.epoch, offset: locked(&self.seen).length });
+            (&self.session_dir.session, Point { epoch: self.plan.epoch, offset: locked(&self.seen).length });
         let ends = conversation::ends(&self.gateway, scope).await?;
         for part in self.plan.parts.iter().chain([&own]) {
             let has = ends.iter().find(|end| end.epoch == part.epoch).map_or(0, |end| end.offset);
             remote::upload(
                 &self.gateway,
                 &names::journal(scope, part.epoch),
-                &self.place.journal(part.epoch),
+                &self.session_dir.journal(part.epoch),
                 has,
                 part.offset,
             )
@@ -264,8 +273,9 @@ impl Stay {
 
     /// Puts the tree of a turn in place of the present one, which is stored first.
     pub(crate) async fn rewind(self: &Arc<Self>, turn: u32) -> Result<(), Error> {
-        let shares =
-            |other: &&Arc<Self>| other.tree() == self.tree() && other.place.session != self.place.session;
+        let shares = |other: &&Arc<Self>| {
+            other.tree() == self.tree() && other.session_dir.session != self.session_dir.session
+        };
         if let Some(other) = locked(&self.sessions.live).values().find(shares) {
             return Err(Error::Failed(format!(
                 "session {} works in that directory, too",
@@ -274,16 +284,19 @@ impl Stay {
         }
         if locked(&self.seen).busy == Some(true) {
             return Err(Error::Failed(
-                "the agent is within a turn: wait for its end, or interrupt it".into(),
+                "the agent is in the middle of a turn: wait for its end, or interrupt it".into(),
             ));
         }
         let _turn = self.vault.lock().await;
-        let wanted = self.journal(move |stay, journal| {
+        let wanted = self.journal(move |session_run, journal| {
             let mut found = None;
-            for part in
-                stay.plan.parts.iter().chain([&Point { epoch: stay.plan.epoch, offset: journal.length }])
+            for part in session_run
+                .plan
+                .parts
+                .iter()
+                .chain([&Point { epoch: session_run.plan.epoch, offset: journal.length }])
             {
-                journal::read(&stay.place, *part, |record| {
+                journal::read(&session_run.session_dir, *part, |record| {
                     if let Record::Checkpoint(mark) = record
                         && is_of_turn(&mark, turn)
                     {
@@ -298,10 +311,10 @@ impl Stay {
             wanted.await?.ok_or_else(|| Error::Failed(format!("there is no checkpoint of turn {turn}")))?;
         let (present, tree) = (Box::pin(self.take(Why::BeforeRewind)).await?, self.tree().to_owned());
         locked(&self.seen).summary.apart = true;
-        let place = self.place.clone();
-        let rewind = move |to| place.owner.rewind(place.vault(), to, present, tree);
+        let session_dir = self.session_dir.clone();
+        let rewind = move |to| session_dir.owner.rewind(session_dir.vault(), to, present, tree);
         self.sessions
-            .with_fetched(&self.gateway, (&self.place, &self.plan), wanted.checkpoint, rewind)
+            .with_fetched(&self.gateway, (&self.session_dir, &self.plan), wanted.checkpoint, rewind)
             .await?;
         Box::pin(self.take(Why::Asked)).await?;
         self.tell().await;

@@ -6,7 +6,7 @@ use stratavore_proto::v1;
 use tokio::process::Command;
 
 use super::proxy::Client;
-use super::{Error, Stay, inside, variables};
+use super::{Error, SessionRun, entrypoint, variables};
 use crate::runner::base_environment;
 
 /// Ready to be spawned.
@@ -19,7 +19,7 @@ pub(crate) struct Exec {
     pub(crate) route: Option<File>,
 }
 
-impl Stay {
+impl SessionRun {
     pub(crate) async fn exec(&self, words: Vec<String>, caller: v1::TunnelStream) -> Result<Exec, Error> {
         let v1::TunnelStream { mut env, mut secrets, person, .. } = caller;
         let account = self.plan.account.clone();
@@ -32,16 +32,16 @@ impl Stay {
         let base: Vec<_> = base_environment()
             .into_iter()
             .chain(own)
-            .chain(variables(&self.place.session, self.plan.port))
+            .chain(variables(&self.session_dir.session, self.plan.port))
             .collect();
         let client =
-            Client { session: self.place.session.clone(), account, env, secrets, ..Client::default() };
+            Client { session: self.session_dir.session.clone(), account, env, secrets, ..Client::default() };
         let (env, route) = self.sessions.point_exec_at_proxy(client).await;
-        let mut command = Command::new(inside::OWN_PROGRAM);
+        let mut command = Command::new(entrypoint::OWN_PROGRAM);
         // Before the exec, since the environment can choose what the loader runs.
         match uid {
-            Some(uid) => command.uid(uid).gid(uid).arg(inside::EXEC_ISOLATED),
-            None => command.arg(inside::EXEC),
+            Some(uid) => command.uid(uid).gid(uid).arg(entrypoint::EXEC_ISOLATED),
+            None => command.arg(entrypoint::EXEC),
         };
         command.args(words).current_dir(self.tree());
         command.env_clear().envs(base.into_iter().chain(env).map(|var| (var.name, var.value)));

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stratavore_journal::progress::Unit;
-use stratavore_journal::{Remote, Trouble, names};
+use stratavore_journal::{Remote, RemoteError, names};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{HostAnswer, HostCall, StoreRequest, StoreResponse};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::inside::Voice;
+use super::entrypoint::StatusWriter;
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ pub(crate) enum Error {
     #[error("{0}")]
     Failed(String),
     #[error(transparent)]
-    Store(#[from] Trouble),
+    Store(#[from] RemoteError),
     #[error(transparent)]
     Tree(#[from] stratavore_checkpoint::Error),
     #[error("the session's files on the host cannot be used: {0}")]
@@ -53,7 +53,7 @@ pub(super) struct Gateway {
     /// Ends the calls.
     pub(super) abandon: CancellationToken,
     /// Tells whoever waits for the start.
-    pub(super) voice: Arc<Voice>,
+    pub(super) status_writer: Arc<StatusWriter>,
 }
 
 impl Gateway {
@@ -63,7 +63,7 @@ impl Gateway {
             session: session.into(),
             epoch,
             abandon: CancellationToken::new(),
-            voice: Arc::default(),
+            status_writer: Arc::default(),
         }
     }
 
@@ -72,7 +72,7 @@ impl Gateway {
         let mut pause = PAUSE_MIN;
         loop {
             match self.once(call.clone()).await {
-                Err(Error::Passing(why)) => self.voice.waits(&why),
+                Err(Error::Passing(why)) => self.status_writer.waits(&why),
                 settled => return settled,
             }
             tokio::time::sleep(pause).await;
@@ -119,6 +119,6 @@ impl Remote for Gateway {
     }
 
     fn moved(&self, done: u64, total: u64) {
-        self.voice.progress("transfer", Unit::Bytes, done, total);
+        self.status_writer.progress("transfer", Unit::Bytes, done, total);
     }
 }

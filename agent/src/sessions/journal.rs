@@ -13,7 +13,7 @@ use stratavore_journal::{Mark, Point, Record, Totals, Why};
 
 use super::now_ms;
 use super::owner::Access;
-use super::place::{Place, Plan, below};
+use super::session_dir::{Plan, SessionDir, below};
 
 /// Of transcripts, between two syncs.
 const BATCH_BYTES: usize = 1024 * 1024;
@@ -38,13 +38,13 @@ pub(super) struct Journal {
     pub(super) last: Option<Mark>,
     pub(super) base: Option<Mark>,
     /// The last earlier stay in which the program ran.
-    pub(super) before: Option<Earlier>,
+    pub(super) before: Option<EarlierJournals>,
     pub(super) has_end: bool,
 }
 
 /// See [`Journal::before`].
 #[derive(Debug, Clone)]
-pub(super) struct Earlier {
+pub(super) struct EarlierJournals {
     pub(super) epoch: u64,
     pub(super) runner: String,
     /// Whether it was stopped within a turn; none if its end is not known.
@@ -54,10 +54,10 @@ pub(super) struct Earlier {
 
 impl Journal {
     /// Reads the conversation, and cuts a torn record off its end.
-    pub(super) fn open(place: &Place, plan: &Plan) -> io::Result<Self> {
+    pub(super) fn open(session_dir: &SessionDir, plan: &Plan) -> io::Result<Self> {
         let kind = plan.start.kind;
         let mut journal = Self {
-            path: place.journal(plan.epoch),
+            path: session_dir.journal(plan.epoch),
             kind,
             length: 0,
             unwritten: Vec::new(),
@@ -71,9 +71,11 @@ impl Journal {
             has_end: false,
         };
         for part in &plan.parts {
-            let (mut earlier, mut ran) =
-                (Earlier { epoch: part.epoch, runner: String::new(), cut: None, by_itself: false }, false);
-            read(place, *part, |record| {
+            let (mut earlier, mut ran) = (
+                EarlierJournals { epoch: part.epoch, runner: String::new(), cut: None, by_itself: false },
+                false,
+            );
+            read(session_dir, *part, |record| {
                 match &record {
                     Record::Begin(begin) => earlier.runner.clone_from(&begin.runner),
                     Record::Totals(_) => ran = part.epoch > 0,
@@ -91,7 +93,7 @@ impl Journal {
             journal.before = ran.then_some(earlier).or(journal.before);
         }
         (journal.base, journal.turns_before, journal.has_end) = (journal.last.clone(), journal.turns, false);
-        journal.length = read(place, Point { epoch: plan.epoch, offset: u64::MAX }, |record| {
+        journal.length = read(session_dir, Point { epoch: plan.epoch, offset: u64::MAX }, |record| {
             if let Record::Line { file, end, .. } = &record {
                 journal.offsets.insert(file.clone(), *end);
             }
@@ -156,14 +158,14 @@ impl Journal {
     }
 
     /// Takes the whole lines that the program has written since the last time.
-    pub(super) fn follow(&mut self, place: &Place, secrets: &[String]) -> io::Result<()> {
+    pub(super) fn follow(&mut self, session_dir: &SessionDir, secrets: &[String]) -> io::Result<()> {
         self.sync()?;
-        for (name, length) in place.owner.transcripts(self.kind, place.agent())? {
+        for (name, length) in session_dir.owner.transcripts(self.kind, session_dir.agent())? {
             let mut end = self.offsets.get(&name).copied().unwrap_or(0);
             if length <= end {
                 continue;
             }
-            let file = place.owner.open(&place.agent().join(&name), Access::Read)?;
+            let file = session_dir.owner.open(&session_dir.agent().join(&name), Access::Read)?;
             let (mut file, mut line) = (BufReader::new(file), Vec::new());
             file.seek(SeekFrom::Start(end))?;
             while file.read_until(b'\n', &mut line)? > 0
@@ -209,11 +211,11 @@ pub(super) fn without(secrets: &[String], mut text: String) -> String {
 
 /// Hands over the records of a journal up to `end`; the length of its whole lines.
 pub(super) fn read(
-    place: &Place,
+    session_dir: &SessionDir,
     end: Point,
     mut each: impl FnMut(Record) -> io::Result<()>,
 ) -> io::Result<u64> {
-    let mut file = BufReader::new(File::open(place.journal(end.epoch))?.take(end.offset));
+    let mut file = BufReader::new(File::open(session_dir.journal(end.epoch))?.take(end.offset));
     let (mut line, mut length) = (Vec::new(), 0);
     while file.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
         length += line.len() as u64;
@@ -224,16 +226,16 @@ pub(super) fn read(
 }
 
 /// Writes the transcripts as the conversation has them (S2). What lay there may be late or torn; it is in an earlier journal.
-pub(super) fn lay_out(place: &Place, plan: &Plan) -> io::Result<()> {
-    let dir = place.agent();
-    place.owner.clear_conversation(plan.start.kind, dir.clone())?;
+pub(super) fn lay_out(session_dir: &SessionDir, plan: &Plan) -> io::Result<()> {
+    let dir = session_dir.agent();
+    session_dir.owner.clear_conversation(plan.start.kind, dir.clone())?;
     let mut open: Option<(String, File)> = None;
     for part in &plan.parts {
-        read(place, *part, |record| {
+        read(session_dir, *part, |record| {
             let Record::Line { file, text, .. } = record else { return Ok(()) };
             let Some(path) = below(&dir, &file) else { return Ok(()) };
             if open.as_ref().is_none_or(|(name, _)| *name != file) {
-                open = Some((file, place.owner.open(&path, Access::Append)?));
+                open = Some((file, session_dir.owner.open(&path, Access::Append)?));
             }
             open.as_mut().map_or(Ok(()), |(_, file)| file.write_all((text + "\n").as_bytes()))
         })?;

@@ -12,7 +12,7 @@ use stratavore_journal::{names, remote};
 
 use super::journal::without;
 use super::owner::Access;
-use super::{Error, Gateway, Place, Plan, blocking, place};
+use super::{Error, Gateway, Plan, SessionDir, blocking, session_dir};
 
 /// Larger files are no notes.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -29,12 +29,12 @@ pub(super) struct Change {
 
 /// What the session's folder holds as far as the store knows.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Known {
+pub(super) struct StoredMemory {
     order: u64,
     files: Files,
 }
 
-impl Known {
+impl StoredMemory {
     fn apply(&mut self, Change { order, before, after }: Change) {
         self.order = self.order.max(order);
         self.files.retain(|name, text| after.contains_key(name) || before.get(name) != Some(text));
@@ -58,15 +58,15 @@ fn merge(present: &str, old: &str, new: &str) -> String {
     kept.chain(added).flat_map(|line| [line, "\n"]).collect()
 }
 
-fn paths(place: &Place) -> (PathBuf, PathBuf) {
-    (place.agent().join(MEMORY), place.work().join("memory.json"))
+fn paths(session_dir: &SessionDir) -> (PathBuf, PathBuf) {
+    (session_dir.agent().join(MEMORY), session_dir.work().join("memory.json"))
 }
 
 /// Replaces the session's folder by the memory as the store has it, and what this host has not stored yet.
-pub(super) async fn install(gateway: &Gateway, place: &Place, plan: &Plan) -> Result<(), Error> {
+pub(super) async fn install(gateway: &Gateway, session_dir: &SessionDir, plan: &Plan) -> Result<(), Error> {
     let objects =
         remote::get_all(gateway, &names::shared(&plan.project, &names::memory(&plan.person))).await?;
-    let ((dir, record), owner) = (paths(place), place.owner.clone());
+    let ((dir, record), owner) = (paths(session_dir), session_dir.owner.clone());
     blocking(move || {
         let changes = objects.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect();
         owner.install_memory(changes, dir, record)
@@ -76,7 +76,7 @@ pub(super) async fn install(gateway: &Gateway, place: &Place, plan: &Plan) -> Re
 
 pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> Result<(), Error> {
     changes.sort_by_key(|change| change.order);
-    let mut known = Known::default();
+    let mut known = StoredMemory::default();
     changes.into_iter().for_each(|change| known.apply(change));
     let stored = serde_json::to_vec(&known)?;
     let (unstored, present) = changed_memory(dir.clone(), record.clone(), Vec::new())?;
@@ -86,7 +86,8 @@ pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: Pat
         .keys()
         .filter(|name| !known.files.contains_key(*name))
         .try_for_each(|name| fs::remove_file(dir.join(name)))?;
-    for (path, text) in known.files.iter().filter_map(|(name, text)| Some((place::below(&dir, name)?, text)))
+    for (path, text) in
+        known.files.iter().filter_map(|(name, text)| Some((session_dir::below(&dir, name)?, text)))
     {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::write(path, text)?;
@@ -97,11 +98,11 @@ pub(super) fn install_memory(mut changes: Vec<Change>, dir: PathBuf, record: Pat
 /// Stores what has changed in the session's folder.
 pub(super) async fn publish(
     gateway: &Gateway,
-    place: &Place,
+    session_dir: &SessionDir,
     plan: &Plan,
     secrets: &[String],
 ) -> Result<(), Error> {
-    let ((dir, record), secrets, owner) = (paths(place), secrets.to_vec(), place.owner.clone());
+    let ((dir, record), secrets, owner) = (paths(session_dir), secrets.to_vec(), session_dir.owner.clone());
     let (change, known) = blocking(move || owner.changed_memory(dir, record, secrets)).await?;
     if change.before.is_empty() && change.after.is_empty() {
         return Ok(());
@@ -109,7 +110,7 @@ pub(super) async fn publish(
     let content = serde_json::to_vec(&change)?;
     let name = names::by_content(&names::memory(&plan.person), &content);
     remote::put(gateway, &names::shared(&plan.project, &name), &content).await?;
-    let (record, owner) = (paths(place).1, place.owner.clone());
+    let (record, owner) = (paths(session_dir).1, session_dir.owner.clone());
     blocking(move || Ok(owner.open(&record, Access::Replace)?.write_all(&serde_json::to_vec(&known)?)?)).await
 }
 
@@ -118,8 +119,8 @@ pub(super) fn changed_memory(
     dir: PathBuf,
     record: PathBuf,
     secrets: Vec<String>,
-) -> Result<(Change, Known), Error> {
-    let known: Known =
+) -> Result<(Change, StoredMemory), Error> {
+    let known: StoredMemory =
         fs::read(record).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
     let (mut files, mut open) = (Files::new(), vec![dir.clone()]);
     while let Some(folder) = open.pop() {
@@ -138,7 +139,7 @@ pub(super) fn changed_memory(
     };
     let order = known.order.saturating_add(1);
     let change = Change { order, before: only(&known.files, &files), after: only(&files, &known.files) };
-    Ok((change, Known { order, files }))
+    Ok((change, StoredMemory { order, files }))
 }
 
 #[cfg(test)]
@@ -148,7 +149,7 @@ mod tests {
     #[test]
     fn two_sessions_that_change_one_file_lose_nothing_of_each_other() {
         let file = |text: &str| Files::from([("MEMORY.md".to_owned(), text.to_owned())]);
-        let mut known = Known { order: 1, files: file("a\nb\n") };
+        let mut known = StoredMemory { order: 1, files: file("a\nb\n") };
         known.apply(Change { order: 2, before: file("a\nb\n"), after: file("a\nb\none\n") });
         known.apply(Change { order: 2, before: file("a\nb\n"), after: file("b\ntwo\n") });
         assert_eq!(known.files, file("b\none\ntwo\n"));

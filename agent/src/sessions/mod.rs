@@ -5,22 +5,22 @@
 //! so it is fenced, can be stopped, and shows its progress like any other command.
 
 mod checkpoints;
+pub mod entrypoint;
 mod exec;
 mod gateway;
-pub mod inside;
 mod journal;
 mod memory;
 mod meter;
 mod notes;
 mod owner;
-mod place;
 mod prepare;
 mod pressure;
 mod programs;
 pub mod proxy;
 mod questions;
-mod stay;
-mod tend;
+mod session_dir;
+mod session_run;
+mod upkeep;
 mod vouch;
 pub mod worker;
 
@@ -40,11 +40,11 @@ pub(crate) use exec::Exec;
 pub(crate) use gateway::Error;
 use gateway::Gateway;
 use meter::Meter;
-use notes::Notes;
+use notes::NoteQueue;
 use owner::Owner;
-use place::{Place, Plan};
 pub(crate) use programs::features;
-use stay::Stay;
+use session_dir::{Plan, SessionDir};
+use session_run::SessionRun;
 pub(crate) use vouch::Voucher;
 
 use crate::account::{Account, Accounts};
@@ -72,14 +72,14 @@ pub(crate) struct Sessions {
     link: watch::Sender<Option<quinn::Connection>>,
     /// The cluster wants few messages of this host.
     idle: AtomicBool,
-    notes: Notes,
+    notes: NoteQueue,
     pub(crate) inbox: questions::Inbox,
     meter: Meter,
     voucher: Voucher,
     /// Whoever works on a session's directory holds its lock, a stay for all its life. Projects have one, too.
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Stays whose program runs, by session.
-    live: Mutex<BTreeMap<String, Arc<Stay>>>,
+    live: Mutex<BTreeMap<String, Arc<SessionRun>>>,
     /// The first port of each stay that is not over.
     ports: Mutex<BTreeMap<String, u16>>,
     /// Of each stay of an agent program that is not over, by runner.
@@ -87,7 +87,7 @@ pub(crate) struct Sessions {
     heavy: Semaphore,
     /// Keeps the plan of a new stay out of a directory that is being removed.
     beginning: tokio::sync::RwLock<()>,
-    stays: TaskTracker,
+    session_runs: TaskTracker,
 }
 
 impl Sessions {
@@ -108,7 +108,7 @@ impl Sessions {
             voucher,
             link: watch::Sender::new(None),
             idle: AtomicBool::new(false),
-            notes: Notes::default(),
+            notes: NoteQueue::default(),
             inbox: questions::Inbox::default(),
             locks: Mutex::default(),
             live: Mutex::default(),
@@ -116,12 +116,16 @@ impl Sessions {
             ranks: Mutex::default(),
             heavy: Semaphore::new(HEAVY_MAX),
             beginning: ().into(),
-            stays: TaskTracker::new(),
+            session_runs: TaskTracker::new(),
         });
-        for place in Place::all(sessions.registry.dir()) {
-            for plan in place.plans().into_iter().filter(|plan| plan.ended_ms == 0) {
+        for session_dir in SessionDir::all(sessions.registry.dir()) {
+            for plan in session_dir.plans().into_iter().filter(|plan| plan.ended_ms == 0) {
                 locked(&sessions.ports).insert(plan.runner.clone(), plan.port);
-                sessions.stays.spawn(stay::live(Arc::clone(&sessions), place.clone(), plan));
+                sessions.session_runs.spawn(session_run::live(
+                    Arc::clone(&sessions),
+                    session_dir.clone(),
+                    plan,
+                ));
             }
         }
         tokio::spawn(meter::run(Arc::clone(&sessions)));
@@ -129,7 +133,7 @@ impl Sessions {
         tokio::spawn(notes::send(Arc::clone(&sessions)));
         tokio::spawn(vouch::run(Arc::clone(&sessions)));
         tokio::spawn(questions::listen(Arc::clone(&sessions)));
-        tokio::spawn(tend::run(Arc::clone(&sessions), features));
+        tokio::spawn(upkeep::run(Arc::clone(&sessions), features));
         sessions
     }
 
@@ -166,7 +170,7 @@ impl Sessions {
     ) -> Result<Option<u32>, Error> {
         let account = self.account(&start.person, start.isolated).await?;
         match start.session.clone() {
-            Some(spec) => self.begin_stay(key, start, &spec, account.as_ref()).await?,
+            Some(spec) => self.begin_run(key, start, &spec, account.as_ref()).await?,
             None => drop(self.point_at_proxy(key, start, account.as_ref()).await?),
         }
         start.env.push(self.voucher.variable(key, &start.project, account.as_ref().map(|it| it.uid)));
@@ -179,14 +183,14 @@ impl Sessions {
     }
 
     /// Begins the stay of a runner that owns a session, and changes its order so that it waits for that.
-    async fn begin_stay(
+    async fn begin_run(
         self: &Arc<Self>,
         key: &RunnerKey,
         start: &mut v1::RunnerStart,
         spec: &v1::SessionSpec,
         account: Option<&Account>,
     ) -> Result<(), Error> {
-        let place = Place::of(self.registry.dir(), &spec.id)?.under(account);
+        let session_dir = SessionDir::of(self.registry.dir(), &spec.id)?.under(account);
         let epoch = names::number(key.epoch().into());
         let (port, is_new) = self.port(key, &spec.id)?;
         let mut plan = Plan { account: account.cloned(), ..Plan::new(key, epoch, start, spec, port) };
@@ -199,11 +203,11 @@ impl Sessions {
         plan.start.secrets.extend(logins);
         if is_new {
             let _no_removal = self.beginning.read().await;
-            place.save(&plan).await.inspect_err(give_up)?;
-            self.stays.spawn(stay::live(Arc::clone(self), place.clone(), plan));
+            session_dir.save(&plan).await.inspect_err(give_up)?;
+            self.session_runs.spawn(session_run::live(Arc::clone(self), session_dir.clone(), plan));
         }
         start.env.splice(0..0, variables(&spec.id, port));
-        start.command = inside::command(&place, epoch);
+        start.command = entrypoint::command(&session_dir, epoch);
         start.workdir = "/".into();
         Ok(())
     }
@@ -231,11 +235,11 @@ impl Sessions {
 
     /// After every runner has ended: waits a while for their ends to be stored. The next agent does what is left.
     pub(crate) async fn finish(&self) {
-        self.stays.close();
+        self.session_runs.close();
         let Some(link) = self.link.borrow().clone() else { return };
         tokio::select! {
             biased;
-            () = self.stays.wait() => {}
+            () = self.session_runs.wait() => {}
             _ = tokio::time::timeout(LAST_WORDS, link.closed()) => warn!("the ends of some sessions are stored at the next start"),
         }
     }
@@ -244,18 +248,18 @@ impl Sessions {
     pub(crate) async fn visit(
         self: &Arc<Self>,
         session: &str,
-    ) -> Result<(Arc<Stay>, Option<OwnedMutexGuard<()>>), Error> {
-        let place = Place::of(self.registry.dir(), session)?;
+    ) -> Result<(Arc<SessionRun>, Option<OwnedMutexGuard<()>>), Error> {
+        let session_dir = SessionDir::of(self.registry.dir(), session)?;
         loop {
-            if let Some(stay) = locked(&self.live).get(session) {
-                return Ok((Arc::clone(stay), None));
+            if let Some(session_run) = locked(&self.live).get(session) {
+                return Ok((Arc::clone(session_run), None));
             }
             if let Ok(guard) = self.lock_of(session).try_lock_owned() {
-                let plan = place.plans().into_iter().rfind(Plan::has_tree);
+                let plan = session_dir.plans().into_iter().rfind(Plan::has_tree);
                 let plan = plan.ok_or_else(|| {
                     Error::Failed("its last host has its files no longer: resume it first".into())
                 })?;
-                return Ok((Stay::load(self, &place, plan).await?, Some(guard)));
+                return Ok((SessionRun::load(self, &session_dir, plan).await?, Some(guard)));
             }
             tokio::time::sleep(VISIT_LOOK).await;
         }

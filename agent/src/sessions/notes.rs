@@ -18,12 +18,12 @@ const TEXT_BYTES_MAX: usize = 1024;
 
 /// Bounded by the number of stays, since each waits for its note.
 #[derive(Debug, Default)]
-pub(super) struct Notes {
+pub(super) struct NoteQueue {
     waiting: Mutex<VecDeque<(SessionNote, oneshot::Sender<()>)>>,
     more: Notify,
 }
 
-impl Notes {
+impl NoteQueue {
     /// Returns when it is committed, or refused for good.
     pub(super) async fn tell(&self, session: &str, epoch: u64, mut summary: SessionSummary) {
         for text in
@@ -58,7 +58,7 @@ pub(super) async fn send(sessions: Arc<Sessions>) {
         if notes.is_empty() {
             sessions.notes.more.notified().await;
         } else if let Err(error) = gateway.ask(Call::Notes(SessionNotes { notes })).await {
-            warn!(%error, "what sessions do cannot be told");
+            warn!(%error, "the status of sessions cannot be reported");
         }
     }
 }

@@ -14,10 +14,10 @@ use stratavore_adapter::questions::{self, Answer, Found};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{Checkpoint, History, Pack, Settings, Take, Taken, Vault};
 
-use super::inside::Voice;
-use super::memory::{Change, Known, changed_memory, install_memory};
+use super::entrypoint::StatusWriter;
+use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::worker::{Outcome, Workers};
-use super::{Error, place};
+use super::{Error, session_dir};
 use crate::account::Account;
 
 /// For a job on a few files, and for one on a whole tree, of which git may take two hours.
@@ -65,7 +65,7 @@ jobs! {
     BRIEF clear_conversation(kind: Kind, dir: PathBuf) -> ();
     BRIEF install_home(content: Vec<u8>, dir: PathBuf) -> ();
     BRIEF install_memory(changes: Vec<Change>, dir: PathBuf, record: PathBuf) -> ();
-    BRIEF changed_memory(dir: PathBuf, record: PathBuf, secrets: Vec<String>) -> (Change, Known);
+    BRIEF changed_memory(dir: PathBuf, record: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
     BRIEF settings(tree: PathBuf) -> Settings;
     BRIEF create_dir(dir: PathBuf) -> ();
     BRIEF rename(from: PathBuf, to: PathBuf) -> ();
@@ -74,9 +74,9 @@ jobs! {
     LONG remove(dir: PathBuf) -> ();
     LONG remove_tree(tree: PathBuf) -> ();
     LONG worktree(source: PathBuf, tree: PathBuf, branch: String) -> ();
-    LONG take(subject: Subject, histories: Vec<History>, voice: Voice) -> Option<Taken>;
+    LONG take(subject: Subject, histories: Vec<History>, status_writer: StatusWriter) -> Option<Taken>;
     LONG missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
-    LONG restore(target: Target, checkpoint: Checkpoint, voice: Voice) -> ();
+    LONG restore(target: Target, checkpoint: Checkpoint, status_writer: StatusWriter) -> ();
     LONG rewind(vault: PathBuf, to: Checkpoint, present: Checkpoint, tree: PathBuf) -> ();
     LONG prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }
@@ -207,27 +207,31 @@ fn remove_packs(vault: PathBuf, packs: Vec<Pack>) -> Result<(), Error> {
 }
 
 fn remove(dir: PathBuf) -> Result<(), Error> {
-    Ok(place::remove(&dir)?)
+    Ok(session_dir::remove(&dir)?)
 }
 
 /// With what an agent that was killed in a restore has left beside it.
 fn remove_tree(tree: PathBuf) -> Result<(), Error> {
     let beside = tree.with_file_name("").read_dir()?.flatten();
     let torn = beside.filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"));
-    Ok(torn.map(|entry| entry.path()).chain([tree]).try_for_each(|dir| place::remove(&dir))?)
+    Ok(torn.map(|entry| entry.path()).chain([tree]).try_for_each(|dir| session_dir::remove(&dir))?)
 }
 
 fn worktree(source: PathBuf, tree: PathBuf, branch: String) -> Result<(), Error> {
     Ok(stratavore_checkpoint::worktree(&source, &tree, &branch)?)
 }
 
-fn take(subject: Subject, histories: Vec<History>, voice: Voice) -> Result<Option<Taken>, Error> {
+fn take(
+    subject: Subject,
+    histories: Vec<History>,
+    status_writer: StatusWriter,
+) -> Result<Option<Taken>, Error> {
     let Subject { vault, tree, agent, base, last, secrets } = &subject;
     let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
     let agent_files = &agent.as_ref().map(|(kind, dir)| kind.agent_files(dir)).unwrap_or_default();
     let (base, last) = (base.as_ref(), last.as_ref());
     let take = Take { tree, agent_dir, agent_files, base, last, histories: &histories, secrets };
-    Ok(Vault::open(vault)?.take(&take, &|step| voice.step(step))?)
+    Ok(Vault::open(vault)?.take(&take, &|step| status_writer.step(step))?)
 }
 
 fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
@@ -237,10 +241,10 @@ fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
 fn restore(
     Target { vault, tree, agent, branch }: Target,
     checkpoint: Checkpoint,
-    voice: Voice,
+    status_writer: StatusWriter,
 ) -> Result<(), Error> {
     let vault = Vault::open(&vault)?;
-    vault.restore(&checkpoint, &tree, &|step| voice.step(step))?;
+    vault.restore(&checkpoint, &tree, &|step| status_writer.step(step))?;
     vault.restore_agent_files(&checkpoint, &agent)?;
     Ok(branch.map_or(Ok(()), |branch| stratavore_checkpoint::branch(&tree, &branch))?)
 }

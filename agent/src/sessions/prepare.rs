@@ -12,10 +12,10 @@ use stratavore_proto::v1::{OpenStay, Workspace};
 
 use super::journal::{self, Journal};
 use super::owner::Target;
-use super::{Error, Gateway, Place, Plan, Sessions, Stay, blocking, memory, now_ms};
+use super::{Error, Gateway, Plan, SessionDir, SessionRun, Sessions, blocking, memory, now_ms};
 
 /// How long the last host, while it answers, is given to store the end of its stay.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 const MOVED: &str = "Continue. The session was moved to another machine.";
 const INTERRUPTED: &str = "Continue. The session was interrupted and has been started again.";
@@ -23,7 +23,7 @@ const LACK_OF_MEMORY: &str = " It was stopped because its machine ran short of m
 
 struct Preparation<'a> {
     sessions: &'a Arc<Sessions>,
-    place: &'a Place,
+    session_dir: &'a SessionDir,
     gateway: &'a Gateway,
     plan: Plan,
     /// For the journal.
@@ -33,15 +33,15 @@ struct Preparation<'a> {
 /// The plan, ready.
 pub(super) async fn prepare(
     sessions: &Arc<Sessions>,
-    place: &Place,
+    session_dir: &SessionDir,
     plan: Plan,
     gateway: &Gateway,
 ) -> Result<Plan, Error> {
     // What this host has of it belongs in the store before that is asked where the conversation ends.
-    if let Err(error) = Box::pin(sessions.settle(place)).await {
-        gateway.voice.say(&format!("its last stay here is not stored whole: {error}"));
+    if let Err(error) = Box::pin(sessions.settle(session_dir)).await {
+        gateway.status_writer.say(&format!("its last run on this host is not completely stored: {error}"));
     }
-    let mut work = Preparation { sessions, place, gateway, plan, records: Vec::new() };
+    let mut work = Preparation { sessions, session_dir, gateway, plan, records: Vec::new() };
     let journal = work.conversation().await?;
     if work.plan.after_lack_of_memory {
         work.note("it was stopped because its host ran short of memory, and goes on now".into());
@@ -50,13 +50,15 @@ pub(super) async fn prepare(
     work.home().await?;
     work.first_message(&journal, stays);
     let Preparation { plan, records, .. } = work;
-    let stay = Stay::load_with(sessions, place, gateway.clone(), plan.clone()).await?;
+    let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
     let has_checkpoint =
-        stay.journal(|_, journal| journal.append(records).map(|()| journal.last.is_some())).await?;
-    if !has_checkpoint && let Err(error) = stay.checkpoint(Why::Start).await {
-        gateway.voice.say(&format!("the files are not stored, so they exist on this host only: {error}"));
+        session_run.journal(|_, journal| journal.append(records).map(|()| journal.last.is_some())).await?;
+    if !has_checkpoint && let Err(error) = session_run.checkpoint(Why::Start).await {
+        gateway
+            .status_writer
+            .say(&format!("the files are not stored, so they exist on this host only: {error}"));
     }
-    stay.journal(|stay, _| stay.estimate(true)).await?;
+    session_run.journal(|session_run, _| session_run.estimate(true)).await?;
     gateway.abandon.run_until_cancelled(sessions.meter.flush(&plan.runner)).await.ok_or(Error::Abandoned)?;
     Ok(Plan { ready: true, ..plan })
 }
@@ -64,35 +66,35 @@ pub(super) async fn prepare(
 impl Preparation<'_> {
     /// Said at the terminal, and kept in the transcript.
     fn note(&mut self, text: String) {
-        self.gateway.voice.say(&text);
+        self.gateway.status_writer.say(&text);
         self.records.push(Record::Said { role: "note".into(), text });
     }
 
     async fn conversation(&mut self) -> Result<Journal, Error> {
         let began = Instant::now();
         let first = loop {
-            match self.gateway.once(Call::Open(OpenStay { impatient: began.elapsed() > PATIENCE })).await {
-                Err(Error::Passing(why)) => self.gateway.voice.waits(&why),
+            match self.gateway.once(Call::Open(OpenStay { impatient: began.elapsed() > TIMEOUT })).await {
+                Err(Error::Passing(why)) => self.gateway.status_writer.waits(&why),
                 answer => break answer?.data,
             }
-            tokio::time::sleep(ASK_AGAIN + began.elapsed().min(PATIENCE) / 32).await;
+            tokio::time::sleep(ASK_AGAIN + began.elapsed().min(TIMEOUT) / 32).await;
         };
         let Some(Record::Begin(begin)) = Record::read(&first) else {
             return Err(Error::Failed(
                 "the node's answer cannot be read; is this agent older than the nodes?".into(),
             ));
         };
-        let own = self.place.journal(self.plan.epoch);
+        let own = self.session_dir.journal(self.plan.epoch);
         if !own.metadata().is_ok_and(|meta| meta.len() >= first.len() as u64) {
             tokio::fs::write(own, first).await?;
         }
         self.plan.person = begin.person;
         let mut next = begin.after;
         while let Some(part) = next {
-            let path = self.place.journal(part.epoch);
+            let path = self.session_dir.journal(part.epoch);
             remote::download(
                 self.gateway,
-                &names::journal(&self.place.session, part.epoch),
+                &names::journal(&self.session_dir.session, part.epoch),
                 &path,
                 part.offset,
             )
@@ -100,11 +102,11 @@ impl Preparation<'_> {
             self.plan.parts.insert(0, part);
             next = blocking(move || after(&path)).await?.filter(|before| before.epoch < part.epoch);
         }
-        let (place, plan) = (self.place.clone(), self.plan.clone());
+        let (session_dir, plan) = (self.session_dir.clone(), self.plan.clone());
         self.sessions
             .heavy(move || {
-                journal::lay_out(&place, &plan)?;
-                Ok(Journal::open(&place, &plan)?)
+                journal::lay_out(&session_dir, &plan)?;
+                Ok(Journal::open(&session_dir, &plan)?)
             })
             .await
     }
@@ -116,14 +118,16 @@ impl Preparation<'_> {
         let in_place = workspace == Workspace::Path
             || (workspace == Workspace::Unspecified && self.plan.account.is_none());
         let worked = journal.before.as_ref().map(|before| before.epoch);
-        let left = self.place.plans().into_iter().find(|plan| Some(plan.epoch) == worked && plan.has_tree());
+        let left =
+            self.session_dir.plans().into_iter().find(|plan| Some(plan.epoch) == worked && plan.has_tree());
         let left = left.filter(|left| left.account == self.plan.account);
-        if let Some(left) = left.filter(|left| in_place || self.place.owns(&left.start.tree)) {
+        if let Some(left) = left.filter(|left| in_place || self.session_dir.owns(&left.start.tree)) {
             self.plan.start.tree = left.start.tree;
             return Ok(true);
         }
         Box::pin(self.make_room()).await?;
-        let (source, own, owner) = (self.plan.workdir.clone(), self.place.tree(), self.place.owner.clone());
+        let (source, own, owner) =
+            (self.plan.workdir.clone(), self.session_dir.tree(), self.session_dir.owner.clone());
         let branch = format!("stratavore/{}", self.plan.start.name);
         self.plan.start.tree.clone_from(&own);
         self.say_what_is_missing(journal);
@@ -131,7 +135,9 @@ impl Preparation<'_> {
             Some(mark) => self.restore(mark.checkpoint, worked.is_none().then_some(branch)).await?,
             None if workspace == Workspace::Scratch => blocking(move || owner.create_dir(own)).await?,
             None if !source.is_dir() => {
-                self.gateway.voice.say(&format!("this host has no {}: fetching it", source.display()));
+                self.gateway
+                    .status_writer
+                    .say(&format!("this host has no {}: fetching it", source.display()));
                 let checkpoint: Checkpoint =
                     serde_json::from_slice(&self.gateway.ask(Call::Borrow(true)).await?.data)?;
                 self.restore(checkpoint.clone(), Some(branch)).await?;
@@ -157,7 +163,7 @@ impl Preparation<'_> {
                 })?;
             }
         }
-        let (tree, owner) = (self.plan.start.tree.clone(), self.place.owner.clone());
+        let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
         match blocking(move || owner.settings(tree)).await {
             Ok(settings) => self.plan.setup = settings.setup,
             Err(error) => self.note(error.to_string()),
@@ -167,25 +173,29 @@ impl Preparation<'_> {
 
     /// Takes the tree of an earlier stay out of the way. It is removed only if the store has every file of it.
     async fn make_room(&self) -> Result<(), Error> {
-        let own = self.place.tree();
-        let users: Vec<_> =
-            self.place.plans().into_iter().filter(|plan| plan.ready && plan.start.tree == own).collect();
+        let own = self.session_dir.tree();
+        let users: Vec<_> = self
+            .session_dir
+            .plans()
+            .into_iter()
+            .filter(|plan| plan.ready && plan.start.tree == own)
+            .collect();
         // It is there if the last agent was killed in the middle of this.
         let moved = users.last().map(|last| own.with_extension(last.epoch.to_string()));
         let mut aside = moved.filter(|moved| moved.exists()).unwrap_or_default();
         if let Some(last) = users.last().filter(|last| last.has_tree()) {
-            let stored = self.sessions.last_stored(self.place, last.clone()).await;
+            let stored = self.sessions.last_stored(self.session_dir, last.clone()).await;
             if !stored.is_ok_and(|checkpoint| checkpoint.left_out.is_empty()) {
                 aside = own.with_extension(last.epoch.to_string());
-                let (owner, from, to) = (self.place.owner.clone(), own.clone(), aside.clone());
+                let (owner, from, to) = (self.session_dir.owner.clone(), own.clone(), aside.clone());
                 blocking(move || owner.rename(from, to)).await?;
             }
         }
         for mut plan in users {
             plan.start.tree.clone_from(&aside);
-            self.place.save(&plan).await?;
+            self.session_dir.save(&plan).await?;
         }
-        let owner = self.place.owner.clone();
+        let owner = self.session_dir.owner.clone();
         self.sessions.heavy(move || owner.remove_tree(own)).await
     }
 
@@ -193,10 +203,15 @@ impl Preparation<'_> {
         if !checkpoint.left_out.is_empty() {
             self.note(format!("not brought along: {}", checkpoint.left_out.join(", ")));
         }
-        let (place, voice) = (self.place.clone(), self.gateway.voice.for_job());
-        let target = Target { vault: place.vault(), tree: place.tree(), agent: place.agent(), branch };
-        let restore = move |checkpoint| place.owner.restore(target, checkpoint, voice);
-        self.sessions.with_fetched(self.gateway, (self.place, &self.plan), checkpoint, restore).await
+        let (session_dir, status_writer) = (self.session_dir.clone(), self.gateway.status_writer.for_job());
+        let target = Target {
+            vault: session_dir.vault(),
+            tree: session_dir.tree(),
+            agent: session_dir.agent(),
+            branch,
+        };
+        let restore = move |checkpoint| session_dir.owner.restore(target, checkpoint, status_writer);
+        self.sessions.with_fetched(self.gateway, (self.session_dir, &self.plan), checkpoint, restore).await
     }
 
     fn say_what_is_missing(&mut self, journal: &Journal) {
@@ -221,7 +236,7 @@ impl Preparation<'_> {
             let content = remote::get_all(self.gateway, &names::shared(&self.plan.project, &self.plan.home))
                 .await?
                 .pop();
-            let (dir, owner) = (self.place.agent(), self.place.owner.clone());
+            let (dir, owner) = (self.session_dir.agent(), self.session_dir.owner.clone());
             if let Err(error) = blocking(move || owner.install_home(content.unwrap_or_default(), dir)).await {
                 self.note(format!("it goes on without your own settings: {error}"));
             }
@@ -229,14 +244,14 @@ impl Preparation<'_> {
         if self.plan.start.kind == Kind::Command {
             Ok(())
         } else {
-            memory::install(self.gateway, self.place, &self.plan).await
+            memory::install(self.gateway, self.session_dir, &self.plan).await
         }
     }
 
     fn first_message(&mut self, journal: &Journal, stays: bool) {
         let summary = journal.reader.summary();
         let start = &mut self.plan.start;
-        (start.dir, start.own_id, start.model) = (self.place.agent(), summary.own_id, summary.model);
+        (start.dir, start.own_id, start.model) = (self.session_dir.agent(), summary.own_id, summary.model);
         let Some(before) = journal.before.as_ref().filter(|_| start.own_id.is_some()) else { return };
         let is_same_runner = self.plan.runner.starts_with(&before.runner);
         if is_same_runner {

@@ -16,7 +16,7 @@ use super::{Error, Sessions, blocking, locked};
 use crate::epoch::RunnerKey;
 use crate::host_memory::{FIRST_SCORES, Gauge, Level, session_score, set_score};
 use crate::runner::Client;
-use crate::shim::fence::descend::descendants;
+use crate::shim::fence::descendants::descendants;
 use crate::shim::identity::Identity;
 
 const REASON: &str = "memory_pressure";

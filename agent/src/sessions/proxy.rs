@@ -106,7 +106,7 @@ impl Client {
 }
 
 /// An environment without real keys, and the logins in it that are members of pools.
-type Pointed = (Vec<v1::EnvVar>, Vec<String>);
+type ProxiedEnv = (Vec<v1::EnvVar>, Vec<String>);
 
 impl Sessions {
     /// Takes the keys out of a runner's order; the variables that hold a secret under another name now. May be repeated.
@@ -176,7 +176,7 @@ impl Sessions {
     }
 
     /// Blocks.
-    fn route(&self, client: Client) -> io::Result<Pointed> {
+    fn route(&self, client: Client) -> io::Result<ProxiedEnv> {
         let (data, dir, own) = (self.registry.dir(), &self.meter.dir, provider(client.kind));
         let mut env: Variables = client.env.iter().map(|var| (var.name.clone(), var.value.clone())).collect();
         // Nobody knows whether another program heeds the proxy's URL, so `-e` is the way to give it a key.

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::journal::without;
-use super::{Error, Owner, Sessions, Stay, blocking, locked};
+use super::{Error, Owner, SessionRun, Sessions, blocking, locked};
 
 /// Between two looks that no bell has asked for: while a question waits, and else.
 const LOOK: Duration = Duration::from_millis(400);
@@ -82,19 +82,19 @@ pub(super) async fn listen(sessions: Arc<Sessions>) {
 }
 
 /// Until the program has ended.
-pub(super) async fn attend(stay: &Arc<Stay>, over: &CancellationToken) {
-    if stay.plan.start.kind == Kind::Command {
+pub(super) async fn attend(session_run: &Arc<SessionRun>, over: &CancellationToken) {
+    if session_run.plan.start.kind == Kind::Command {
         return;
     }
-    let mut clerk = Clerk { stay, known: BTreeMap::new(), wake: Arc::default(), unasked_since: None };
+    let mut clerk = Clerk { session_run, known: BTreeMap::new(), wake: Arc::default(), unasked_since: None };
     over.run_until_cancelled(Box::pin(clerk.run())).await;
     tokio::time::timeout(LAST_RECEIPTS, Box::pin(clerk.look())).await.ok();
-    let mut waiting = locked(&stay.sessions.inbox.waiting);
+    let mut waiting = locked(&session_run.sessions.inbox.waiting);
     clerk.known.values().for_each(|known| drop(waiting.remove(&known.id)));
 }
 
 struct Clerk<'a> {
-    stay: &'a Arc<Stay>,
+    session_run: &'a Arc<SessionRun>,
     /// By key.
     known: BTreeMap<String, Known>,
     wake: Arc<Notify>,
@@ -108,8 +108,8 @@ struct Known {
 
 impl Clerk<'_> {
     async fn run(&mut self) {
-        let bell =
-            bell::of_agent(&self.stay.plan.start.dir).and_then(|bell| UnixDatagram::from_std(bell).ok());
+        let bell = bell::of_agent(&self.session_run.plan.start.dir)
+            .and_then(|bell| UnixDatagram::from_std(bell).ok());
         let rung = async || match &bell {
             Some(bell) => drop(bell.recv(&mut [0]).await),
             None => tokio::time::sleep(LOOK).await,
@@ -120,7 +120,7 @@ impl Clerk<'_> {
                 Ok(()) if self.known.is_empty() => IDLE_LOOK,
                 Ok(()) => LOOK,
                 Err(error) => {
-                    warn!(session = self.stay.place.session, %error, "a question cannot be passed on");
+                    warn!(session = self.session_run.session_dir.session, %error, "a question cannot be passed on");
                     REFUSED
                 }
             };
@@ -138,13 +138,13 @@ impl Clerk<'_> {
         &self,
         work: impl FnOnce(&Owner, std::path::PathBuf) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let place = self.stay.place.clone();
-        blocking(move || work(&place.owner, place.agent())).await
+        let session_dir = self.session_run.session_dir.clone();
+        blocking(move || work(&session_dir.owner, session_dir.agent())).await
     }
 
     async fn deliver(&mut self) -> Result<(), Error> {
         let news: Vec<_> = {
-            let waiting = locked(&self.stay.sessions.inbox.waiting);
+            let waiting = locked(&self.session_run.sessions.inbox.waiting);
             let awaited = self.known.iter().filter(|(_, known)| !known.is_delivered);
             awaited
                 .filter_map(|(key, known)| Some((key.clone(), waiting.get(&known.id)?.news.clone()?)))
@@ -167,7 +167,7 @@ impl Clerk<'_> {
     }
 
     async fn look(&mut self) -> Result<(), Error> {
-        let (kind, keys) = (self.stay.plan.start.kind, Vec::from_iter(self.known.keys().cloned()));
+        let (kind, keys) = (self.session_run.plan.start.kind, Vec::from_iter(self.known.keys().cloned()));
         let known = keys.clone();
         let mut all = self.files(move |owner, dir| owner.questions(kind, dir, known)).await?;
         let gone: Vec<_> = keys.into_iter().filter(|key| all.iter().all(|found| found.key != *key)).collect();
@@ -177,7 +177,7 @@ impl Clerk<'_> {
             receipt: Some(Receipt::Withdrawn),
         }));
         // Asked after the files: a program that is being stopped drops its questions, and they close with its epoch.
-        let runs = self.stay.is_undisturbed();
+        let runs = self.session_run.is_undisturbed();
         let mut outcome = self.notice_dialog(runs && all.is_empty()).await;
         for Found { key, question, receipt } in all {
             let is_certain = |receipt: &Receipt| match receipt {
@@ -196,7 +196,7 @@ impl Clerk<'_> {
 
     async fn notice_dialog(&mut self, has_no_question: bool) -> Result<(), Error> {
         let what = {
-            let summary = &locked(&self.stay.seen).summary;
+            let summary = &locked(&self.session_run.seen).summary;
             (has_no_question && summary.activity == "waiting").then(|| summary.detail.clone())
         };
         self.unasked_since = what.as_ref().map(|_| self.unasked_since.unwrap_or_else(Instant::now));
@@ -210,7 +210,7 @@ impl Clerk<'_> {
 
     /// Without secrets.
     fn brief(&self, text: &str) -> String {
-        let mut text = without(&self.stay.secrets, text.to_owned());
+        let mut text = without(&self.session_run.secrets, text.to_owned());
         text.truncate(text.floor_char_boundary(SENT_BYTES_MAX));
         text
     }
@@ -225,13 +225,16 @@ impl Clerk<'_> {
             choices: question.choices.iter().take(CHOICES_MAX).map(|label| self.brief(label)).collect(),
             hidden: question.hidden,
         };
-        let id =
-            Box::pin(self.stay.gateway.ask(Call::Question(asked))).await?.words.pop().unwrap_or_default();
+        let id = Box::pin(self.session_run.gateway.ask(Call::Question(asked)))
+            .await?
+            .words
+            .pop()
+            .unwrap_or_default();
         let [text, input_json] =
-            [question.text, question.input].map(|text| without(&self.stay.secrets, text));
+            [question.text, question.input].map(|text| without(&self.session_run.secrets, text));
         let waiting =
             Waiting { whole: QuestionReply { text, input_json }, news: None, wake: Arc::clone(&self.wake) };
-        let inbox = &self.stay.sessions.inbox;
+        let inbox = &self.session_run.sessions.inbox;
         locked(&inbox.waiting).insert(id.clone(), waiting);
         inbox.more.notify_one();
         self.known.insert(key, Known { id, is_delivered: false });
@@ -245,14 +248,14 @@ impl Clerk<'_> {
             Receipt::Withdrawn => ("withdrawn", String::new(), String::new()),
         };
         let receipt = QuestionReceipt { key: key.clone(), outcome: outcome.into(), choice, text };
-        Box::pin(self.stay.gateway.ask(Call::Receipt(receipt))).await?;
+        Box::pin(self.session_run.gateway.ask(Call::Receipt(receipt))).await?;
         self.drop_known(&key);
         self.files(move |owner, dir| owner.forget_question(dir, key)).await
     }
 
     fn drop_known(&mut self, key: &str) {
         if let Some(known) = self.known.remove(key) {
-            locked(&self.stay.sessions.inbox.waiting).remove(&known.id);
+            locked(&self.session_run.sessions.inbox.waiting).remove(&known.id);
         }
     }
 }

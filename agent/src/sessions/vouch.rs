@@ -38,8 +38,8 @@ const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 const PATH_BYTES_MAX: usize = 200;
 /// Of a gRPC message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
-const GREETING_PATIENCE: Duration = Duration::from_secs(30);
-const CALL_PATIENCE: Duration = Duration::from_secs(40);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Codes of gRPC.
@@ -121,31 +121,31 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
         let Ok(uid) = stream.peer_cred().map(|peer| peer.uid()) else { continue };
         places.retain(|_, of_user| Arc::strong_count(of_user) > 1);
         let of_user = places.entry(uid).or_insert_with(|| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-        let Ok(place) = Arc::clone(of_user).try_acquire_owned() else { continue };
+        let Ok(session_dir) = Arc::clone(of_user).try_acquire_owned() else { continue };
         let sessions = Arc::clone(&sessions);
         tokio::spawn(async move {
             Box::pin(serve(sessions, stream, uid)).await;
-            drop(place);
+            drop(session_dir);
         });
     }
 }
 
 async fn serve(sessions: Arc<Sessions>, mut stream: UnixStream, uid: u32) {
-    let Ok(Ok(line)) = timeout(GREETING_PATIENCE, first_line(&mut stream)).await else { return };
+    let Ok(Ok(line)) = timeout(GREETING_TIMEOUT, first_line(&mut stream)).await else { return };
     let runner = sessions.voucher.check(&line, uid);
     // A stranger stays long enough to be told.
-    let patience = if runner.is_some() { Duration::MAX } else { GREETING_PATIENCE };
+    let max_wait = if runner.is_some() { Duration::MAX } else { GREETING_TIMEOUT };
     let service = hyper::service::service_fn(move |request| {
         let (sessions, runner) = (Arc::clone(&sessions), runner.clone());
         Box::pin(async move {
-            let answer = timeout(CALL_PATIENCE, relay(&sessions, runner, request)).await;
+            let answer = timeout(CALL_TIMEOUT, relay(&sessions, runner, request)).await;
             let answer = answer.unwrap_or_else(|_| refusal(UNAVAILABLE, "no node answers this host"));
             Ok::<_, Infallible>(response(answer))
         })
     });
     let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     server.max_concurrent_streams(STREAMS_MAX);
-    timeout(patience, server.serve_connection(TokioIo::new(stream), service)).await.ok();
+    timeout(max_wait, server.serve_connection(TokioIo::new(stream), service)).await.ok();
 }
 
 /// By bytes, since HTTP/2 follows at once.

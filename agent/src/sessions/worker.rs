@@ -21,7 +21,7 @@ use rustix::net::{
 use rustix::process::DumpableBehavior;
 use serde_json::Value;
 
-use super::inside::OWN_PROGRAM;
+use super::entrypoint::OWN_PROGRAM;
 use super::{Error, locked, owner};
 use crate::account::{self, Account};
 use crate::host_memory::{COMMAND_SCORE, set_score};

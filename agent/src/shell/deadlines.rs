@@ -12,11 +12,11 @@ use super::runner::Context;
 use crate::epoch::RunnerKey;
 use crate::runner::ClientError;
 use crate::shim::wire;
-use crate::supervisor::{Deadline, Held, RunnerEvent, Terms};
+use crate::supervisor::{Deadline, RunnerEvent, ShimLease, Terms};
 
 /// What the core wants a shim to hold.
 #[derive(Debug, Clone, Copy)]
-pub struct Wish {
+pub struct WantedDeadline {
     pub deadline: Deadline,
     pub lower: bool,
 }
@@ -24,7 +24,7 @@ pub struct Wish {
 /// Wishes by runner; a key without wish has a request under way.
 #[derive(Debug, Default)]
 pub struct Deadlines {
-    wishes: Mutex<BTreeMap<RunnerKey, Option<Wish>>>,
+    wanted: Mutex<BTreeMap<RunnerKey, Option<WantedDeadline>>>,
 }
 
 impl Deadlines {
@@ -32,30 +32,30 @@ impl Deadlines {
     pub fn wish(&self, key: &RunnerKey, deadline: Deadline, lower: bool) -> bool {
         match self.lock().entry(key.clone()) {
             Entry::Vacant(place) => {
-                place.insert(Some(Wish { deadline, lower }));
+                place.insert(Some(WantedDeadline { deadline, lower }));
                 true
             }
             Entry::Occupied(mut place) => {
                 // A lowering that has not gone out yet is part of the newer wish.
                 let lower = lower || place.get().is_some_and(|before| before.lower);
-                place.insert(Some(Wish { deadline, lower }));
+                place.insert(Some(WantedDeadline { deadline, lower }));
                 false
             }
         }
     }
 
     /// The next wish; without one the key is free again.
-    pub fn next(&self, key: &RunnerKey) -> Option<Wish> {
-        let mut wishes = self.lock();
-        let wish = wishes.get_mut(key).and_then(Option::take);
+    pub fn next(&self, key: &RunnerKey) -> Option<WantedDeadline> {
+        let mut wanted = self.lock();
+        let wish = wanted.get_mut(key).and_then(Option::take);
         if wish.is_none() {
-            wishes.remove(key);
+            wanted.remove(key);
         }
         wish
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunnerKey, Option<Wish>>> {
-        self.wishes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<RunnerKey, Option<WantedDeadline>>> {
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -78,8 +78,8 @@ pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
 }
 
 /// A shim that knows no deadlines lives on without contact: `keep`.
-pub(super) fn held(lease: Option<wire::Lease>) -> Held {
+pub(super) fn held(lease: Option<wire::Lease>) -> ShimLease {
     let lease = lease.unwrap_or(wire::Lease { deadline_ns: 0, keep: true, hold_ms: 0 });
     let terms = Terms { keep: lease.keep, hold_ms: lease.hold_ms };
-    Held { deadline: Deadline::from_wire(lease.deadline_ns), terms }
+    ShimLease { deadline: Deadline::from_wire(lease.deadline_ns), terms }
 }

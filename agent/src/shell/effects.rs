@@ -24,7 +24,7 @@ impl Shell {
     }
 
     /// Carries out all effects, in order; none of them waits here.
-    pub(super) fn carry_out(&mut self) {
+    pub(super) fn execute(&mut self) {
         for effect in std::mem::take(&mut self.out) {
             let context = || Arc::clone(&self.context);
             match effect {
@@ -63,7 +63,7 @@ impl Shell {
     fn send(&mut self, message: Message) {
         let Some(link) = &self.link else { return };
         if link.sender.try_send(v1::AgentMessage { message: Some(message) }).is_err() {
-            debug!("the link has no room; a periodic message is left out");
+            debug!("the link's send queue is full; a periodic message is dropped");
         }
     }
 

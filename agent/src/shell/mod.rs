@@ -3,11 +3,11 @@
 //! Nothing here decides. Files are written by the ledger in batches on a blocking thread; shims are talked to by one
 //! task per runner; the link is a bounded channel that is filled only when it has room.
 
+pub(crate) mod connection_numbers;
 pub(crate) mod deadlines;
 mod effects;
-pub(crate) mod numbers;
+mod pause_detector;
 mod runner;
-mod stillness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +30,8 @@ use crate::ledger::{Done, Ledger, Op};
 use crate::registry::Registry;
 use crate::runner::Launcher;
 use crate::sessions::Sessions;
-use numbers::used_connection;
-use stillness::Stillness;
+use connection_numbers::used_connection;
+use pause_detector::PauseDetector;
 
 use crate::supervisor::{self, Core, Effect, Finish, LinkEvent, Move, RunnerEvent};
 
@@ -83,7 +83,7 @@ pub(crate) enum Input {
 
 /// What the shell needs besides its core.
 #[derive(Debug)]
-pub(crate) struct Parts {
+pub(crate) struct ShellParts {
     pub(crate) core: Core,
     /// Directories to go on looking at.
     pub(crate) open: Vec<RunnerKey>,
@@ -130,14 +130,14 @@ pub(crate) struct Shell {
     /// When the next blank directory is made.
     restock: Option<Instant>,
     finish: Option<Finish>,
-    stillness: Stillness,
+    pause_detector: PauseDetector,
     /// The highest connection number that a refusal has named.
     used: u64,
 }
 
 impl Shell {
     /// A shell and the sender of its inputs.
-    pub(crate) fn new(parts: Parts) -> (Self, mpsc::Sender<Input>, mpsc::Receiver<Input>) {
+    pub(crate) fn new(parts: ShellParts) -> (Self, mpsc::Sender<Input>, mpsc::Receiver<Input>) {
         let (sender, inputs) = mpsc::channel(INPUTS_MAX);
         let context = runner::Context {
             launcher: parts.launcher,
@@ -148,7 +148,7 @@ impl Shell {
             stops: runner::Stops::default(),
         };
         let shell = Self {
-            stillness: Stillness::new(&context.registry),
+            pause_detector: PauseDetector::new(&context.registry),
             used: 0,
             core: parts.core,
             open: parts.open,
@@ -193,17 +193,17 @@ impl Shell {
                 }
                 () = at(self.restock) => {
                     self.restock = None;
-                    self.ops.push(Op::Restock);
+                    self.ops.push(Op::RefillDirPool);
                 }
-                () = self.stillness.clock_set() => {
-                    self.stillness.look(&self.context.launcher, &self.context.registry);
+                () = self.pause_detector.clock_set() => {
+                    self.pause_detector.look(&self.context.launcher, &self.context.registry);
                 }
                 Some(ended) = self.tasks.join_next() => if let Err(error) = ended {
                     error!(%error, "a task of a runner failed");
                 },
                 () = leave.cancelled() => return self.leave().await,
             }
-            self.carry_out();
+            self.execute();
             self.start_batch();
             if let Some(finish) = self.finish {
                 return self.end(finish).await;
@@ -242,7 +242,11 @@ impl Shell {
             }
             Input::Message(serial, message) if self.is_current(serial) => {
                 if let Down::Grant(v1::Grant { renewal: Some(renewal), .. }) = &message {
-                    self.stillness.answered(renewal.b0_ns, &self.context.launcher, &self.context.registry);
+                    self.pause_detector.answered(
+                        renewal.b0_ns,
+                        &self.context.launcher,
+                        &self.context.registry,
+                    );
                 }
                 supervisor::on_message(&mut self.core, message, now_ns, &mut self.out);
             }
@@ -296,7 +300,7 @@ impl Shell {
 
     fn on_batch(&mut self, (ledger, done): (Ledger, Done)) {
         self.ledger = Some(ledger);
-        self.restock = (done.stock_low && !self.disk_full).then(|| Instant::now() + RESTOCK_PAUSE);
+        self.restock = (done.dir_pool_low && !self.disk_full).then(|| Instant::now() + RESTOCK_PAUSE);
         self.again.extend(done.again);
         if let Some(full) = done.disk_full.filter(|full| *full != self.disk_full) {
             self.disk_full = full;
@@ -341,7 +345,7 @@ impl Shell {
     async fn end(&mut self, finish: Finish) -> Ending {
         let reaps = self.context.registry.drain().into_iter().map(|(key, client)| async move {
             if let Err(error) = dismiss(client).await {
-                warn!(runner = %key, error = chain(&error), "an ended runner's shim does not go");
+                warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");
             }
         });
         let all = async {
@@ -349,7 +353,7 @@ impl Shell {
             while self.tasks.join_next().await.is_some() {}
         };
         if tokio::time::timeout(END_TIMEOUT, all).await.is_err() {
-            warn!("not every shim of an ended runner has gone; `stop --runners` finds the rest");
+            warn!("not every shim of an ended runner has exited; `stop --runners` finds the rest");
         }
         self.leave().await;
         Ending::Finished(finish)

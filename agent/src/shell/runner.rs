@@ -29,7 +29,7 @@ const KILL_GRACE: Duration = Duration::from_secs(3);
 
 /// How long a shim that does not answer has for an order to stop before it is killed: killing one that is merely slow on a
 /// loaded host costs the session's last words.
-const STOP_PATIENCE: Duration = Duration::from_secs(16);
+const STOP_TIMEOUT: Duration = Duration::from_secs(16);
 
 /// Orders to stop that no shim has taken: force, and since when.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl Stops {
                 *since = Some(Instant::now());
                 Some(*force)
             }
-            Some(since) => (*force || since.elapsed() > STOP_PATIENCE).then_some(true),
+            Some(since) => (*force || since.elapsed() > STOP_TIMEOUT).then_some(true),
         }
     }
 }
@@ -181,7 +181,7 @@ pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
         match look(&context.launcher, context.registry.dir(), &key).await {
             Ok(Found::Silent(report, cause)) => {
                 if !std::mem::replace(&mut silent, true) {
-                    warn!(runner = %key, cause, "it runs on, but its shim cannot be talked to: `kill` works, nothing else does");
+                    warn!(runner = %key, cause, "it keeps running, but its shim does not respond: `kill` works, nothing else does");
                     context.tell(&key, RunnerEvent::Readopted(report)).await;
                 }
                 if let Some(force) = context.stops.due(&key)
@@ -221,7 +221,7 @@ pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, rea
         let Some(client) = context.registry.client(&key) else { return context.stops.note(&key, force) };
         match client.stop(force, &reason).await {
             Ok(()) | Err(ClientError::Gone) => return,
-            Err(ClientError::Mute) if since.elapsed() > STOP_PATIENCE => {
+            Err(ClientError::Mute) if since.elapsed() > STOP_TIMEOUT => {
                 warn!(runner = %key, "its shim does not take the order to stop and is killed");
                 let dir = context.registry.dir().runner(&key);
                 if context.launcher.end(&dir, true).is_ok_and(|lives| lives) {
@@ -253,7 +253,7 @@ pub(super) async fn reap(context: Arc<Context>, key: RunnerKey) {
     if let Some(client) = client
         && let Err(error) = dismiss(client).await
     {
-        return warn!(runner = %key, error = chain(&error), "an ended runner's shim does not go");
+        return warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");
     }
     // The shell is gone only when the process ends; then the end is told and acknowledged once more.
     let _ended = context.inputs.send(Input::Reaped(key)).await;

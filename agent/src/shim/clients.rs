@@ -1,8 +1,8 @@
 //! The shim's connections: accepted, given what they have room for, and dropped when dead.
 
-use super::doors::Doors;
+use super::listeners::Listeners;
 use super::serve::{SETTLE_MS, Shim};
-use super::viewer::{Client, Need};
+use super::viewer::{Client, ViewerNeed};
 use super::wire::{self, kind};
 use crate::clock::boottime_ms;
 
@@ -23,7 +23,7 @@ impl Shim {
         }
     }
 
-    pub(super) fn accept(&mut self, listener: &Doors) {
+    pub(super) fn accept(&mut self, listener: &Listeners) {
         while let Ok((stream, _)) = listener.accept() {
             if !super::is_allowed(&stream)
                 || self.clients.len() >= CLIENTS_MAX
@@ -44,17 +44,17 @@ impl Shim {
             self.clients[at].flush();
             loop {
                 match self.clients[at].refill(end, snapshots) {
-                    Need::Snapshot => {
+                    ViewerNeed::Snapshot => {
                         let frame = self.snapshot_frame(at);
                         self.clients[at].snapshot(frame);
                         let frame = self.driver_frame(at);
                         self.clients[at].push(frame);
                     }
-                    Need::Exit if self.finished => {
+                    ViewerNeed::Exit if self.finished => {
                         let frame = wire::frame(kind::EXIT, self.state.record());
                         self.clients[at].exit(frame);
                     }
-                    Need::Exit | Need::Nothing => break,
+                    ViewerNeed::Exit | ViewerNeed::Nothing => break,
                 }
             }
             self.clients[at].flush();
@@ -81,7 +81,7 @@ impl Shim {
         }
     }
 
-    pub(super) fn bury_clients(&mut self) {
+    pub(super) fn drop_closed_clients(&mut self) {
         let before = self.clients.iter().filter(|client| client.viewer.is_some()).count();
         let driver = self.driver;
         self.clients.retain(|client| !client.dead);

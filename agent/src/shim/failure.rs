@@ -5,7 +5,7 @@ const FAILURE_BYTES: usize = 8;
 
 /// The step at which a command failed to start, as sent over the report pipe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum StartStep {
     Namespace,
     Terminal,
     Workdir,
@@ -13,7 +13,7 @@ pub(super) enum Step {
     Account,
 }
 
-impl Step {
+impl StartStep {
     /// What the child sends over the report pipe.
     pub(super) fn report(self, errno: i32) -> [u8; FAILURE_BYTES] {
         let mut bytes = [0; FAILURE_BYTES];
@@ -44,10 +44,10 @@ impl Step {
 }
 
 /// Reads a failure report: step and errno.
-pub(super) fn read(bytes: &[u8]) -> Option<(Step, i32)> {
+pub(super) fn read(bytes: &[u8]) -> Option<(StartStep, i32)> {
     let (step, rest) = bytes.split_first_chunk::<4>()?;
     let errno = rest.first_chunk::<4>()?;
-    Some((Step::from_number(i32::from_le_bytes(*step)), i32::from_le_bytes(*errno)))
+    Some((StartStep::from_number(i32::from_le_bytes(*step)), i32::from_le_bytes(*errno)))
 }
 
 #[cfg(test)]
@@ -56,7 +56,13 @@ mod tests {
 
     #[test]
     fn reports_come_back() {
-        for step in [Step::Namespace, Step::Terminal, Step::Workdir, Step::Program, Step::Account] {
+        for step in [
+            StartStep::Namespace,
+            StartStep::Terminal,
+            StartStep::Workdir,
+            StartStep::Program,
+            StartStep::Account,
+        ] {
             assert_eq!(read(&step.report(13)), Some((step, 13)));
         }
         assert_eq!(read(b""), None, "a successful exec says nothing");

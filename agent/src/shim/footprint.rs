@@ -4,7 +4,7 @@ use super::fork::forget_pages;
 
 /// Gives back the pages of code that are mapped now, most of them the start's. They belong to files, and each comes
 /// back by itself, in about a microsecond, when it is needed.
-pub(super) fn forget_code() {
+pub(super) fn release_code_pages() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     for line in maps.lines().filter(|line| line.contains(" r-xp ") && line.contains('/')) {
         let range = line.split_once(' ').and_then(|(range, _)| range.split_once('-'));

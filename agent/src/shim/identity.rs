@@ -82,8 +82,8 @@ impl Identity {
     /// Where the shim listens, which keeps its files in `home`: its socket among those of the agent, and one beside its
     /// files, since the other's directory may be emptied by a logout.
     #[must_use]
-    pub(crate) fn doors(&self, home: &Path) -> Vec<PathBuf> {
-        vec![self.socket.clone(), super::doors::beside(home)]
+    pub(crate) fn socket_paths(&self, home: &Path) -> Vec<PathBuf> {
+        vec![self.socket.clone(), super::listeners::beside(home)]
     }
 
     /// Writes the file.

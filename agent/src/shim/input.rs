@@ -4,7 +4,7 @@ use stratavore_proto::typed::INPUT_ID_BYTES_MAX;
 use stratavore_proto::v1;
 
 use super::program::INPUT_MAX;
-use super::queries::{Driver, Step};
+use super::queries::{Driver, QueryAction};
 use super::serve::Shim;
 use super::viewer::Counted;
 use super::wire::{self, kind};
@@ -73,9 +73,9 @@ impl Shim {
         let mut answers = String::new();
         while let Some(step) = self.queries.next(driver, boottime_ms()) {
             match (step, &mut client) {
-                (Step::Type(answer), _) => answers.push_str(&answer),
-                (Step::Ask(query), Some(client)) => client.offer(wire::frame(kind::QUERY, &query)),
-                (Step::Ask(_), None) => {}
+                (QueryAction::Type(answer), _) => answers.push_str(&answer),
+                (QueryAction::Ask(query), Some(client)) => client.offer(wire::frame(kind::QUERY, &query)),
+                (QueryAction::Ask(_), None) => {}
             }
         }
         if !answers.is_empty() && !self.finished && self.program.pending_input() < INPUT_MAX {

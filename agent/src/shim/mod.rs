@@ -5,12 +5,10 @@
 //! socket is the only way to it, and its directory says everything about it:
 //! `shim.lock` (held for life), `shim.json`, `exit`, `log/`.
 
-pub mod blank;
 mod clients;
 pub(crate) mod countdown;
 pub mod deadline;
 pub(crate) mod diagnosis;
-pub(crate) mod doors;
 pub(crate) mod ended;
 pub mod exit;
 mod failure;
@@ -19,14 +17,16 @@ mod footprint;
 mod fork;
 pub mod identity;
 mod input;
-pub(crate) mod ladder;
+pub(crate) mod listeners;
 pub mod log;
+pub mod prepared_dir;
 mod program;
 mod queries;
 mod requests;
 mod serve;
 mod signals;
 pub(crate) mod state;
+pub(crate) mod stop_sequence;
 mod viewer;
 mod wait;
 pub mod wire;
@@ -44,15 +44,15 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use deadline::Deadline;
-use doors::Doors;
 use exit::Reserved;
-use fence::{Fence, descend::Stat, guardian};
+use fence::{Fence, descendants::Stat, guardian};
 use fork::Side;
 use identity::Identity;
+use listeners::Listeners;
 use log::writer::{Limits, LogWriter};
 use program::{Program, StartFailure};
 use queries::Queries;
-use serve::{Parts, Shim};
+use serve::{Shim, ShimParts};
 use state::State;
 use stratavore_screen::{DEFAULT_SIZE, Screen, Size};
 use wire::{Order, Readiness};
@@ -110,7 +110,7 @@ fn begin(origin: Origin) -> io::Result<()> {
                 return Ok(());
             }
             fork::ignore_hangups();
-            fork::stay_small();
+            fork::minimize_memory();
         }
         // The rest was done for all of them, before the fork.
         Origin::Forked(Some(title)) => title.write(&order),
@@ -201,7 +201,7 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
         fence.remove();
         remove_socket(&order);
     }
-    let Prepared { reserved, log, doors, mut deadline } = prepared?;
+    let Prepared { reserved, log, listeners, mut deadline } = prepared?;
     let (log_dir, size) = (log.dir().to_owned(), size(&order));
     let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
     let mut started = launch(&order, dir, &fence, size, &oom_score_adj, &deadline);
@@ -227,7 +227,7 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
     let kill_grace_ms = order.kill_grace_ms;
     let socket = order.socket.clone();
     drop(order);
-    let mut shim = Shim::new(Parts {
+    let mut shim = Shim::new(ShimParts {
         program,
         fence,
         screen,
@@ -239,9 +239,9 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
         kill_grace_ms,
         deadline,
     });
-    shim.run(&signals, doors)?;
-    for door in [PathBuf::from(socket), doors::beside(dir)] {
-        drop(std::fs::remove_file(door));
+    shim.run(&signals, listeners)?;
+    for socket_path in [PathBuf::from(socket), listeners::beside(dir)] {
+        drop(std::fs::remove_file(socket_path));
     }
     drop((lock, lifeline));
     Ok(())
@@ -251,7 +251,7 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
 struct Prepared {
     reserved: Reserved,
     log: LogWriter,
-    doors: Doors,
+    listeners: Listeners,
     deadline: Deadline,
 }
 
@@ -262,7 +262,7 @@ fn prepare(order: &Order, dir: &Path) -> io::Result<Prepared> {
         deadline: Deadline::arm(order.lease.unwrap_or_default(), order.kill_grace_ms, dir)?,
         reserved: Reserved::create(dir)?,
         log: LogWriter::open(&log::dir(dir), limits(order))?,
-        doors: Doors::open(Path::new(&order.socket), dir)?,
+        listeners: Listeners::open(Path::new(&order.socket), dir)?,
     })
 }
 

@@ -16,7 +16,7 @@ use rustix::termios::{InputModes, OptionalActions, Winsize, tcgetattr, tcsetattr
 use stratavore_screen::Size;
 
 use super::diagnosis;
-use super::failure::{self, Step};
+use super::failure::{self, StartStep};
 use super::fence::{Fence, Kind};
 use super::fork::child::{Child, Namespaces};
 use super::wire::{Order, Stream};
@@ -390,13 +390,13 @@ fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), StartF
     let error = io::Error::from_raw_os_error(errno);
     let diagnosed = |(reason, message)| StartFailure::new(reason, message);
     Err(match step {
-        Step::Workdir => diagnosed(diagnosis::workdir(order, &error)),
-        Step::Program => diagnosed(diagnosis::program(order, &error)),
-        Step::Account => {
+        StartStep::Workdir => diagnosed(diagnosis::workdir(order, &error)),
+        StartStep::Program => diagnosed(diagnosis::program(order, &error)),
+        StartStep::Account => {
             StartFailure::new("start_failed", format!("cannot change to its person's account: {error}"))
         }
-        Step::Terminal => StartFailure::new("start_failed", format!("terminal: {error}")),
-        Step::Namespace => StartFailure {
+        StartStep::Terminal => StartFailure::new("start_failed", format!("terminal: {error}")),
+        StartStep::Namespace => StartFailure {
             namespace: true,
             ..StartFailure::new("start_failed", format!("PID namespace: {error}"))
         },
@@ -405,7 +405,7 @@ fn exec_result(report: OwnedFd, order: &Order, waited: Pid) -> Result<(), StartF
 
 /// The only child of an init, as the host numbers it.
 fn child_of(init: Pid) -> i32 {
-    super::fence::descend::descendants(init.as_raw_pid()).first().copied().unwrap_or(init.as_raw_pid())
+    super::fence::descendants::descendants(init.as_raw_pid()).first().copied().unwrap_or(init.as_raw_pid())
 }
 
 fn search(order: &Order) -> Result<Vec<CString>, StartFailure> {

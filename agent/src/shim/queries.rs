@@ -8,7 +8,7 @@ use stratavore_proto::v1::AttachQuery;
 use stratavore_screen::Reply;
 
 /// How long answers are held back for a terminal, or for the person who has launched the program to attach.
-const PATIENCE_MS: u64 = 2_000;
+const TIMEOUT_MS: u64 = 2_000;
 
 /// A program that asks faster than it is answered gets no more.
 const WAITING_MAX: usize = 512;
@@ -25,7 +25,7 @@ pub(super) enum Driver {
 
 /// What to do.
 #[derive(Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum QueryAction {
     Type(String),
     Ask(AttachQuery),
 }
@@ -45,7 +45,7 @@ pub(super) struct Queries {
 impl Queries {
     /// `expects_driver`: the program was launched from a terminal, which attaches next.
     pub(super) fn new(expects_driver: bool, now_ms: u64) -> Self {
-        let awaited = expects_driver.then_some((Driver::Nobody, now_ms + PATIENCE_MS));
+        let awaited = expects_driver.then_some((Driver::Nobody, now_ms + TIMEOUT_MS));
         Self { waiting: VecDeque::new(), asked: 0, awaited, slow: None }
     }
 
@@ -65,7 +65,7 @@ impl Queries {
         self.awaited.filter(|_| !self.waiting.is_empty()).map(|(_, until)| until)
     }
 
-    pub(super) fn next(&mut self, driver: Driver, now_ms: u64) -> Option<Step> {
+    pub(super) fn next(&mut self, driver: Driver, now_ms: u64) -> Option<QueryAction> {
         if let Some((whom, _)) = self.awaited.take_if(|(whom, until)| *whom != driver || *until <= now_ms) {
             self.slow = Some(whom);
         }
@@ -77,12 +77,12 @@ impl Queries {
             );
             match (self.waiting.pop_front_if(|_| !held)?, driver) {
                 (Reply::Answer(answer), _) | (Reply::RelayOr(_, answer), Driver::Nobody | Driver::Mute) => {
-                    return Some(Step::Type(answer));
+                    return Some(QueryAction::Type(answer));
                 }
                 (Reply::Relay(query) | Reply::RelayOr(query, _), Driver::Terminal(_)) => {
                     self.asked += 1;
-                    self.awaited = (self.slow != Some(driver)).then_some((driver, now_ms + PATIENCE_MS));
-                    return Some(Step::Ask(AttachQuery { id: self.asked, data: query.into() }));
+                    self.awaited = (self.slow != Some(driver)).then_some((driver, now_ms + TIMEOUT_MS));
+                    return Some(QueryAction::Ask(AttachQuery { id: self.asked, data: query.into() }));
                 }
                 (Reply::Relay(_), Driver::Nobody | Driver::Mute) => {}
             }
@@ -109,8 +109,8 @@ mod tests {
     /// Answers as they are, relayed queries by their ids.
     fn steps(queries: &mut Queries, driver: Driver, now_ms: u64) -> String {
         let word = |step| match step {
-            Step::Type(answer) => answer,
-            Step::Ask(query) => query.id.to_string(),
+            QueryAction::Type(answer) => answer,
+            QueryAction::Ask(query) => query.id.to_string(),
         };
         std::iter::from_fn(|| queries.next(driver, now_ms)).map(word).collect()
     }
@@ -137,14 +137,14 @@ mod tests {
     fn a_silent_terminal_is_waited_for_once() {
         let mut queries = asking(false);
         steps(&mut queries, TERMINAL, 0);
-        assert_eq!(queries.wake_ms(), Some(PATIENCE_MS));
+        assert_eq!(queries.wake_ms(), Some(TIMEOUT_MS));
         ask(&mut queries);
-        assert_eq!(steps(&mut queries, TERMINAL, PATIENCE_MS), "ba2b");
+        assert_eq!(steps(&mut queries, TERMINAL, TIMEOUT_MS), "ba2b");
     }
 
     #[test]
     fn whoever_launched_the_program_has_a_moment_to_attach() {
-        for (driver, now_ms, then) in [(TERMINAL, 9, "1"), (Driver::Nobody, PATIENCE_MS, "b")] {
+        for (driver, now_ms, then) in [(TERMINAL, 9, "1"), (Driver::Nobody, TIMEOUT_MS, "b")] {
             let mut queries = asking(true);
             assert_eq!(steps(&mut queries, Driver::Nobody, 0), "a");
             assert_eq!(steps(&mut queries, driver, now_ms), then);

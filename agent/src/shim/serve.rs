@@ -9,19 +9,19 @@ use stratavore_proto::typed::Taken;
 use stratavore_screen::Screen;
 
 use super::deadline::{self, Deadline};
-use super::doors::Doors;
 use super::ended::{Ended, Waited};
 use super::exit::Reserved;
-use super::fence::{Fence, Kind, descend};
-use super::footprint::forget_code;
+use super::fence::{Fence, Kind, descendants};
+use super::footprint::release_code_pages;
 use super::fork;
-use super::ladder::{Ladder, Step};
+use super::listeners::Listeners;
 use super::log::writer::LogWriter;
 use super::log::{kind as log_kind, wall_ms};
 use super::program::Program;
 use super::queries::Queries;
 use super::signals::next_signal;
 use super::state::{Outcome, State};
+use super::stop_sequence::{StopAction, StopSequence};
 use super::viewer::Client;
 use super::wire::{CHUNK_BYTES_MAX, Stream};
 use crate::clock::boottime_ms;
@@ -43,7 +43,7 @@ pub(super) struct Shim {
     pub(super) log_dir: PathBuf,
     pub(super) reserved: Reserved,
     pub(super) state: State,
-    pub(super) ladder: Ladder,
+    pub(super) stop_sequence: StopSequence,
     pub(super) deadline: Deadline,
     pub(super) clients: Vec<Client>,
     pub(super) driver: Option<u64>,
@@ -64,7 +64,7 @@ pub(super) struct Shim {
 }
 
 /// What a shim is made of.
-pub(super) struct Parts {
+pub(super) struct ShimParts {
     pub(super) program: Program,
     pub(super) fence: Fence,
     pub(super) screen: Option<Screen>,
@@ -78,9 +78,19 @@ pub(super) struct Parts {
 }
 
 impl Shim {
-    pub(super) fn new(parts: Parts) -> Self {
-        let Parts { program, fence, screen, queries, log, log_dir, reserved, state, kill_grace_ms, deadline } =
-            parts;
+    pub(super) fn new(parts: ShimParts) -> Self {
+        let ShimParts {
+            program,
+            fence,
+            screen,
+            queries,
+            log,
+            log_dir,
+            reserved,
+            state,
+            kill_grace_ms,
+            deadline,
+        } = parts;
         Self {
             program,
             fence,
@@ -90,7 +100,7 @@ impl Shim {
             log_dir,
             reserved,
             state,
-            ladder: Ladder::new(kill_grace_ms),
+            stop_sequence: StopSequence::new(kill_grace_ms),
             deadline,
             clients: Vec::new(),
             driver: None,
@@ -111,10 +121,10 @@ impl Shim {
     ///
     /// # Errors
     /// Only when `poll` itself fails.
-    pub(super) fn run(&mut self, signals: &OwnedFd, mut doors: Doors) -> io::Result<()> {
+    pub(super) fn run(&mut self, signals: &OwnedFd, mut listeners: Listeners) -> io::Result<()> {
         // A command that ended before the first poll has left its SIGCHLD in the descriptor already.
         while !self.is_over() {
-            let ready = self.wait(signals, &doors)?;
+            let ready = self.wait(signals, &listeners)?;
             for stream in &ready.outputs {
                 self.pump(*stream);
             }
@@ -131,21 +141,21 @@ impl Shim {
                 self.client(at, readable, writable);
             }
             if ready.accept {
-                self.accept(&doors);
+                self.accept(&listeners);
             }
-            if let Some(step) = self.ladder.tick(boottime_ms()) {
+            if let Some(step) = self.stop_sequence.tick(boottime_ms()) {
                 self.step(step);
             }
             if let Some(force) = self.deadline.due() {
                 self.stop(force, deadline::REASON);
             }
             self.serve_viewers();
-            self.bury_clients();
+            self.drop_closed_clients();
             self.answer_queries();
             if self.settle_at.is_some_and(|at| boottime_ms() >= at) {
                 self.settle_at = None;
-                doors.open_second();
-                forget_code();
+                listeners.open_second();
+                release_code_pages();
             }
         }
         self.flush_all();
@@ -156,7 +166,8 @@ impl Shim {
     /// next boot finds the record.
     fn is_over(&self) -> bool {
         let is_let_go = self.reaped || (self.shutdown && self.finished);
-        is_let_go && (boottime_ms() >= self.linger_until || !self.clients.iter().any(Client::is_owed_output))
+        is_let_go
+            && (boottime_ms() >= self.linger_until || !self.clients.iter().any(Client::has_unsent_output))
     }
 
     /// Begins the wait for viewers that are behind.
@@ -227,7 +238,7 @@ impl Shim {
         }
         if self.tree_gone {
             self.finish(Vec::new());
-        } else if let Some(step) = self.ladder.sweep(boottime_ms()) {
+        } else if let Some(step) = self.stop_sequence.sweep(boottime_ms()) {
             self.step(step);
         }
     }
@@ -246,7 +257,7 @@ impl Shim {
         if self.finished {
             return;
         }
-        let step = self.ladder.stop(boottime_ms(), force);
+        let step = self.stop_sequence.stop(boottime_ms(), force);
         self.state.stopping(reason);
         self.tell_watchers();
         if let Some(step) = step {
@@ -254,39 +265,39 @@ impl Shim {
         }
     }
 
-    pub(super) fn step(&mut self, step: Step) {
+    pub(super) fn step(&mut self, step: StopAction) {
         if let Some(leaf) = &self.fence.leaf {
             // Frozen processes see no signal but KILL (P11).
             leaf.thaw();
         }
         match step {
-            Step::Interrupt => self.program.interrupt(),
-            Step::Terminate => {
+            StopAction::Interrupt => self.program.interrupt(),
+            StopAction::Terminate => {
                 let all = self.processes();
-                descend::signal_all(&all, Signal::TERM);
+                descendants::signal_all(&all, Signal::TERM);
                 if self.program.is_tty() {
                     // Interactive shells ignore TERM; their terminal going away is what ends them.
-                    descend::signal_all(&all, Signal::HUP);
+                    descendants::signal_all(&all, Signal::HUP);
                 }
                 // A stopped process would see neither.
-                descend::signal_all(&all, Signal::CONT);
+                descendants::signal_all(&all, Signal::CONT);
             }
-            Step::Kill => {
+            StopAction::Kill => {
                 if let Some(leaf) = &self.fence.leaf {
                     leaf.kill();
                 }
                 if self.program.kind == Kind::PidNamespace {
-                    descend::signal_all(&[self.program.waited.as_raw_pid()], Signal::KILL);
+                    descendants::signal_all(&[self.program.waited.as_raw_pid()], Signal::KILL);
                 }
-                descend::signal_all(&self.processes(), Signal::KILL);
+                descendants::signal_all(&self.processes(), Signal::KILL);
             }
-            Step::GiveUp => self.finish(descend::named(&self.processes())),
+            StopAction::GiveUp => self.finish(descendants::named(&self.processes())),
         }
     }
 
     /// Everything that belongs to the runner now. An init is not signalled: it ends with its last process.
     fn processes(&self) -> Vec<i32> {
-        let mut all = descend::descendants(rustix::process::getpid().as_raw_pid());
+        let mut all = descendants::descendants(rustix::process::getpid().as_raw_pid());
         all.extend(self.fence.leaf.iter().flat_map(|leaf| leaf.processes()));
         all.sort_unstable();
         all.dedup();
@@ -298,7 +309,7 @@ impl Shim {
 
     /// The tree is gone, or what is left cannot be ended: last output, record, exit to the viewers.
     fn finish(&mut self, leftovers: Vec<String>) {
-        self.ladder.done();
+        self.stop_sequence.done();
         self.deadline.disarm();
         self.program.release();
         for stream in [Stream::Out, Stream::Err] {

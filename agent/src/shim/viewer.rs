@@ -74,7 +74,7 @@ enum Feed {
 
 /// What a viewer that has room needs now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum ViewerNeed {
     Nothing,
     Snapshot,
     /// It has everything up to the end: the exit may follow, once there is one.
@@ -175,16 +175,16 @@ impl Client {
     }
 
     /// Refills from the log, and tells what else the viewer needs. `end` is the log's end now.
-    pub(super) fn refill(&mut self, end: u64, snapshots: bool) -> Need {
+    pub(super) fn refill(&mut self, end: u64, snapshots: bool) -> ViewerNeed {
         loop {
             let room = self.queued < REFILL_BELOW;
             let idle = self.outbox.is_empty();
-            let Some(viewer) = &mut self.viewer else { return Need::Nothing };
+            let Some(viewer) = &mut self.viewer else { return ViewerNeed::Nothing };
             match &mut viewer.feed {
-                Feed::Live if viewer.exit_sent => return Need::Nothing,
-                Feed::Live => return Need::Exit,
-                Feed::Snapshot => return if idle { Need::Snapshot } else { Need::Nothing },
-                Feed::Log(_) if !room => return Need::Nothing,
+                Feed::Live if viewer.exit_sent => return ViewerNeed::Nothing,
+                Feed::Live => return ViewerNeed::Exit,
+                Feed::Snapshot => return if idle { ViewerNeed::Snapshot } else { ViewerNeed::Nothing },
+                Feed::Log(_) if !room => return ViewerNeed::Nothing,
                 Feed::Log(reader) => match reader.read(wire::CHUNK_BYTES_MAX) {
                     // Bytes are missing: a screen can be drawn whole, a raw stream goes on behind the gap.
                     Ok(_) if reader.missing() > 0 && snapshots && !viewer.raw => viewer.feed = Feed::Snapshot,
@@ -217,7 +217,7 @@ impl Client {
     }
 
     /// Whether it is a viewer that has not been given everything up to the exit yet.
-    pub(super) fn is_owed_output(&self) -> bool {
+    pub(super) fn has_unsent_output(&self) -> bool {
         self.viewer.as_ref().is_some_and(|viewer| !viewer.exit_sent || !self.outbox.is_empty())
     }
 

@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::doors::Doors;
+use super::listeners::Listeners;
 use super::program::INPUT_MAX;
 use super::serve::Shim;
 use super::wire::Stream;
@@ -28,7 +28,7 @@ impl Shim {
     ///
     /// # Errors
     /// Only when `poll` itself fails.
-    pub(super) fn wait(&self, signals: &OwnedFd, listener: &Doors) -> io::Result<Ready> {
+    pub(super) fn wait(&self, signals: &OwnedFd, listener: &Listeners) -> io::Result<Ready> {
         let mut fds = vec![PollFd::new(signals, PollFlags::IN), PollFd::new(listener, PollFlags::IN)];
         let mut streams = Vec::with_capacity(2);
         if let Some(report) = &self.program.init_report {
@@ -76,7 +76,7 @@ impl Shim {
     fn timeout(&self) -> Option<Timespec> {
         let linger = self.reaped.then_some(self.linger_until);
         let wakes = [
-            self.ladder.deadline().or(linger),
+            self.stop_sequence.deadline().or(linger),
             self.deadline.wake_ms(),
             self.settle_at,
             self.queries.wake_ms(),

@@ -70,7 +70,7 @@ fn serve() -> io::Result<()> {
     // Already a leader when a person started it by hand.
     rustix::process::setsid().ok();
     fork::ignore_hangups();
-    fork::stay_small();
+    fork::minimize_memory();
     fork::set_name(c"stratavore-zyg");
     let listener = UnixListener::from(rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdout(), 3)?);
     listener.set_nonblocking(true)?;

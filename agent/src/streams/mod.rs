@@ -85,9 +85,9 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
         Some(Request::Screen(screen)) => serve_screen(screen, &mut writer, registry).await,
         Some(Request::Input(input)) => serve_input(input, &mut writer, registry).await,
         Some(Request::Tunnel(open)) => Box::pin(tunnel::serve(open, &mut writer, reader, sessions)).await,
-        Some(Request::Lend(wish)) => Box::pin(tunnel::lend(wish, &mut writer, sessions)).await,
-        Some(Request::ProjectFile(wish)) => project_file::serve(wish, &mut writer, sessions).await,
-        Some(Request::Question(wish)) => match sessions.inbox.whole(&wish.id) {
+        Some(Request::Lend(asked)) => Box::pin(tunnel::lend(asked, &mut writer, sessions)).await,
+        Some(Request::ProjectFile(asked)) => project_file::serve(asked, &mut writer, sessions).await,
+        Some(Request::Question(asked)) => match sessions.inbox.whole(&asked.id) {
             Some(whole) => writer.write(Reply::Question(whole)).await,
             None => Err(StreamFailure::refused("session", "its host does not have the question at present")),
         },

@@ -13,12 +13,12 @@ use super::{StreamFailure, Writer};
 use crate::sessions::Sessions;
 
 pub(super) async fn serve(
-    wish: v1::ProjectFileStream,
+    asked: v1::ProjectFileStream,
     writer: &mut Writer,
     sessions: &Sessions,
 ) -> Result<(), StreamFailure> {
     let private = sessions.private_dirs();
-    let reply = tokio::task::spawn_blocking(move || read(wish.directory.as_ref(), &private)).await;
+    let reply = tokio::task::spawn_blocking(move || read(asked.directory.as_ref(), &private)).await;
     writer.write(Reply::ProjectFile(reply.map_err(|_| StreamFailure::Closed)?)).await
 }
 

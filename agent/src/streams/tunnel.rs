@@ -49,8 +49,8 @@ fn output(data: Bytes, stderr: bool) -> Reply {
     reply(Message::Output(v1::AttachOutput { data, offset: 0, stderr }))
 }
 
-pub(super) async fn lend(wish: v1::LendStream, writer: &mut Writer, sessions: &Sessions) -> Served {
-    writer.write(output(sessions.lend(wish).await?.into(), false)).await
+pub(super) async fn lend(asked: v1::LendStream, writer: &mut Writer, sessions: &Sessions) -> Served {
+    writer.write(output(sessions.lend(asked).await?.into(), false)).await
 }
 
 pub(super) async fn serve(
@@ -61,19 +61,19 @@ pub(super) async fn serve(
 ) -> Served {
     let open = tunnel.open.take().unwrap_or_default();
     writer.write(reply(Message::Ready(v1::AttachReady::default()))).await?;
-    let (stay, resting) = sessions.visit(&open.session_id).await?;
+    let (session_run, resting) = sessions.visit(&open.session_id).await?;
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
     let may_change = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
-        Some(Purpose::Checkpoint(_)) => stay.store_now().await?,
-        Some(Purpose::Rewind(turn)) => stay.rewind(turn).await?,
+        Some(Purpose::Checkpoint(_)) => session_run.store_now().await?,
+        Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
         Some(Purpose::Port(port)) => {
             drop(resting);
             connect(port, writer, reader).await?;
         }
         Some(Purpose::Exec(exec)) => {
             drop(resting);
-            let Exec { command, uid, route: _route } = stay.exec(exec.command, tunnel).await?;
+            let Exec { command, uid, route: _route } = session_run.exec(exec.command, tunnel).await?;
             exit = run((command, uid), exec.size, writer, reader).await?;
         }
         None => {
@@ -81,9 +81,9 @@ pub(super) async fn serve(
         }
     }
     writer.write(reply(Message::Exit(v1::AttachExit { exit: Some(exit) }))).await?;
-    if may_change && let Ok((stay, _resting)) = sessions.visit(&open.session_id).await {
+    if may_change && let Ok((session_run, _resting)) = sessions.visit(&open.session_id).await {
         // A failure shows at the next checkpoint, and keeps the tree from being removed.
-        stay.store_now().await.ok();
+        session_run.store_now().await.ok();
     }
     Ok(())
 }

@@ -87,7 +87,7 @@ impl Terms {
 
 /// What a shim says of itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Held {
+pub struct ShimLease {
     pub deadline: Deadline,
     pub terms: Terms,
 }
@@ -139,7 +139,7 @@ pub(super) struct RunnerLease {
     /// Revision of its first report as running that this process saw.
     running_rev: Option<u64>,
     /// What it should hold; only a bounding grant lowers it.
-    wish: Option<Deadline>,
+    target: Option<Deadline>,
     /// What was last sent to the shim.
     sent: Option<Deadline>,
     /// What the shim last confirmed.
@@ -153,7 +153,7 @@ impl RunnerLease {
             terms: Some(terms),
             acknowledged: false,
             running_rev: None,
-            wish: None,
+            target: None,
             sent: None,
             held: None,
         }
@@ -161,31 +161,31 @@ impl RunnerLease {
 
     /// The shim is started with `deadline`.
     pub(super) const fn armed(&mut self, deadline: Deadline) {
-        self.wish = Some(deadline);
+        self.target = Some(deadline);
         self.sent = Some(deadline);
         self.held = None;
     }
 
     /// P13: it needs no deadline, or its shim has confirmed one that is no later than the wish.
     fn is_bounded(&self) -> bool {
-        match (self.terms, self.wish, self.held) {
+        match (self.terms, self.target, self.held) {
             (Some(terms), ..) if terms.keep && self.acknowledged => true,
-            (Some(_), Some(wish), Some(held)) => held.is_finite() && held <= wish,
+            (Some(_), Some(target), Some(held)) => held.is_finite() && held <= target,
             _ => false,
         }
     }
 
     /// Whether the shim should be told now.
-    fn is_worth_telling(&self, wish: Deadline, lease_ns: u64) -> bool {
+    fn is_worth_telling(&self, target: Deadline, lease_ns: u64) -> bool {
         let Some(sent) = self.sent else { return true };
-        if wish <= sent || !wish.is_finite() {
-            return wish > sent;
+        if target <= sent || !target.is_finite() {
+            return target > sent;
         }
         let hold_ns = match self.terms {
             Some(terms) if self.acknowledged => hold_ns(terms, lease_ns),
             _ => lease_ns,
         };
-        wish.0 - sent.0 >= hold_ns / STEP_PARTS
+        target.0 - sent.0 >= hold_ns / STEP_PARTS
     }
 }
 
@@ -199,11 +199,11 @@ pub(super) fn raise_all(core: &mut Core, granted: &Granted, out: &mut Out) {
 fn raise(key: &RunnerKey, entry: &mut Entry, granted: &Granted, out: &mut Out) {
     let Some(deadline) = allowed(entry, granted) else { return };
     let lease = &mut entry.lease;
-    let wish = lease.wish.map_or(deadline, |wish| wish.max(deadline));
-    lease.wish = Some(wish);
-    if lease.is_worth_telling(wish, granted.lease_ns) {
-        lease.sent = Some(wish);
-        out.push(Effect::Lease { key: key.clone(), deadline: wish, lower: false });
+    let target = lease.target.map_or(deadline, |target| target.max(deadline));
+    lease.target = Some(target);
+    if lease.is_worth_telling(target, granted.lease_ns) {
+        lease.sent = Some(target);
+        out.push(Effect::Lease { key: key.clone(), deadline: target, lower: false });
     }
 }
 
@@ -213,14 +213,14 @@ pub(super) fn bound_all(core: &mut Core, granted: &Granted, out: &mut Out) {
         if entry.phase == Phase::Starting {
             // It was armed with a wider grant, and its start crosses this one: its shim is lowered as soon as it answers
             // ([`on_leased`]), and until then it is not bounded.
-            entry.lease.wish = entry.lease.terms.map(|terms| granted.first_deadline(terms));
+            entry.lease.target = entry.lease.terms.map(|terms| granted.first_deadline(terms));
             continue;
         }
         let Some(deadline) = allowed(entry, granted) else { continue };
         let lease = &mut entry.lease;
         let lower =
             lease.sent.is_none_or(|sent| deadline < sent) || lease.held.is_none_or(|held| deadline < held);
-        lease.wish = Some(deadline);
+        lease.target = Some(deadline);
         if lower || lease.is_worth_telling(deadline, granted.lease_ns) {
             lease.sent = Some(deadline);
             out.push(Effect::Lease { key: key.clone(), deadline, lower });
@@ -259,7 +259,7 @@ pub(super) fn to_arm(core: &Core, start: &v1::RunnerStart) -> Option<Deadline> {
 }
 
 /// Its shim says what it holds: after an adoption, or in answer to [`Effect::Lease`]. `None`: it did not answer.
-pub(super) fn on_leased(core: &mut Core, key: &RunnerKey, held: Option<Held>, out: &mut Out) {
+pub(super) fn on_leased(core: &mut Core, key: &RunnerKey, held: Option<ShimLease>, out: &mut Out) {
     let bounding = core.lease.is_bounding();
     let Some(entry) = core.runners.get_mut(key) else { return };
     let lease = &mut entry.lease;
@@ -270,15 +270,15 @@ pub(super) fn on_leased(core: &mut Core, key: &RunnerKey, held: Option<Held>, ou
     };
     lease.held = Some(held.deadline);
     lease.terms.get_or_insert(held.terms);
-    match lease.wish {
+    match lease.target {
         // A shim from before the bounding, or one whose start crossed it.
-        Some(wish) if bounding && held.deadline > wish => {
-            lease.sent = Some(wish);
-            out.push(Effect::Lease { key: key.clone(), deadline: wish, lower: true });
+        Some(target) if bounding && held.deadline > target => {
+            lease.sent = Some(target);
+            out.push(Effect::Lease { key: key.clone(), deadline: target, lower: true });
         }
-        Some(wish) if held.deadline < wish => lease.sent = Some(held.deadline),
-        Some(wish) => lease.wish = Some(wish.max(held.deadline)),
-        None => (lease.wish, lease.sent) = (Some(held.deadline), Some(held.deadline)),
+        Some(target) if held.deadline < target => lease.sent = Some(held.deadline),
+        Some(target) => lease.target = Some(target.max(held.deadline)),
+        None => (lease.target, lease.sent) = (Some(held.deadline), Some(held.deadline)),
     }
     if let Some(granted) = core.lease.granted {
         raise_one(core, key, &granted, out);
@@ -304,7 +304,7 @@ pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &
     if kept {
         // P5: none from now on, with or without a further grant.
         let (deadline, key) = (Deadline::NEVER, key.clone());
-        (lease.wish, lease.sent) = (Some(deadline), Some(deadline));
+        (lease.target, lease.sent) = (Some(deadline), Some(deadline));
         out.push(Effect::Lease { key, deadline, lower: false });
     } else if let Some(granted) = core.lease.granted {
         raise_one(core, key, &granted, out);

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::deadline::{Terms, to_arm};
 use super::effect::Effect;
 use super::entry::{Entry, Phase, REASON_NOT_WANTED, Want};
-use super::halt::{self, carry_out_stop};
+use super::halt::{self, execute_stop};
 use super::{Core, Out, STARTS_MAX};
 use crate::epoch::{Epoch, RunnerKey};
 
@@ -166,7 +166,7 @@ fn on_known(
         entry.start = Some(Box::new(start));
         return;
     }
-    carry_out_stop(core, key, out);
+    execute_stop(core, key, out);
 }
 
 /// The end needs no more reporting: the shim may go, the output stays.
@@ -197,7 +197,7 @@ fn on_unknown(
 ) {
     if !may_start || key.epoch() <= core.floor {
         // It was here and its directory is gone, or the set is older than what was seen: silence, never a second start.
-        warn!(runner = %key, seen = %core.seen, "an order for an epoch that has been here before is not carried out");
+        warn!(runner = %key, seen = %core.seen, "a start order for an epoch that this host has already seen is ignored");
         return;
     }
     match (want, start) {
@@ -218,7 +218,7 @@ fn on_unknown(
             let mut entry = Entry::new(&key, Phase::Held, None);
             entry.want = want;
             core.runners.insert(key.clone(), entry);
-            carry_out_stop(core, &key, out);
+            execute_stop(core, &key, out);
         }
     }
 }
@@ -245,7 +245,7 @@ fn remove_absent(core: &mut Core, named: &BTreeSet<RunnerKey>, index: Epoch, out
             core.dirty.remove(&key);
             out.push(Effect::Discard { key });
         } else {
-            carry_out_stop(core, &key, out);
+            execute_stop(core, &key, out);
         }
     }
     halt::finish_when_done(core, out);

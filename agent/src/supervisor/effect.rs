@@ -2,7 +2,7 @@
 
 use stratavore_proto::v1;
 
-use super::deadline::{Deadline, Held};
+use super::deadline::{Deadline, ShimLease};
 use crate::epoch::{Epoch, RunnerKey};
 
 /// One order to the shell. Effects of one call are carried out in order; answers come back as inputs.
@@ -92,7 +92,7 @@ pub enum RunnerEvent {
     /// The connection to a living shim was lost and made again.
     Readopted(v1::Observation),
     /// What deadline the shim holds; `None` when it did not say.
-    Leased(Option<Held>),
+    Leased(Option<ShimLease>),
     /// The end of an epoch that never started is on disk.
     Concluded(v1::Observation),
     /// The shim could not be started for want of a resource (disk, processes); nothing runs, try again later.

@@ -27,7 +27,7 @@ pub fn on_halt(core: &mut Core, finish: Finish, reason: &str, out: &mut Out) {
         if let Some(entry) = core.runners.get_mut(&key) {
             entry.want.raise(Want::Stop { force: false, reason: reason.to_owned() });
         }
-        carry_out_stop(core, &key, out);
+        execute_stop(core, &key, out);
     }
     finish_when_done(core, out);
 }
@@ -44,7 +44,7 @@ pub(super) fn finish_when_done(core: &mut Core, out: &mut Out) {
 }
 
 /// Passes the wish to end on, as far as the entry is. Idempotent.
-pub(super) fn carry_out_stop(core: &mut Core, key: &RunnerKey, out: &mut Out) {
+pub(super) fn execute_stop(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     let Some((force, reason)) = entry.want.stop() else { return };
     let reason = reason.to_owned();

@@ -54,7 +54,7 @@ pub(super) struct Lease {
     idle: bool,
     /// b0 of renewals without grant, oldest first, of all links.
     issued: VecDeque<u64>,
-    up: Option<Up>,
+    up: Option<LinkTimers>,
 }
 
 impl Default for Lease {
@@ -75,7 +75,7 @@ impl Default for Lease {
 }
 
 #[derive(Debug)]
-struct Up {
+struct LinkTimers {
     renew_ns: u64,
     load_ns: u64,
     resync_ns: u64,
@@ -98,7 +98,7 @@ impl Lease {
         self.enter(welcome.host_epoch.as_ref().map(Epoch::from));
         let resync_ns = period_ns(welcome.resync_ms, RESYNC_DEFAULT_MS);
         self.lease_ns = period_ns(welcome.lease_ms, LEASE_DEFAULT_MS);
-        self.up = Some(Up {
+        self.up = Some(LinkTimers {
             renew_ns: period_ns(welcome.renew_ms, RENEW_DEFAULT_MS),
             load_ns: period_ns(welcome.load_report_ms, LOAD_DEFAULT_MS),
             resync_ns,
@@ -212,7 +212,7 @@ pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mu
     let lease = &mut core.lease;
     let host_epoch = renewal.host_epoch.as_ref().map(Epoch::from);
     if renewal.boot_id != core.identity.boot_id || host_epoch != lease.host_epoch {
-        warn!(b0_ns = renewal.b0_ns, "a grant that echoes no renewal of ours is ignored");
+        warn!(b0_ns = renewal.b0_ns, "a grant that matches no renewal of this agent is ignored");
         return;
     }
     let b0_ns = renewal.b0_ns;

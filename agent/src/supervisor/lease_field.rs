@@ -6,7 +6,7 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::agent_message::Message as Up;
 use stratavore_proto::v1::node_message::Message as Down;
 
-use super::deadline::{Deadline, Held, Terms};
+use super::deadline::{Deadline, ShimLease, Terms};
 use super::world::{identity, key};
 use super::{
     Core, Effect, Inventory, LinkEvent, Out, RunnerEvent, blank_report, on_link, on_message, on_runner,
@@ -81,7 +81,7 @@ pub(super) struct Field {
     pub(super) up: Vec<Up>,
     pub(super) down: Vec<Down>,
     pub(super) starts: Vec<(RunnerKey, v1::RunnerStart, Deadline)>,
-    pub(super) wishes: BTreeMap<RunnerKey, (Deadline, bool)>,
+    pub(super) targets: BTreeMap<RunnerKey, (Deadline, bool)>,
     pub(super) shims: BTreeMap<RunnerKey, Shim>,
     pub(super) placed: BTreeMap<RunnerKey, Terms>,
     pub(super) index: u64,
@@ -101,7 +101,7 @@ impl Field {
             up: vec![],
             down: vec![],
             starts: vec![],
-            wishes: BTreeMap::new(),
+            targets: BTreeMap::new(),
             shims: BTreeMap::new(),
             placed: BTreeMap::new(),
             index: 10,
@@ -127,23 +127,23 @@ impl Field {
     pub(super) fn input(&mut self, act: impl FnOnce(&mut Core, &mut Out)) {
         let mut out = Out::new();
         act(&mut self.core, &mut out);
-        self.carry_out(out);
+        self.execute(out);
     }
 
-    pub(super) fn carry_out(&mut self, effects: Out) {
+    pub(super) fn execute(&mut self, effects: Out) {
         for effect in effects {
             match effect {
                 Effect::Send(message) => self.up.push(*message),
                 Effect::Spawn { key, start, deadline } => self.starts.push((key, *start, deadline)),
                 Effect::Lease { key, deadline, lower } => {
-                    let lower = lower || self.wishes.get(&key).is_some_and(|wish| wish.1);
-                    self.wishes.insert(key, (deadline, lower));
+                    let lower = lower || self.targets.get(&key).is_some_and(|target| target.1);
+                    self.targets.insert(key, (deadline, lower));
                 }
                 Effect::Intend { keys, .. } => {
                     for key in keys {
                         let mut out = Out::new();
                         on_runner(&mut self.core, &key, RunnerEvent::Intended, &mut out);
-                        self.carry_out(out);
+                        self.execute(out);
                     }
                 }
                 _ => {}
@@ -199,15 +199,15 @@ impl Field {
     pub(super) fn tell(&mut self, key: &RunnerKey) {
         let Some(shim) = self.shims.get(key).copied() else { return };
         let report = v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) };
-        let held = Held { deadline: shim.deadline, terms: shim.terms };
+        let held = ShimLease { deadline: shim.deadline, terms: shim.terms };
         self.input(|core, out| on_runner(core, key, RunnerEvent::Observed(report), out));
         self.input(|core, out| on_runner(core, key, RunnerEvent::Leased(Some(held)), out));
     }
 
-    pub(super) fn apply_wish(&mut self, n: usize) {
-        let keys: Vec<RunnerKey> = self.wishes.keys().cloned().collect();
+    pub(super) fn apply_target(&mut self, n: usize) {
+        let keys: Vec<RunnerKey> = self.targets.keys().cloned().collect();
         let Some(key) = (!keys.is_empty()).then(|| keys[n % keys.len()].clone()) else { return };
-        let Some((deadline, lower)) = self.wishes.remove(&key) else { return };
+        let Some((deadline, lower)) = self.targets.remove(&key) else { return };
         if let Some(shim) = self.shims.get_mut(&key) {
             shim.deadline = if lower { deadline } else { shim.deadline.max(deadline) };
         }
@@ -247,7 +247,7 @@ impl Field {
     }
 
     pub(super) fn crash(&mut self) {
-        self.wishes.clear();
+        self.targets.clear();
         self.starts.clear();
         let observed = self
             .shims

@@ -66,7 +66,7 @@ fn play(field: &mut Field, act: Act) {
         }
         Act::Launch(keep, hold_ms) => field.launch(keep, hold_ms),
         Act::Start(n) => field.start(n),
-        Act::Wish(n) => field.apply_wish(n),
+        Act::Wish(n) => field.apply_target(n),
         Act::Report => field.report(),
         Act::Up(n) => {
             if let Some(message) = take(&mut field.up, n) {
@@ -175,7 +175,7 @@ fn round(field: &mut Field) {
         while !field.starts.is_empty() {
             play(field, Act::Start(0));
         }
-        while !field.wishes.is_empty() {
+        while !field.targets.is_empty() {
             play(field, Act::Wish(0));
         }
         play(field, Act::Report);
@@ -282,7 +282,7 @@ fn p13_an_unbounded_grant_that_comes_after_the_bounding_moves_nothing() {
     let bounded = field.shims[&key].deadline;
     assert!(bounded.is_finite());
     field.deliver(late);
-    assert!(field.wishes.is_empty());
+    assert!(field.targets.is_empty());
     round(&mut field);
     assert!(field.shims[&key].deadline.is_finite());
     assert_eq!(field.leader.bounding, None);

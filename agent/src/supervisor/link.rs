@@ -8,7 +8,7 @@ use tracing::{debug, info, warn};
 use super::desired::{drop_partial, on_desired};
 use super::effect::{Effect, Finish, Move, MoveKind};
 use super::entry::{Want, is_final};
-use super::halt::{carry_out_stop, finish_when_done, on_halt};
+use super::halt::{execute_stop, finish_when_done, on_halt};
 use super::{Core, LIST_BYTES_MAX, Out, lease, runner};
 use crate::epoch::RunnerKey;
 
@@ -152,7 +152,7 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out)
         }
         Message::Refused(refused) => on_refused(core, &refused, out),
         Message::Welcome(_) | Message::Certificate(_) | Message::Trust(_) => {
-            debug!("a message out of turn is ignored")
+            debug!("an unexpected message is ignored")
         }
     }
 }
@@ -181,7 +181,7 @@ fn kill_covered(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     warn!(runner = %key, "covered by a fence: killed");
     entry.want.raise(Want::Stop { force: true, reason: REASON_FENCED.into() });
-    carry_out_stop(core, key, out);
+    execute_stop(core, key, out);
 }
 
 fn on_ack_key(core: &mut Core, acked: &v1::ObservedKey, out: &mut Out) {

@@ -38,7 +38,7 @@ use stratavore_proto::frame::FRAME_BYTES_MAX;
 use stratavore_proto::v1;
 use tracing::warn;
 
-pub use deadline::{Deadline, Granted, Held, Terms};
+pub use deadline::{Deadline, Granted, ShimLease, Terms};
 pub use effect::{Effect, Finish, Move, MoveKind, RunnerEvent};
 pub use entry::blank_report;
 pub use halt::on_halt;

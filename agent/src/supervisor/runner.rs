@@ -6,7 +6,7 @@ use tracing::{info, warn};
 use super::desired::{REASON_DISK_FULL, settle, start_waiting};
 use super::effect::{Effect, RunnerEvent};
 use super::entry::{Entry, Phase, is_final};
-use super::halt::{self, carry_out_stop};
+use super::halt::{self, execute_stop};
 use super::{Core, Out, deadline, trim};
 use crate::epoch::RunnerKey;
 
@@ -45,7 +45,7 @@ fn on_intended(core: &mut Core, key: &RunnerKey, out: &mut Out) {
 /// Keeps a start that cannot be carried out now, says why, and tries again on a tick.
 fn hold(core: &mut Core, key: &RunnerKey, from: Phase, cause: &str) {
     let Some(entry) = core.runners.get_mut(key).filter(|entry| entry.phase == from) else { return };
-    warn!(runner = %key, cause, "the start is held and will be tried again");
+    warn!(runner = %key, cause, "the start is postponed and will be retried");
     entry.phase = Phase::Held;
     if entry.report.reason != cause {
         cause.clone_into(&mut entry.report.reason);
@@ -62,7 +62,7 @@ fn on_deferred(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Out) {
     core.starting -= 1;
     hold(core, key, Phase::Starting, cause);
     give_up_after_attempts(core, key, cause, out);
-    carry_out_stop(core, key, out);
+    execute_stop(core, key, out);
     start_waiting(core, out);
 }
 
@@ -100,7 +100,7 @@ fn on_observed(core: &mut Core, key: &RunnerKey, mut report: v1::Observation, ou
         start_waiting(core, out);
     }
     if !ended {
-        carry_out_stop(core, key, out);
+        execute_stop(core, key, out);
     } else if let Some(entry) = core.runners.get(key) {
         info!(runner = %key, reason = %entry.report.reason, "ended");
     }

@@ -1,6 +1,6 @@
 //! The link: who is followed, who is refused, and what survives both.
 
-use stratavore_certs::tls::Verdict;
+use stratavore_certs::tls::KeyStatus;
 use stratavore_certs::{Identity, PublicKey, Validity};
 use stratavore_proto::v1;
 use stratavore_proto::v1::RunnerState::Running;
@@ -26,7 +26,7 @@ async fn a_key_that_the_nodes_revoke_ends_it_too() {
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
     let running = control.state_of(&runner, Running).await;
-    farm.gateway.judge(Verdict::Revoked);
+    farm.gateway.judge(KeyStatus::Revoked);
     farm.gateway.serve_nobody();
     control.connection.close(1u32.into(), b"removed");
     assert_eq!(agent.ended().await.code(), Some(20));
@@ -39,7 +39,7 @@ async fn a_foreign_cluster_and_an_unknown_key_stop_nothing() {
     let runner = unique_id();
     let (mut agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
     let running = control.state_of(&runner, Running).await;
-    farm.gateway.judge(Verdict::Unknown);
+    farm.gateway.judge(KeyStatus::Unknown);
     farm.gateway.serve_nobody();
     control.connection.close(0u32.into(), b"restarting");
     agent.says("does not know our key").await;

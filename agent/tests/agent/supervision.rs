@@ -264,7 +264,7 @@ async fn sigterm_leaves_runners_alive() {
     let running = control.state_of(&runner, Running).await;
     agent.signal(Signal::TERM);
     assert!(agent.ended().await.success());
-    agent.says("runners live on").await;
+    agent.says("runners keep running").await;
     assert!(alive(running.pid));
 }
 

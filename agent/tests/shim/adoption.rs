@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use stratavore_agent::runner::{AdoptError, Adoption, FencePreference};
-use stratavore_agent::shim::fence::descend::{Stat, signal_all};
+use stratavore_agent::shim::fence::descendants::{Stat, signal_all};
 use stratavore_agent::shim::identity::Identity;
 use stratavore_proto::v1;
 use stratavore_proto::v1::RunnerState;
@@ -140,8 +140,8 @@ async fn a_shim_of_another_protocol_lives_until_somebody_wants_its_end() {
     drop(place.start(command(&["sleep", "1000"], true)).await);
     place.has_lasted().await;
     let socket = place.identity().socket;
-    for door in [&socket, &place.dir().join("sock")] {
-        std::fs::remove_file(door).unwrap();
+    for socket_path in [&socket, &place.dir().join("sock")] {
+        std::fs::remove_file(socket_path).unwrap();
     }
     let stand_in = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     std::thread::spawn(move || {

@@ -21,7 +21,7 @@ async fn a_terminal_echoes_and_the_exit_comes_after_the_last_output() {
     assert_eq!(Some(last.log_end), viewer.next, "nothing comes after the exit");
     client.reap().await.unwrap();
     until("the shim goes away", || {
-        stratavore_agent::shim::fence::descend::Stat::read(place.identity().pid)
+        stratavore_agent::shim::fence::descendants::Stat::read(place.identity().pid)
             .is_none_or(|stat| !stat.alive())
     })
     .await;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use stratavore_agent::runner::{Attachment, Client, FencePreference, Host, Launcher, StartError, StartSpec};
-use stratavore_agent::shim::fence::descend;
+use stratavore_agent::shim::fence::descendants;
 use stratavore_agent::shim::identity::Identity;
 use stratavore_agent::shim::wire::Lease;
 use stratavore_proto::v1;
@@ -14,7 +14,7 @@ use stratavore_proto::v1::attach_request::Message as Ask;
 use stratavore_proto::v1::attach_response::Message as Tell;
 
 /// Everything here takes milliseconds; under the worst load, less than this.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// All tests share one place in the cgroup hierarchies; runner ids tell their leaves apart.
 pub(crate) const SCOPE: &str = "shimtest";
@@ -157,14 +157,14 @@ pub(crate) async fn end(client: &Client) -> v1::Observation {
 }
 
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("took too long")
+    tokio::time::timeout(TIMEOUT, future).await.expect("took too long")
 }
 
 /// Polls until the condition holds.
 pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "never happened: {what}");
+        assert!(start.elapsed() < TIMEOUT, "never happened: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -268,7 +268,7 @@ impl Viewer {
     pub(crate) async fn until(&mut self, what: &str, mut condition: impl FnMut(&Self) -> bool) {
         let start = Instant::now();
         while !condition(self) {
-            assert!(start.elapsed() < PATIENCE, "never seen: {what}; output {:?}", self.tail());
+            assert!(start.elapsed() < TIMEOUT, "never seen: {what}; output {:?}", self.tail());
             assert!(self.step().await, "ended before: {what}; output {:?}", self.tail());
         }
     }
@@ -279,7 +279,7 @@ impl Viewer {
         // Only what is new is searched: floods are long.
         while !self.output[from..].windows(text.len()).any(|window| window == text.as_bytes()) {
             from = self.output.len().saturating_sub(text.len());
-            assert!(start.elapsed() < PATIENCE, "never seen: {text}; {:?}", self.tail());
+            assert!(start.elapsed() < TIMEOUT, "never seen: {text}; {:?}", self.tail());
             assert!(self.step().await, "ended before: {text}; {:?}", self.tail());
             from = from.min(self.output.len());
         }

@@ -1,7 +1,7 @@
 //! Stopping leaves no process behind, whatever the processes try.
 
 use stratavore_agent::runner::FencePreference;
-use stratavore_agent::shim::fence::descend;
+use stratavore_agent::shim::fence::descendants;
 use stratavore_proto::v1::RunnerState;
 
 use super::support::*;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
-use stratavore_agent::shim::fence::descend::{Stat, all};
+use stratavore_agent::shim::fence::descendants::{Stat, all};
 
 use crate::support::{Place, end, shell, until};
 

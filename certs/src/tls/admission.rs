@@ -18,7 +18,7 @@ use crate::validity::Validity;
 
 /// The answer of the registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum KeyStatus {
     /// This key is registered for this identity.
     Admit,
     /// It was, and has been removed: the client is told so (alert 44), because an agent that was removed stops its
@@ -31,7 +31,7 @@ pub enum Verdict {
 /// Asked in every handshake, from the thread that does it: answer from memory.
 pub trait Admission: Send + Sync {
     /// May the holder of the key `spki` act as `identity`? The chain has been verified before.
-    fn admit(&self, identity: &Identity, spki: &SpkiHash) -> Verdict;
+    fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus;
 }
 
 /// Which identities a port is for.
@@ -65,9 +65,9 @@ impl AdmittedClients {
             return Err(CertificateError::InvalidPurpose);
         }
         match self.registry.admit(&peer.identity, &peer.spki) {
-            Verdict::Admit => Ok(()),
-            Verdict::Revoked => Err(CertificateError::Revoked),
-            Verdict::Unknown => Err(CertificateError::ApplicationVerificationFailure),
+            KeyStatus::Admit => Ok(()),
+            KeyStatus::Revoked => Err(CertificateError::Revoked),
+            KeyStatus::Unknown => Err(CertificateError::ApplicationVerificationFailure),
         }
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 use rustls_pki_types::ServerName;
 
-pub use admission::{Admission, Verdict};
+pub use admission::{Admission, KeyStatus};
 pub use chains::present_ca;
 pub use client::{grpc_client, join_client, quic_client, raft_client};
 pub use peer::Peer;

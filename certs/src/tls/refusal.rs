@@ -31,7 +31,7 @@ pub enum Refusal {
     #[error("the other end belongs to another cluster; check the address and the context")]
     OtherCluster,
     /// Alert 116: the port wants a client certificate.
-    #[error("this port wants a certificate; only the join port (default 50054) serves strangers")]
+    #[error("this port wants a certificate; only the join port (default 50054) accepts clients without one")]
     CertificateRequired,
     /// Alert 70: not TLS 1.3.
     #[error("the other end does not speak TLS 1.3")]

@@ -21,7 +21,7 @@ use crate::validity::Validity;
 /// Why a server with a good chain is still not the one to talk to. Found in the chain of sources of a failed handshake.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServerError {
-    #[error("the server showed a certificate that names no party of a cluster: {detail}")]
+    #[error("the server showed a certificate that names no node, host or user of a cluster: {detail}")]
     Unreadable { detail: String },
     #[error("the server is {found}, not a node of cluster {cluster}")]
     NotANode { found: String, cluster: String },

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
-use stratavore_certs::tls::{self, Refusal, ServerError, Verdict};
+use stratavore_certs::tls::{self, KeyStatus, Refusal, ServerError};
 use stratavore_certs::{Ca, Credentials, KeyPair, SpkiHash, Validity};
 
 use crate::{CLUSTER, Outcome, credentials, host, meet, node, now, saying, user};
@@ -28,7 +28,7 @@ fn cas<const N: usize>() -> [Ca; N] {
 }
 
 async fn calls(client: &Credentials, server: &Credentials) -> Outcome {
-    let registry = saying(Verdict::Admit);
+    let registry = saying(KeyStatus::Admit);
     meet(tls::grpc_server(server, registry).unwrap(), tls::grpc_client(client).unwrap()).await
 }
 
@@ -64,7 +64,7 @@ async fn nodes_that_know_different_cas_meet_by_one_that_both_know() {
     let [first, second, third] = cas();
     let [late, present] = [node_of(1, &[&second, &first]), node_of(2, &[&third, &second, &first])];
     for (client, server, id) in [(&late, &present, 2), (&present, &late, 1)] {
-        let server = tls::raft_server(server, saying(Verdict::Admit)).unwrap();
+        let server = tls::raft_server(server, saying(KeyStatus::Admit)).unwrap();
         meet(server, tls::raft_client(client, id).unwrap()).await.client.unwrap();
     }
 }
@@ -76,7 +76,7 @@ async fn an_agent_believes_the_keys_in_its_list_whoever_certified_them() {
     // Of a backup from before the change.
     let restored = credentials(&first, &node(9));
     let meet_trusting = async |keys: Option<Vec<SpkiHash>>| {
-        let server = tls::quic_server(&restored, saying(Verdict::Admit)).unwrap();
+        let server = tls::quic_server(&restored, saying(KeyStatus::Admit)).unwrap();
         meet(server, tls::quic_client(&machine, keys).unwrap()).await
     };
     meet_trusting(Some(vec![restored.spki()])).await.client.unwrap();
@@ -130,7 +130,7 @@ async fn p22_whoever_names_no_ca_is_shown_the_first_one() {
     let own = node_of(1, &[&third, &second, &first]);
     let mut old = ClientConfig::clone(&tls::grpc_client(&credentials(&first, &user())).unwrap());
     old.dangerous().set_certificate_verifier(Arc::new(NamesNone));
-    let server = tls::grpc_server(&own, saying(Verdict::Admit)).unwrap();
+    let server = tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap();
     let outcome = meet(server, Arc::new(old)).await;
     outcome.client.unwrap();
     assert_eq!(outcome.chain[1], *first.certificate_der());

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, HandshakeKind, ServerConfig};
-use stratavore_certs::tls::{self, Admission, Peer, Refusal, ServerError, Verdict};
+use stratavore_certs::tls::{self, Admission, KeyStatus, Peer, Refusal, ServerError};
 use stratavore_certs::{Ca, Credentials, Identity, KeyPair, SpkiHash, Validity};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -46,18 +46,18 @@ fn credentials(ca: &Ca, identity: &Identity) -> Credentials {
 
 /// Gives everybody the same answer and counts how often it was asked.
 struct Registry {
-    answer: Verdict,
+    answer: KeyStatus,
     asked: AtomicUsize,
 }
 
 impl Admission for Registry {
-    fn admit(&self, _: &Identity, _: &SpkiHash) -> Verdict {
+    fn admit(&self, _: &Identity, _: &SpkiHash) -> KeyStatus {
         self.asked.fetch_add(1, Ordering::SeqCst);
         self.answer
     }
 }
 
-fn saying(answer: Verdict) -> Arc<Registry> {
+fn saying(answer: KeyStatus) -> Arc<Registry> {
     Arc::new(Registry { answer, asked: AtomicUsize::new(0) })
 }
 
@@ -145,7 +145,7 @@ impl Cluster {
 async fn each_port_admits_its_kinds_and_knows_who_came() {
     let Cluster { ca, node: own } = Cluster::new();
     let [alice, machine, second] = [user(), host(), node(2)].map(|identity| credentials(&ca, &identity));
-    let registry = || saying(Verdict::Admit);
+    let registry = || saying(KeyStatus::Admit);
     let cases = [
         (tls::grpc_server(&own, registry()).unwrap(), tls::grpc_client(&alice).unwrap(), &alice),
         (tls::grpc_server(&own, registry()).unwrap(), tls::grpc_client(&second).unwrap(), &second),
@@ -164,7 +164,7 @@ async fn each_port_admits_its_kinds_and_knows_who_came() {
 async fn the_wrong_kind_of_identity_is_told_so() {
     let Cluster { ca, node: own } = Cluster::new();
     let [alice, machine, second] = [user(), host(), node(2)].map(|identity| credentials(&ca, &identity));
-    let registry = || saying(Verdict::Admit);
+    let registry = || saying(KeyStatus::Admit);
     let cases = [
         (tls::grpc_server(&own, registry()).unwrap(), tls::grpc_client(&machine).unwrap()),
         (tls::raft_server(&own, registry()).unwrap(), tls::raft_client(&alice, 1).unwrap()),
@@ -181,7 +181,8 @@ async fn the_wrong_kind_of_identity_is_told_so() {
 async fn a_removed_key_sees_alert_44_and_an_unknown_one_does_not() {
     let Cluster { ca, node: own } = Cluster::new();
     let machine = credentials(&ca, &host());
-    for (answer, expected) in [(Verdict::Revoked, Refusal::Revoked), (Verdict::Unknown, Refusal::UnknownKey)]
+    for (answer, expected) in
+        [(KeyStatus::Revoked, Refusal::Revoked), (KeyStatus::Unknown, Refusal::UnknownKey)]
     {
         let outcome =
             meet(tls::quic_server(&own, saying(answer)).unwrap(), tls::quic_client(&machine, None).unwrap())
@@ -196,7 +197,7 @@ async fn a_foreign_ca_is_refused_by_both_sides() {
     let (ours, theirs) = (Cluster::new(), Cluster::new());
     let stranger = credentials(&theirs.ca, &user());
     // The client is the first to see that the other end is not its cluster.
-    let registry = saying(Verdict::Admit);
+    let registry = saying(KeyStatus::Admit);
     let server = tls::grpc_server(&ours.node, registry.clone()).unwrap();
     let outcome = meet(server, tls::grpc_client(&stranger).unwrap()).await;
     assert_eq!(outcome.refusal(), Refusal::ForeignServer);
@@ -223,9 +224,9 @@ async fn another_cluster_under_the_same_ca_is_refused() {
     let Cluster { ca, node: own } = Cluster::new();
     let elsewhere = Identity::User { cluster: "zzzzzzzzzzzzzzzz".into(), name: "alice".into() };
     let stranger = credentials(&ca, &elsewhere);
-    let server = tls::grpc_server(&own, saying(Verdict::Admit)).unwrap();
+    let server = tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap();
     assert_eq!(meet(server, believing(&stranger, &own)).await.refusal(), Refusal::OtherCluster);
-    let server = tls::grpc_server(&own, saying(Verdict::Admit)).unwrap();
+    let server = tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap();
     let refusal = meet(server, tls::grpc_client(&stranger).unwrap()).await.refusal();
     assert!(matches!(refusal, Refusal::Server(ServerError::NotANode { .. })), "{refusal:?}");
 }
@@ -243,7 +244,7 @@ async fn the_dates_of_a_certificate_keep_nobody_out_whose_key_is_registered() {
         let [alice, machine, second] = [user(), host(), node(2)].map(|who| issue(&ca, &who, validity()));
         let server = issue(&ca, &node(1), validity());
         for own in [&own, &server] {
-            let registry = || saying(Verdict::Admit);
+            let registry = || saying(KeyStatus::Admit);
             let trusted = Some(vec![own.spki()]);
             let cases = [
                 (tls::grpc_server(own, registry()).unwrap(), tls::grpc_client(&alice).unwrap()),
@@ -260,7 +261,7 @@ async fn the_dates_of_a_certificate_keep_nobody_out_whose_key_is_registered() {
                 assert_eq!(outcome.server.unwrap(), SECRET);
             }
         }
-        let server = tls::grpc_server(&own, saying(Verdict::Revoked)).unwrap();
+        let server = tls::grpc_server(&own, saying(KeyStatus::Revoked)).unwrap();
         let removed = meet(server, tls::grpc_client(&alice).unwrap()).await.refusal();
         assert_eq!(removed, Refusal::Revoked, "the registry is asked all the same");
     }
@@ -270,7 +271,7 @@ async fn the_dates_of_a_certificate_keep_nobody_out_whose_key_is_registered() {
 async fn clients_insist_on_the_node_they_dialled() {
     let Cluster { ca, node: own } = Cluster::new();
     let second = credentials(&ca, &node(2));
-    let server = tls::raft_server(&own, saying(Verdict::Admit)).unwrap();
+    let server = tls::raft_server(&own, saying(KeyStatus::Admit)).unwrap();
     let refusal = meet(server, tls::raft_client(&second, 3).unwrap()).await.refusal();
     assert_eq!(refusal, Refusal::Server(ServerError::OtherNode { expected: 3, found: 1 }));
 }
@@ -279,7 +280,7 @@ async fn clients_insist_on_the_node_they_dialled() {
 async fn agents_accept_listed_nodes_only() {
     let Cluster { ca, node: own } = Cluster::new();
     let machine = credentials(&ca, &host());
-    let server = || tls::quic_server(&own, saying(Verdict::Admit)).unwrap();
+    let server = || tls::quic_server(&own, saying(KeyStatus::Admit)).unwrap();
     let listed = tls::quic_client(&machine, Some(vec![SpkiHash([0; 32]), own.spki()])).unwrap();
     meet(server(), listed).await.client.unwrap();
     let unlisted = tls::quic_client(&machine, Some(vec![SpkiHash([0; 32])])).unwrap();
@@ -293,7 +294,7 @@ async fn only_nodes_can_be_servers() {
     let [alice, machine] = [user(), host()].map(|identity| credentials(&ca, &identity));
     for fake in [&machine, &alice] {
         // Its certificate is not for servers at all.
-        let server = tls::grpc_server(fake, saying(Verdict::Admit)).unwrap();
+        let server = tls::grpc_server(fake, saying(KeyStatus::Admit)).unwrap();
         let outcome = meet(server, tls::grpc_client(&alice).unwrap()).await;
         assert_eq!(outcome.refusal(), Refusal::ForeignServer);
         let server = tls::join_server(fake).unwrap();
@@ -353,7 +354,7 @@ async fn a_token_of_another_cluster_under_the_same_ca_is_refused() {
 async fn a_stranger_without_certificate_does_not_enter_the_raft_port() {
     let Cluster { node: own, .. } = Cluster::new();
     let client = tls::join_client(own.pin().unwrap(), &CLUSTER[..8]).unwrap();
-    let server = tls::raft_server(&own, saying(Verdict::Admit)).unwrap();
+    let server = tls::raft_server(&own, saying(KeyStatus::Admit)).unwrap();
     assert_eq!(meet(server, client).await.refusal(), Refusal::CertificateRequired);
 }
 
@@ -361,7 +362,7 @@ async fn a_stranger_without_certificate_does_not_enter_the_raft_port() {
 async fn the_wrong_port_speaks_another_protocol() {
     let Cluster { ca, node: own } = Cluster::new();
     let machine = credentials(&ca, &host());
-    let server = tls::grpc_server(&own, saying(Verdict::Admit)).unwrap();
+    let server = tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap();
     let outcome = meet(server, tls::quic_client(&machine, None).unwrap()).await;
     assert_eq!(outcome.refusal(), Refusal::Protocol);
 }
@@ -370,7 +371,7 @@ async fn the_wrong_port_speaks_another_protocol() {
 async fn every_handshake_is_a_full_one_and_asks_the_registry() {
     let Cluster { ca, node: own } = Cluster::new();
     let alice = credentials(&ca, &user());
-    let registry = saying(Verdict::Admit);
+    let registry = saying(KeyStatus::Admit);
     let server = tls::grpc_server(&own, registry.clone()).unwrap();
     // A client that would resume if it were given anything to resume with.
     let mut eager = ClientConfig::clone(&tls::grpc_client(&alice).unwrap());
@@ -413,7 +414,8 @@ fn hello_of_tls12() -> Vec<u8> {
 #[tokio::test]
 async fn tls12_is_refused() {
     let Cluster { node: own, .. } = Cluster::new();
-    for server in [tls::join_server(&own).unwrap(), tls::grpc_server(&own, saying(Verdict::Admit)).unwrap()] {
+    for server in [tls::join_server(&own).unwrap(), tls::grpc_server(&own, saying(KeyStatus::Admit)).unwrap()]
+    {
         let (mut near, far) = duplex(64 * 1024);
         let client = async {
             near.write_all(&hello_of_tls12()).await.unwrap();

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use stratavore_agent::cores::{Deadlines, Gone, Owed};
 use stratavore_agent::epoch::RunnerKey;
+use stratavore_agent::sans_io::{DeadShim, Deadlines, MissingIntents};
 use stratavore_agent::shim::wire;
 use stratavore_agent::supervisor::{
     Core, Deadline, Effect, Identity, Inventory, LinkEvent, Out, RunnerEvent, on_link, on_message, on_runner,
@@ -31,7 +31,7 @@ const MUTE_MAX: Ns = 16 * SECOND;
 pub(super) struct Agent {
     pub(super) core: Core,
     deadlines: Deadlines,
-    pub(super) owed: Owed,
+    pub(super) missing_intents: MissingIntents,
     pub(super) ops: VecDeque<Op>,
     pub(super) batch_due: bool,
     pub(super) disk_full: bool,
@@ -78,7 +78,7 @@ impl World {
         subject.agent = Some(Agent {
             core: Core::new(identity, inventory),
             deadlines: Deadlines::default(),
-            owed: Owed::default(),
+            missing_intents: MissingIntents::default(),
             ops: VecDeque::new(),
             batch_due: false,
             disk_full: false,
@@ -175,7 +175,7 @@ impl World {
                 leftovers.push("7 stuck".to_owned());
             }
         }
-        let gone = Gone {
+        let gone = DeadShim {
             rebooted,
             deadline_passed: dir.deadline_ns != 0 && dir.deadline_ns <= now_ns,
             leftovers,
@@ -214,7 +214,7 @@ impl World {
         let Some(agent) = &mut self.machines[machine].agent else { return };
         input(&mut agent.core, &mut out);
         for effect in out {
-            self.carry_out(machine, effect);
+            self.execute(machine, effect);
         }
         self.report(machine);
         self.schedule_tick(machine);
@@ -250,7 +250,7 @@ impl World {
         self.core(machine, |core, out| on_tick(core, now_ns, out));
     }
 
-    fn carry_out(&mut self, machine: usize, mut effect: Effect) {
+    fn execute(&mut self, machine: usize, mut effect: Effect) {
         if self.is(Mutant::LeaseFromReceipt)
             && let Effect::Lease { deadline, .. } | Effect::Spawn { deadline, .. } = &mut effect
             && let Some(agent) = self.machines[machine].agent.as_ref().filter(|_| deadline.is_finite())

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use stratavore_model::{DAY_MS, NodeId};
-use stratavore_node::cores::{Clocks, is_off};
+use stratavore_node::sans_io::{Clocks, is_off};
 
 use super::clock::{Ns, SECOND, wall_ms};
 use super::faults::Fault;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use stratavore_cli::untimely::told_by;
+use stratavore_cli::clock_skew::told_by;
 use stratavore_model::command::{Joiner, Launch, RedeemToken};
 use stratavore_model::{Actor, Command, Entry, Rejected, Reply, RunnerId};
-use stratavore_node::cores::{is_off, requests};
+use stratavore_node::sans_io::{is_off, requests};
 use uuid::Uuid;
 
 use super::calendar::error_ms;
@@ -23,7 +23,7 @@ const ASK_AGAIN: Ns = 5 * SECOND;
 const GIVE_UP: Ns = 30 * SECOND;
 
 /// How long a node proposes the same entry again.
-pub(super) const NODE_PATIENCE: Ns = 15 * SECOND;
+pub(super) const NODE_TIMEOUT: Ns = 15 * SECOND;
 
 /// People, each at a machine with a clock of its own.
 const PEOPLE: usize = 4;
@@ -238,7 +238,7 @@ impl World {
             }
             Question::User(..) | Question::Reset { .. } => {}
         }
-        let until = self.now + NODE_PATIENCE;
+        let until = self.now + NODE_TIMEOUT;
         self.propose_question(node, (number, attempt), question, until);
     }
 

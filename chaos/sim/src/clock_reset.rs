@@ -1,10 +1,10 @@
 //! `cluster clock reset`: asked for when the time is wrong and when it is not, and carried out as by the node that is asked.
 
 use stratavore_model::{Entry, Reply};
-use stratavore_node::cores::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
+use stratavore_node::sans_io::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
 use uuid::Uuid;
 
-use super::clients::{NODE_PATIENCE, Question};
+use super::clients::{NODE_TIMEOUT, Question};
 use super::clock::Ns;
 use super::founding::admin;
 use super::mutant::Mutant;
@@ -62,7 +62,7 @@ impl World {
     pub(super) fn look_at_time(&mut self, node: usize, lowered: Lowered) {
         let Lowered { client, attempt, request, times } = lowered;
         if is_ahead(&self.nodes[node].state, self.stamp(node)) {
-            let until = self.now + NODE_PATIENCE;
+            let until = self.now + NODE_TIMEOUT;
             self.propose_question(node, (client, attempt), Question::Reset { request, times }, until);
         } else {
             self.answer_client(node, (client, attempt), Reply::Done);

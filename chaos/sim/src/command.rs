@@ -11,7 +11,7 @@ use super::total::{Effort, Total};
 use super::{Case, FaultKind, MINUTES_DEFAULT, MINUTES_MAX, Mutant, Outcome, Trace, play, shrink};
 
 /// How long a failing case is made smaller.
-const SHRINK_PATIENCE: Duration = Duration::from_secs(60);
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Between two lines of progress.
 const PROGRESS: Duration = Duration::from_secs(5);
@@ -157,11 +157,11 @@ pub(super) fn play_safely(case: &Case, told: bool) -> Outcome {
 
 fn tell_smallest(arguments: &Arguments, seed: u64) -> anyhow::Result<()> {
     let whole = case(arguments, seed);
-    let patience = if arguments.whole { Duration::ZERO } else { SHRINK_PATIENCE };
+    let max_wait = if arguments.whole { Duration::ZERO } else { SHRINK_TIMEOUT };
     if !arguments.whole {
-        eprintln!("making seed {seed} small, for at most {} s", patience.as_secs());
+        eprintln!("making seed {seed} small, for at most {} s", max_wait.as_secs());
     }
-    let shrunk = std::panic::catch_unwind(|| shrink(&whole, patience, &mut |said| eprintln!("  {said}")));
+    let shrunk = std::panic::catch_unwind(|| shrink(&whole, max_wait, &mut |said| eprintln!("  {said}")));
     let (case, outcome) = shrunk.unwrap_or_else(|_| (whole.clone(), play_safely(&whole, true)));
     tell(&case, &outcome);
     if let Some(path) = &arguments.save {

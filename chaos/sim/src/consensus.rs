@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use stratavore_model::{Changes, Entry, LogPosition, Millis, Reply, State};
 
-use stratavore_node::cores::MemberInfo;
+use stratavore_node::sans_io::MemberInfo;
 
 use super::clock::{MS, Ns, SECOND};
 use super::invariants::{Step, i12_same_everywhere};
@@ -20,7 +20,7 @@ use super::world::{What, World};
 const SNAPSHOT_LAG: usize = 40;
 
 /// A leader whose round nobody answers gives up after this long.
-const ROUND_PATIENCE: Ns = SECOND;
+const ROUND_TIMEOUT: Ns = SECOND;
 
 /// What syncing a log takes at the worst on a disk that is overloaded, and yet no raft gives up.
 const SYNC_MAX: Ns = 3 * SECOND;
@@ -69,7 +69,7 @@ pub(super) struct Consensus {
     /// P21: raft's own configuration.
     pub(super) members: Vec<MemberInfo>,
     silent_since: Option<Ns>,
-    patience: Ns,
+    max_wait: Ns,
     /// The state after the last committed entry, before any node has heard of it.
     pub(super) mirror: State,
     pub(super) random: Random,
@@ -86,7 +86,7 @@ impl Consensus {
             commit_due: false,
             members: Vec::new(),
             silent_since: None,
-            patience: 0,
+            max_wait: 0,
             mirror: State::new(),
             random: Random::new(seed, "consensus"),
         }
@@ -96,7 +96,7 @@ impl Consensus {
         self.slots.len() as u64
     }
 
-    fn election_patience(&mut self) -> Ns {
+    fn election_timeout(&mut self) -> Ns {
         self.random.between(SECOND, 2 * SECOND)
     }
 
@@ -144,10 +144,10 @@ impl World {
             return self.catch_up();
         }
         let since = *self.log.silent_since.get_or_insert(self.now);
-        if self.log.patience == 0 {
-            self.log.patience = self.log.election_patience();
+        if self.log.max_wait == 0 {
+            self.log.max_wait = self.log.election_timeout();
         }
-        if self.now - since < self.log.patience {
+        if self.now - since < self.log.max_wait {
             return;
         }
         let able = self.able();
@@ -196,7 +196,7 @@ impl World {
         self.log.leader = Some(node);
         self.log.began = false;
         self.log.silent_since = None;
-        self.log.patience = 0;
+        self.log.max_wait = 0;
         self.log.commit_due = true;
         let term = self.log.term;
         self.note(|| format!("node {} leads term {term}", node + 1));
@@ -379,7 +379,7 @@ impl World {
         let leads = self.log.leader == Some(node) && self.log.term == term && self.log.began;
         let asks = ask == Ask::Begin || !self.is(Mutant::LeaseWithoutQuorum);
         let holds = !asks || (leads && self.has_quorum(node));
-        let after = if holds { self.delay() } else { ROUND_PATIENCE };
+        let after = if holds { self.delay() } else { ROUND_TIMEOUT };
         self.at_node(node, after, What::Rounded { term, ask, holds });
     }
 }

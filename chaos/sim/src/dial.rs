@@ -1,7 +1,7 @@
 //! How an agent gets to a node, and to another one while the first stays (P17). Which node is dialled when is no question of
 //! safety, so it is played here and not taken from the agent's sockets.
 
-use stratavore_agent::cores::is_decision;
+use stratavore_agent::sans_io::is_decision;
 use stratavore_agent::supervisor::{LinkEvent, MoveKind};
 use stratavore_model::query::Admission;
 use stratavore_proto::v1;
@@ -216,7 +216,7 @@ impl World {
             node_message::Message::Refused(refused) if refused.code == LATER => {}
             // It concerns no link.
             node_message::Message::Refused(refused) => {
-                agent.used = agent.used.max(stratavore_agent::cores::used_connection(&refused));
+                agent.used = agent.used.max(stratavore_agent::sans_io::used_connection(&refused));
                 if of_its_own && is_decision(&refused.code) {
                     agent.answered_at = self.now;
                 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use stratavore_model::Command;
 use stratavore_model::command::{EventRetention, Trim};
-use stratavore_node::cores::{Moment, Trimming};
+use stratavore_node::sans_io::{Moment, Trimming};
 
 use super::clock::Ns;
 use super::node::{Done, Failure};

@@ -7,7 +7,7 @@ use stratavore_model::{
     Actor, Command, Entry, Epoch, HostId, REVISED_SINCE, Role, RunnerId, SpkiHash, State, TokenRecord,
     TokenState,
 };
-use stratavore_node::cores::TURN_UP;
+use stratavore_node::sans_io::FORGOTTEN_HOSTS_WAIT;
 
 use super::clients::Question;
 use super::clock::{MS, Ns, SECOND};
@@ -109,7 +109,7 @@ impl World {
     }
 
     fn is_unheard(&self, machine: usize) -> bool {
-        let waited = Ns::try_from(TURN_UP.as_nanos()).unwrap_or(Ns::MAX) + SLOWER;
+        let waited = Ns::try_from(FORGOTTEN_HOSTS_WAIT.as_nanos()).unwrap_or(Ns::MAX) + SLOWER;
         match self.admission(&self.log.mirror, machine) {
             Admission::Admitted => false,
             // An operator gave it up with what ran there.
@@ -128,6 +128,6 @@ mod tests {
 
     #[test]
     fn p30_a_restored_cluster_waits_for_longer_than_an_agent_is_silent() {
-        assert!(TURN_UP > stratavore_agent::cores::SILENT_MAX);
+        assert!(FORGOTTEN_HOSTS_WAIT > stratavore_agent::sans_io::SILENT_MAX);
     }
 }

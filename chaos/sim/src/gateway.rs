@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stratavore_model::{Actor, Command, Entry, Epoch, HostId, HostState, Reply, RunnerId};
-use stratavore_node::cores::{
-    Arrival, Desk, Periods, Touched, Word as Said, acknowledgement, check_cluster, hello_entry, known,
-    outcome, report_entry,
+use stratavore_node::sans_io::{
+    Arrival, Periods, RenewalReply as Said, SentState, Touched, acknowledgement, check_cluster, hello_entry,
+    known, outcome, report_entry,
 };
 use stratavore_proto::v1::{self, agent_message, node_message};
 
@@ -28,7 +28,7 @@ const CONTACT: Ns = 6 * SECOND;
 const PULSE: Ns = 250 * MS;
 
 /// As the node: how long reports are proposed again, and the pause between.
-const REPORT_PATIENCE: Ns = 10 * SECOND;
+const REPORT_TIMEOUT: Ns = 10 * SECOND;
 const REPORT_RETRY: Ns = 50 * MS;
 
 /// Renewals whose answer may still come.
@@ -119,7 +119,7 @@ impl World {
                 let subject = &mut self.nodes[node];
                 subject.agents.insert(host, AgentLink { link, host_epoch, connection });
                 let arrival = Arrival { host, serial: link as u64, host_epoch, known, acknowledged };
-                let messages = subject.desk.welcome(&subject.state, subject.applied, arrival, PERIODS);
+                let messages = subject.sent_state.welcome(&subject.state, subject.applied, arrival, PERIODS);
                 for message in messages {
                     self.tell_agent(link, Word::Down(message));
                 }
@@ -211,7 +211,7 @@ impl World {
         let replies = match outcome {
             Ok(Reply::Batch(replies)) => replies,
             Ok(_) => Vec::new(),
-            Err(_) if self.now - self.nodes[node].reporting_since < REPORT_PATIENCE => {
+            Err(_) if self.now - self.nodes[node].reporting_since < REPORT_TIMEOUT => {
                 return self.at_node(node, REPORT_RETRY, What::ReportsRetry);
             }
             Err(_) => Vec::new(),
@@ -230,7 +230,7 @@ impl World {
         self.close_link(link, Some(last));
         if self.is_linked(node, host, link) {
             self.nodes[node].agents.remove(&host);
-            self.nodes[node].desk.leave(host, link as u64);
+            self.nodes[node].sent_state.leave(host, link as u64);
         }
     }
 
@@ -239,7 +239,7 @@ impl World {
         let agent = self.nodes[node].agents.iter().find(|(_, agent)| agent.link == link);
         if let Some(host) = agent.map(|(host, _)| *host) {
             self.nodes[node].agents.remove(&host);
-            self.nodes[node].desk.leave(host, link as u64);
+            self.nodes[node].sent_state.leave(host, link as u64);
         }
     }
 
@@ -272,7 +272,7 @@ impl World {
             return self.push_everything(node);
         }
         let subject = &mut self.nodes[node];
-        for (host, frames) in subject.desk.delta(&subject.state, touched) {
+        for (host, frames) in subject.sent_state.delta(&subject.state, touched) {
             self.push(node, host, frames);
         }
     }
@@ -284,15 +284,18 @@ impl World {
 
     fn push_full_sets(&mut self, node: usize) {
         let stale = !self.is_fresh(node);
-        let set =
-            if std::mem::replace(&mut self.nodes[node].stale, stale) { Desk::full } else { Desk::periodic };
+        let set = if std::mem::replace(&mut self.nodes[node].stale, stale) {
+            SentState::full
+        } else {
+            SentState::periodic
+        };
         if self.nodes[node].stale {
             return;
         }
-        let hosts: Vec<HostId> = self.nodes[node].desk.hosts().collect();
+        let hosts: Vec<HostId> = self.nodes[node].sent_state.hosts().collect();
         for host in hosts {
             let subject = &mut self.nodes[node];
-            let frames = set(&mut subject.desk, &subject.state, subject.applied, host);
+            let frames = set(&mut subject.sent_state, &subject.state, subject.applied, host);
             self.push(node, host, frames);
         }
     }

@@ -10,7 +10,7 @@ use super::command::{cores, play_safely};
 use super::{CAN_BE_CHOSEN, Case, MINUTES_DEFAULT, Mutant, spending, steady};
 
 /// Within which a mistake has to be noticed.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What the command was given.
 #[derive(Debug, Args)]
@@ -91,7 +91,7 @@ fn load(mutant: Mutant) -> Option<Caught> {
 /// The first seed of budgets and schedules that notices, if one does in time.
 fn spend(mutant: Mutant, from: u64) -> Option<Caught> {
     let began = Instant::now();
-    let (seed, failure) = spending::notices(mutant, (from..).take_while(|_| began.elapsed() < PATIENCE))?;
+    let (seed, failure) = spending::notices(mutant, (from..).take_while(|_| began.elapsed() < TIMEOUT))?;
     Some(Caught { seed, rule: failure.rule, what: failure.what })
 }
 
@@ -102,7 +102,7 @@ fn hunt(mutant: Mutant, from: u64) -> Option<Caught> {
     std::thread::scope(|scope| {
         for _ in 0..cores() {
             scope.spawn(|| {
-                while !over.load(Ordering::Relaxed) && began.elapsed() < PATIENCE {
+                while !over.load(Ordering::Relaxed) && began.elapsed() < TIMEOUT {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let case = Case { mutant: Some(mutant), ..Case::new(seed, MINUTES_DEFAULT) };
                     let Some(broken) = play_safely(&case, false).broken else { continue };

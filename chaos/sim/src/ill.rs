@@ -14,7 +14,7 @@ use super::random::Random;
 use super::world::World;
 
 /// Beyond the stated time: the leader's looks, a commit, a plan.
-const PATIENCE: Ns = 8 * SECOND;
+const TIMEOUT: Ns = 8 * SECOND;
 
 /// What is wrong with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl World {
         // P11, P13: what may live on for ever is never replaced.
         let ends = runner.on_disconnect == OnDisconnect::Stop && host.lease.bound == LeaseBound::Bounded;
         let hold = runner.hold_ms.max(host.lease.ttl_ms) * MS + WIDENED_MAX;
-        let due = since.max(self.plan.heals_at + LEADER_WITHIN) + hold / 100 * 101 + PATIENCE;
+        let due = since.max(self.plan.heals_at + LEADER_WITHIN) + hold / 100 * 101 + TIMEOUT;
         // Nobody but a person can know of a machine that stays off what no signal could end there.
         let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
         let ends = ends && !(named && self.is_off(host.id));

@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 
 use stratavore_model::command::{Assign, Placement};
 use stratavore_model::{Actor, Command, Entry, HostId, Millis, Reply};
-use stratavore_node::cores::{Leases, Moment, Outlook, StateClock, Verdict, Word, judge, outlook};
+use stratavore_node::sans_io::{
+    Leases, Moment, PlanningInput, RenewalDecision, RenewalReply, StateClock, judge, planning_input,
+};
 use stratavore_proto::v1;
 
 use super::clock::{MS, Ns, SECOND};
@@ -45,7 +47,7 @@ pub(super) struct Request {
 #[derive(Debug)]
 enum Chore {
     Judge(Request),
-    Say(ReplyTo, Word),
+    Say(ReplyTo, RenewalReply),
     Propose(Command),
 }
 
@@ -211,7 +213,7 @@ impl World {
                 let Some(leases) = &mut lead.leases else { return };
                 let received = moment(received, lead.origin);
                 let idle = self.plan.idle_renewals_per_second();
-                let Verdict { reachable, word, due } =
+                let RenewalDecision { reachable, word, due } =
                     judge(leases, &subject.state, subject.applied, host, renewal, received, idle);
                 if let Some(command) = due {
                     lead.agenda.push_front(Chore::Propose(command));
@@ -245,7 +247,7 @@ impl World {
         self.lead_turn(node);
     }
 
-    fn answer_renewal(&mut self, node: usize, reply: ReplyTo, word: Word) {
+    fn answer_renewal(&mut self, node: usize, reply: ReplyTo, word: RenewalReply) {
         self.check_word(node, &word);
         match reply {
             ReplyTo::Own(link) => self.tell_agent(link, LinkWord::of_leader(word)),
@@ -279,8 +281,8 @@ impl World {
         let subject = &mut self.nodes[node];
         let Some(lead) = subject.lead.as_mut().filter(|lead| !lead.assigning) else { return };
         lead.placed_at = self.now;
-        let looked = outlook(&mut lead.state_clock, &subject.state, wall, moment(now, lead.origin));
-        let Some(Outlook { plan, due: _, at }) = looked else { return };
+        let looked = planning_input(&mut lead.state_clock, &subject.state, wall, moment(now, lead.origin));
+        let Some(PlanningInput { plan, due: _, at }) = looked else { return };
         let Some(entry) = plan.entries().next() else { return };
         lead.assigning = true;
         let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();

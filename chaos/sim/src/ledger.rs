@@ -76,25 +76,25 @@ impl World {
                     seen = seen.max(ordered);
                     for key in keys {
                         if full && !disk.dirs.contains_key(&key) {
-                            agent.owed.lack(&key);
+                            agent.missing_intents.mark_missing(&key);
                             let cause = "disk_full: no space under the agent's data directory".to_owned();
                             events.push((key, RunnerEvent::IntentFailed { cause }));
                         } else {
                             disk.dirs.entry(key.clone()).or_insert_with(|| Dir::blank(now));
-                            agent.owed.settle(&key);
+                            agent.missing_intents.settle(&key);
                             intended.push(key);
                         }
                     }
                 }
                 Op::Conclude { key, state, reason } if full => {
-                    agent.owed.lack(&key);
+                    agent.missing_intents.mark_missing(&key);
                     again.push_back(Op::Conclude { key, state, reason });
                 }
                 Op::Conclude { key, state, reason } => {
                     let report = concluded(&key, state, reason, wall);
                     let dir = disk.dirs.entry(key.clone()).or_insert_with(|| Dir::blank(now));
                     dir.record = Some(report.clone());
-                    agent.owed.settle(&key);
+                    agent.missing_intents.settle(&key);
                     events.push((key, RunnerEvent::Concluded(report)));
                 }
                 Op::Acknowledge(key) => {
@@ -103,7 +103,7 @@ impl World {
                     }
                 }
                 Op::Discard(key) => {
-                    agent.owed.settle(&key);
+                    agent.missing_intents.settle(&key);
                     disk.dirs.remove(&key);
                 }
                 Op::NextConnection => {
@@ -112,10 +112,10 @@ impl World {
                 }
             }
         }
-        disk.seen = disk.seen.max(agent.owed.durable(seen));
+        disk.seen = disk.seen.max(agent.missing_intents.durable(seen));
         let durable = disk.seen;
         events.extend(intended.into_iter().map(|key| {
-            let event = agent.owed.made(&key, durable);
+            let event = agent.missing_intents.made(&key, durable);
             (key, event)
         }));
         if !again.is_empty() {

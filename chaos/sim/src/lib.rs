@@ -8,13 +8,12 @@
 //!                           machine: agent (core) --> shims (countdown, ladder, state) --> every start of a process
 //! ```
 //!
-//! What decides is the product's: `model::apply`, `scheduler::plan`, the node's [`stratavore_node::cores`], the agent's
-//! [`stratavore_agent::supervisor`] and [`stratavore_agent::cores`]. What is played here: raft, the network, disks, clocks,
+//! What decides is the product's: `model::apply`, `scheduler::plan`, the node's [`stratavore_node::sans_io`], the agent's
+//! [`stratavore_agent::supervisor`] and [`stratavore_agent::sans_io`]. What is played here: raft, the network, disks, clocks,
 //! processes, people. First a phase in which nothing may break, then everything heals and the cluster has to heal, too.
 
 mod acts;
 mod agent;
-mod ahead;
 mod aimed;
 mod calendar;
 mod clients;
@@ -54,6 +53,7 @@ mod reinstall;
 mod rival;
 mod shim;
 mod shrink;
+mod speculative;
 pub mod spending;
 mod stamp;
 pub mod steady;

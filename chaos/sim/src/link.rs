@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use stratavore_node::cores;
+use stratavore_node::sans_io;
 use stratavore_proto::v1::{self, agent_message, node_message};
 
 use super::clock::{MS, Ns, SECOND};
@@ -26,10 +26,10 @@ pub(super) enum Word {
 }
 
 impl Word {
-    pub(super) fn of_leader(word: cores::Word) -> Self {
+    pub(super) fn of_leader(word: sans_io::Word) -> Self {
         match word {
-            cores::Word::Grant(grant) => Self::Down(node_message::Message::Grant(grant)),
-            cores::Word::Refused(refused) => Self::Down(node_message::Message::Refused(refused)),
+            sans_io::Word::Grant(grant) => Self::Down(node_message::Message::Grant(grant)),
+            sans_io::Word::Refused(refused) => Self::Down(node_message::Message::Refused(refused)),
         }
     }
 }

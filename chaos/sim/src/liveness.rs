@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use stratavore_model::{
     HostId, HostRecord, HostState, Millis, OnDisconnect, REVISED_SINCE, RunnerRecord, RunnerState, Want,
 };
-use stratavore_node::cores::{StateClock, TURN_UP, outlook};
+use stratavore_node::sans_io::{FORGOTTEN_HOSTS_WAIT, StateClock, planning_input};
 
 use super::clock::{MS, Ns, SECOND};
 use super::world::World;
@@ -226,7 +226,7 @@ impl World {
     fn find_placeable(&self, found: &mut BTreeMap<String, String>) {
         let wall = Millis(self.wall(0));
         let mut clock = StateClock::default();
-        let looked = outlook(&mut clock, &self.log.mirror, wall, TURN_UP);
+        let looked = planning_input(&mut clock, &self.log.mirror, wall, FORGOTTEN_HOSTS_WAIT);
         for (runner, _) in looked.into_iter().flat_map(|looked| looked.plan.assign) {
             found.insert(format!("placeable {runner}"), format!("runner {runner} waits beside free room"));
         }

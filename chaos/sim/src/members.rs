@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use stratavore_model::{NodeId, RowKey};
-use stratavore_node::cores::{MemberInfo, Members, Step};
+use stratavore_node::sans_io::{MemberInfo, Members, MembershipChange};
 
 use super::clock::{MS, SECOND};
 use super::node::{Node, node_id};
@@ -63,28 +63,28 @@ impl World {
         }
     }
 
-    fn change_members(&mut self, leader: usize, step: Step) {
+    fn change_members(&mut self, leader: usize, step: MembershipChange) {
         match step {
-            Step::Learner { node, address } => {
+            MembershipChange::Learner { node, address } => {
                 self.log.members.push(MemberInfo { node, raft_address: address, voter: false });
             }
-            Step::Address { node, address } => {
+            MembershipChange::Address { node, address } => {
                 let moved = self.log.members.iter_mut().filter(|member| member.node == node);
                 moved.for_each(|member| member.raft_address.clone_from(&address));
             }
-            Step::Voters(voters) if self.hears_most(leader, &voters) => {
+            MembershipChange::Voters(voters) if self.hears_most(leader, &voters) => {
                 self.note(|| format!("the nodes {voters:?} vote"));
                 for member in &mut self.log.members {
                     member.voter = voters.contains(&member.node);
                 }
                 self.tell_voters();
             }
-            Step::Voters(_) => {}
-            Step::Drop(node) => {
+            MembershipChange::Voters(_) => {}
+            MembershipChange::Drop(node) => {
                 self.log.members.retain(|member| member.node != node);
                 self.retire_node(index_of(node));
             }
-            Step::HandOver => {
+            MembershipChange::HandOver => {
                 let able = self.voters().find(|other| *other != leader && self.can_serve(*other));
                 if let Some(other) = able {
                     self.hand_over(other);

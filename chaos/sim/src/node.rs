@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use stratavore_model::{Changes, Entry, Epoch, HostId, NodeId, Reply, RowKey, RunnerId, SpkiHash, State};
-use stratavore_node::cores::{Clocks, Desk, Moment, Touched};
+use stratavore_node::sans_io::{Clocks, Moment, SentState, Touched};
 use stratavore_proto::v1;
 
 use super::clients::Question;
@@ -16,7 +16,7 @@ use super::world::{Happening, What, World};
 
 /// As raft's handle: until an outcome is called unknown, and how long a leader is looked for.
 const PROPOSE_TIMEOUT: Ns = 10 * SECOND;
-const LEADER_PATIENCE: Ns = 5 * SECOND;
+const LEADER_TIMEOUT: Ns = 5 * SECOND;
 
 /// Until a leader is looked for again.
 const ROUTE_RETRY: Ns = 50 * MS;
@@ -126,7 +126,7 @@ pub(super) struct Node {
     pub(super) lead: Option<Lead>,
     calls: BTreeMap<u64, Call>,
     calls_made: u64,
-    pub(super) desk: Desk,
+    pub(super) sent_state: SentState,
     pub(super) agents: BTreeMap<HostId, AgentLink>,
     /// Renewals relayed to the leader, by ticket: whose connection the answer is for.
     pub(super) tickets: BTreeMap<u64, usize>,
@@ -169,7 +169,7 @@ impl Node {
             lead: None,
             calls: BTreeMap::new(),
             calls_made: 0,
-            desk: Desk::default(),
+            sent_state: SentState::default(),
             agents: BTreeMap::new(),
             tickets: BTreeMap::new(),
             tickets_made: 0,
@@ -291,7 +291,7 @@ impl World {
             }
             return;
         }
-        if self.now - since >= LEADER_PATIENCE {
+        if self.now - since >= LEADER_TIMEOUT {
             return self.finish(node, number, Err(Failure::NotLeader));
         }
         self.route_later(node, number);
@@ -424,7 +424,7 @@ impl World {
         subject.grants.clear();
         subject.reports.clear();
         subject.reporting.clear();
-        subject.desk = Desk::default();
+        subject.sent_state = SentState::default();
         subject.view = None;
         subject.offered = 0;
         let after = self.down_for(lasts);

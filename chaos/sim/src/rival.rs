@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stratavore_agent::cores::may_be_left;
+use stratavore_agent::sans_io::may_be_left;
 use stratavore_model::command::RaiseIncarnation;
 use stratavore_model::{Actor, Changes, Command, Entry, LogPosition, Millis, State};
-use stratavore_node::cores::check_cluster;
+use stratavore_node::sans_io::check_cluster;
 use stratavore_proto::v1;
 
 use super::clock::{MS, Ns, SECOND};

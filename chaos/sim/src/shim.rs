@@ -1,7 +1,7 @@
 //! One runner's shim and its process tree. What it decides comes from the shim's own cores: countdown, ladder and state.
 
-use stratavore_agent::cores::{Countdown, Ended, Ladder, Outcome, ShimState, Step};
 use stratavore_agent::epoch::RunnerKey;
+use stratavore_agent::sans_io::{Countdown, Ended, Outcome, ShimState, StopAction, StopSequence};
 use stratavore_agent::shim::wire;
 use stratavore_agent::supervisor::{Deadline, RunnerEvent, Terms};
 use stratavore_proto::v1;
@@ -43,7 +43,7 @@ struct Tree {
 #[derive(Debug)]
 pub(super) struct Shim {
     countdown: Countdown,
-    ladder: Ladder,
+    stop_sequence: StopSequence,
     state: ShimState,
     pub(super) stage: Stage,
     pub(super) alive: bool,
@@ -88,10 +88,10 @@ impl Shim {
         self.state.record().observation.clone().unwrap_or_default()
     }
 
-    pub(super) fn held(&self) -> stratavore_agent::supervisor::Held {
+    pub(super) fn held(&self) -> stratavore_agent::supervisor::ShimLease {
         let lease = self.countdown.lease();
         let terms = Terms { keep: lease.keep, hold_ms: lease.hold_ms };
-        stratavore_agent::supervisor::Held { deadline: Deadline::from_wire(lease.deadline_ns), terms }
+        stratavore_agent::supervisor::ShimLease { deadline: Deadline::from_wire(lease.deadline_ns), terms }
     }
 
     /// KILL to what a dead shim left behind.
@@ -126,7 +126,7 @@ impl World {
         let state = ShimState::starting(key.runner().to_owned(), Some(key.epoch().into()), boot_id);
         let shim = Shim {
             countdown: Countdown::new(lease, grace_ms),
-            ladder: Ladder::new(grace_ms),
+            stop_sequence: StopSequence::new(grace_ms),
             state,
             stage: Stage::Forked,
             alive: true,
@@ -242,7 +242,7 @@ impl World {
             self.stop_shim(machine, key, force, LEASE_EXPIRED);
         }
         let Some(shim) = self.shim(machine, key).filter(|shim| shim.stage == Stage::Running) else { return };
-        if let Some(step) = shim.ladder.tick(now_ns / MS) {
+        if let Some(step) = shim.stop_sequence.tick(now_ns / MS) {
             self.climb(machine, key, step);
         }
     }
@@ -259,7 +259,7 @@ impl World {
         if by_machine && shim.report().state() != v1::RunnerState::Stopping {
             self.taken.note(key, now);
         }
-        let step = shim.ladder.stop(now_ns / MS, force);
+        let step = shim.stop_sequence.stop(now_ns / MS, force);
         shim.state.stopping(reason);
         let report = shim.report();
         self.tell(machine, key, RunnerEvent::Observed(report));
@@ -269,20 +269,22 @@ impl World {
         self.schedule_wake(machine, key);
     }
 
-    fn climb(&mut self, machine: usize, key: &RunnerKey, step: Step) {
-        let (now, obeys) = (self.now, self.random.chance(500));
+    fn climb(&mut self, machine: usize, key: &RunnerKey, step: StopAction) {
+        let (now, is_subject_to) = (self.now, self.random.chance(500));
         let Some(shim) = self.shim(machine, key) else { return };
         let tree = &mut shim.tree;
         let soon = now + 40 * MS;
         match step {
-            Step::Interrupt if obeys => tree.ends_at = Some(tree.ends_at.unwrap_or(soon).min(soon)),
-            Step::Interrupt => {}
-            Step::Terminate if !tree.ignores_term => {
+            StopAction::Interrupt if is_subject_to => {
+                tree.ends_at = Some(tree.ends_at.unwrap_or(soon).min(soon))
+            }
+            StopAction::Interrupt => {}
+            StopAction::Terminate if !tree.ignores_term => {
                 tree.ends_at = Some(tree.ends_at.unwrap_or(soon).min(soon));
                 tree.status = 15;
             }
-            Step::Terminate => {}
-            Step::Kill => {
+            StopAction::Terminate => {}
+            StopAction::Kill => {
                 tree.status = 9;
                 tree.ends_at = Some(now);
                 if !tree.stuck {
@@ -290,14 +292,14 @@ impl World {
                     self.finish_shim(machine, key, Vec::new());
                 }
             }
-            Step::GiveUp => self.finish_shim(machine, key, vec!["7 stuck".into()]),
+            StopAction::GiveUp => self.finish_shim(machine, key, vec!["7 stuck".into()]),
         }
     }
 
     fn finish_shim(&mut self, machine: usize, key: &RunnerKey, leftovers: Vec<String>) {
         let wall = self.wall(self.machines[machine].ahead_ms);
         let Some(shim) = self.shim(machine, key) else { return };
-        shim.ladder.done();
+        shim.stop_sequence.done();
         shim.countdown.disarm();
         shim.stage = Stage::Ended;
         let ended = Ended { status: shim.tree.status, user_us: 0, system_us: 0, max_rss_bytes: 0 };
@@ -441,9 +443,9 @@ impl World {
         let Some(shim) = subject.shims.get_mut(key) else { return };
         let timer = shim.timer_ns().filter(|_| shim.stage != Stage::Forked);
         let runs = shim.alive && shim.stopped == 0 && shim.stage == Stage::Running;
-        let ladder = shim.ladder.deadline().filter(|_| runs).map(|ms| ms * MS);
+        let stop_sequence = shim.stop_sequence.deadline().filter(|_| runs).map(|ms| ms * MS);
         let countdown = shim.countdown.wake_ms().filter(|_| runs).map(|ms| ms * MS);
-        let local = [timer, ladder, countdown].into_iter().flatten().min();
+        let local = [timer, stop_sequence, countdown].into_iter().flatten().min();
         let end = shim.tree.ends_at.filter(|_| shim.tree.alive && !shim.tree.stuck);
         let wake = [local.map(|local| clock.when(local)), end].into_iter().flatten().min();
         let Some(wake) = wake.map(|wake| wake.max(now + 1)).filter(|wake| *wake < shim.wakes_at) else {

@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 use super::{Case, Outcome, play};
 
-/// Plays the case and every smaller one that still breaks the same rule, for at most `patience`; the smallest, with what
+/// Plays the case and every smaller one that still breaks the same rule, for at most `max_wait`; the smallest, with what
 /// became of it. `said` hears of every step.
-pub fn shrink(case: &Case, patience: Duration, said: &mut dyn FnMut(&str)) -> (Case, Outcome) {
+pub fn shrink(case: &Case, max_wait: Duration, said: &mut dyn FnMut(&str)) -> (Case, Outcome) {
     let began = Instant::now();
     let mut best = (case.clone(), play(case, true));
     let Some(rule) = best.1.broken.as_ref().map(|broken| broken.rule) else { return best };
     cut_behind_the_end(&mut best);
     let mut parts = 2;
-    while began.elapsed() < patience {
+    while began.elapsed() < max_wait {
         let all: Vec<usize> = (0..best.0.length()).filter(|at| !best.0.without.contains(at)).collect();
         let size = all.len().div_ceil(parts).max(1);
         let smaller = all.chunks(size).find_map(|left_out| {
-            if began.elapsed() >= patience {
+            if began.elapsed() >= max_wait {
                 return None;
             }
             let mut candidate = best.0.clone();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stratavore_model::{Entry, Millis};
-use stratavore_node::cores::is_off;
+use stratavore_node::sans_io::is_off;
 
 use super::clock::{Ns, SECOND};
 use super::mutant::Mutant;

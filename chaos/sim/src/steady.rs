@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use stratavore_cli::untimely::told_by;
+use stratavore_cli::clock_skew::told_by;
 use stratavore_model::command::{
     Assign, CordonHost, ENDED_KEPT, EventRetention, Kill, Selector, SetQuota, Trim,
 };
@@ -15,7 +15,7 @@ use stratavore_model::dedup::{WINDOW_MS, WINDOW_ROWS};
 use stratavore_model::{
     Actor, Code, Command, DAY_MS, Entry, Epoch, HostId, Millis, Reply, Role, RunnerId, RunnerState, Table,
 };
-use stratavore_node::cores::{Trimming, clock_reset, placements, requests};
+use stratavore_node::sans_io::{Trimming, clock_reset, placements, requests};
 
 use super::Mutant;
 use super::decisions::lab::{Lab, admin};

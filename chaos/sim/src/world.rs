@@ -100,7 +100,7 @@ pub(super) enum What {
     },
     RelayedAnswer {
         ticket: u64,
-        word: Box<stratavore_node::cores::Word>,
+        word: Box<stratavore_node::sans_io::RenewalReply>,
     },
     Up {
         link: usize,

@@ -10,7 +10,7 @@ use crate::bench::Figure;
 use crate::bench::samples::Samples;
 use crate::farm::Plan;
 use crate::inbox::ASKING_CLAUDE;
-use crate::sessions::{PATIENCE, SessionFarm};
+use crate::sessions::{SessionFarm, TIMEOUT};
 
 const QUESTIONS: usize = 30;
 
@@ -33,7 +33,7 @@ pub fn answers() -> Vec<Figure> {
     let tree = farm.agents[0].data.join("sessions").join(crate::farm::text(&session, "id")).join("tree");
     for n in 0..=QUESTIONS {
         let question = loop {
-            let next = runtime.block_on(async { tokio::time::timeout(PATIENCE, watch.message()).await });
+            let next = runtime.block_on(async { tokio::time::timeout(TIMEOUT, watch.message()).await });
             let now = next.expect("a question in time").expect("the stream").expect("a message").questions;
             if let Some(open) =
                 now.into_iter().find(|it| it.state == "open" && it.text == format!("touch {n}"))
@@ -54,7 +54,7 @@ pub fn answers() -> Vec<Figure> {
                 tokio::time::sleep(Duration::from_millis(2)).await
             }
         };
-        runtime.block_on(async { tokio::time::timeout(PATIENCE, runs).await }).expect("the command to run");
+        runtime.block_on(async { tokio::time::timeout(TIMEOUT, runs).await }).expect("the command to run");
         // The first one includes the start of the program's shell.
         if n > 0 {
             answered.push(began.elapsed().unwrap_or_default());

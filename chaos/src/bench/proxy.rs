@@ -13,7 +13,7 @@ use crate::bench::Figure;
 use crate::bench::samples::Samples;
 use crate::farm::Plan;
 use crate::processes::{cpu_time, memory_kib};
-use crate::sessions::{PATIENCE, SessionFarm};
+use crate::sessions::{SessionFarm, TIMEOUT};
 
 const STREAMS: u32 = 1000;
 const CHUNKS: u32 = 20;
@@ -46,7 +46,7 @@ fn open(url: &str, key: &str, provider: &TcpListener) -> (Vec<[TcpStream; 2]>, f
     let (mut streams, mut samples) = (Vec::new(), Samples::default());
     for _ in 0..STREAMS {
         let mut near = TcpStream::connect(address).expect("connect");
-        near.set_read_timeout(Some(PATIENCE)).expect("set a timeout");
+        near.set_read_timeout(Some(TIMEOUT)).expect("set a timeout");
         let began = Instant::now();
         near.write_all(request.as_bytes()).expect("ask");
         let (far, _) = provider.accept().expect("accept");

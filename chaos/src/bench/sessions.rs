@@ -13,7 +13,7 @@ use crate::bench::samples::Samples;
 use crate::eventually::eventually_true;
 use crate::farm::{Plan, text};
 use crate::processes;
-use crate::sessions::{PATIENCE, SessionFarm};
+use crate::sessions::{SessionFarm, TIMEOUT};
 
 const IDLE: [&str; 2] = ["sleep", "100000"];
 
@@ -167,7 +167,7 @@ pub fn search() -> Vec<Figure> {
         farm.cli(&["sessions", "import", "--no-files", &file.to_string_lossy()]).ok();
     }
     let search = |words: &str| farm.cli(&["sessions", "--search", words, "-o", "json"]).ok();
-    eventually_true("the index", PATIENCE, || search("finally").items("SessionList").len() == 100);
+    eventually_true("the index", TIMEOUT, || search("finally").items("SessionList").len() == 100);
     let mut times = Samples::default();
     (0..200).for_each(|n| times.push(search(&(0..=n % 3).map(|_| word()).collect::<String>()).took));
     vec![Figure::new("search_million_lines_p95", times.percentile(0.95), "ms", "< 200 ms")]

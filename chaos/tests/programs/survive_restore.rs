@@ -134,7 +134,7 @@ fn an_older_backup_is_restored() {
     }
     let status = farm.cli(&["cluster", "status"]).ok();
     assert!(
-        status.stdout.contains("nothing from before is placed") && status.stdout.contains("host-1"),
+        status.stdout.contains("from before it are not placed") && status.stdout.contains("host-1"),
         "{status}"
     );
 
@@ -246,7 +246,7 @@ fn one_backup_is_restored_twice() {
         run(command.args(words).arg("--data-dir").arg(&farm.agents[0].data))
     };
     let node = format!("127.0.0.1:{}", farm.ports().quic);
-    agent(&farm, &["trust", "--node", &node]).refused(5, &["stop it first", "live on"]);
+    agent(&farm, &["trust", "--node", &node]).refused(5, &["stop it first", "keep running"]);
     agent(&farm, &["stop"]).ok();
     agent(&farm, &["trust", "--node", &node]).ok();
     farm.start_agent(0);

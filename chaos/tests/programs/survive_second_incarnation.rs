@@ -86,7 +86,7 @@ fn p1_a_node_that_was_only_cut_off_and_goes_on_alone_ends_nobody() {
     });
     farm.network.as_ref().expect("a network").heal(&place);
     eventually("the others to hear that they are removed", SOON, || {
-        let told = others.iter().any(|at| log_of(&farm, *at).contains("has its quorum and stays"));
+        let told = others.iter().any(|at| log_of(&farm, *at).contains("has a quorum and keeps running"));
         if told { Ok(()) } else { Err("not heard yet") }
     });
     // An agent that starts anew knows all three, and one of them has a higher incarnation.

@@ -38,7 +38,7 @@ pub(crate) struct Globals {
     /// A context by name, or a context file (when it holds a `/` or ends in .yaml or .yml).
     #[arg(long, global = true, env = value::variable("STRATAVORE_CONTEXT"), value_name = "NAME|FILE", hide_env_values = true)]
     pub(crate) context: Option<String>,
-    /// For people (wide: every column, uncut), for programs, only the names, or for a spreadsheet.
+    /// Output format; `wide` is a table with every column uncut, `name` prints only the names.
     #[arg(short = 'o', long, global = true, env = value::variable("STRATAVORE_OUTPUT"), value_enum, ignore_case = true, hide_env_values = true)]
     pub(crate) output: Option<Format>,
     /// Give up after this long, with exit code 8.
@@ -47,7 +47,7 @@ pub(crate) struct Globals {
     /// Read contexts from this file instead of ~/.config/stratavore/contexts.yaml.
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Tell on stderr what is tried (request id, endpoints, retries).
+    /// Log each attempt on stderr (request id, endpoints, retries).
     #[arg(long, global = true)]
     pub(crate) debug: bool,
     /// Never ask, not even on a terminal.

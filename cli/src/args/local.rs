@@ -15,19 +15,19 @@ pub(crate) struct UpArgs {
     /// Control-plane nodes: 1, 3 or 5 (default: as many as the local cluster has, 1 for a new one).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
     pub(crate) nodes: Option<u32>,
-    /// Agents, one per pretended host (default: as many as the local cluster has, 1 for a new one).
+    /// Agents, one per simulated host (default: as many as the local cluster has, 1 for a new one).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=AGENTS_MAX))]
     pub(crate) agents: Option<u32>,
-    /// An even number of nodes, although it adds no availability.
+    /// Allow an even number of nodes, although it adds no availability.
     #[arg(long)]
     pub(crate) allow_even: bool,
     /// Logs in this terminal; Ctrl-C ends everything.
     #[arg(long)]
     pub(crate) foreground: bool,
-    /// With a Postgres of its own for the history, from the installed package.
+    /// Also start a private Postgres for the history, from the installed package.
     #[arg(long)]
     pub(crate) with_postgres: bool,
-    /// With a RabbitMQ of its own for the events, from the installed package.
+    /// Also start a private RabbitMQ for the events, from the installed package.
     #[arg(long)]
     pub(crate) with_rabbitmq: bool,
     #[command(flatten)]

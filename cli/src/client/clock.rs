@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(super) use stratavore_cli::untimely::told_by;
+pub(super) use stratavore_cli::clock_skew::told_by;
 use uuid::{NoContext, Timestamp, Uuid};
 
 use crate::view;

@@ -70,7 +70,7 @@ impl Dialer {
     }
 
     /// The same with another protocol.
-    pub(crate) fn speaking(&self, protocol: &[u8]) -> Self {
+    pub(crate) fn with_protocol(&self, protocol: &[u8]) -> Self {
         let mut tls = rustls::ClientConfig::clone(&self.tls);
         tls.alpn_protocols = vec![protocol.to_vec()];
         Self::new(self.endpoints.clone(), Arc::new(tls))

@@ -41,7 +41,7 @@ pub(crate) use dial::{DialError, Dialer};
 pub(crate) use retry::READ_TIMEOUT;
 use retry::{Attempt, Call, Decision, Retry};
 pub(crate) use route::{Route, runner_access};
-use watched::{Verdict, Watched};
+use watched::{CloseReason, Watched};
 
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
@@ -67,7 +67,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 enum Ended {
     Failed(Failure),
     /// Refused at the first attempt, for the time in its request id.
-    Untimely {
+    ClockSkew {
         cluster_ms: u64,
         refusal: Failure,
     },
@@ -76,7 +76,7 @@ enum Ended {
 impl From<Ended> for Failure {
     fn from(ended: Ended) -> Self {
         match ended {
-            Ended::Failed(failure) | Ended::Untimely { refusal: failure, .. } => failure,
+            Ended::Failed(failure) | Ended::ClockSkew { refusal: failure, .. } => failure,
         }
     }
 }
@@ -87,7 +87,7 @@ pub(crate) struct Client {
     route: Route,
     channel: RefCell<Option<Channel>>,
     /// Why the present connection was refused, if it was: with TLS 1.3 that is learnt after the handshake.
-    verdict: RefCell<Verdict>,
+    verdict: RefCell<CloseReason>,
     /// Which endpoint the next dial begins with.
     first: Cell<usize>,
     timeout: Option<Duration>,
@@ -157,7 +157,7 @@ impl Client {
     ) -> Result<T> {
         let chosen = request_id.is_some();
         match self.change(doing, request_id.unwrap_or_else(Uuid::now_v7), &call).await {
-            Err(Ended::Untimely { cluster_ms, .. }) if !chosen => {
+            Err(Ended::ClockSkew { cluster_ms, .. }) if !chosen => {
                 clock::tell(cluster_ms);
                 Ok(self.change(doing, clock::request_id_at(cluster_ms), &call).await?)
             }
@@ -263,7 +263,7 @@ impl Client {
             match retry.after(attempt, begin.elapsed()) {
                 Decision::Fail(failure) => return Err(Ended::Failed(failure)),
                 Decision::Anew { cluster_ms, refusal } => {
-                    return Err(Ended::Untimely { cluster_ms, refusal });
+                    return Err(Ended::ClockSkew { cluster_ms, refusal });
                 }
                 Decision::Again(pause) => tokio::time::sleep(pause).await,
             }
@@ -292,7 +292,7 @@ impl Client {
         self.debug(&format!("connected in {:?}", begin.elapsed()));
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         self.present_ca.replace(tls::present_ca(chain).map(|ca| ca.clone().into_owned()));
-        let verdict = Verdict::default();
+        let verdict = CloseReason::default();
         self.verdict.replace(verdict.clone());
         Box::pin(self.speak_over(Watched::new(stream, verdict))).await
     }

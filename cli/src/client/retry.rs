@@ -20,15 +20,15 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A question is put again for this long when no node replies: the restart of a one-node cluster takes less.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
+const READ_WAIT_LIMIT: Duration = Duration::from_secs(1);
 
 /// A change is offered this long to a cluster none of whose nodes replies: a one-node cluster whose node is being
 /// restarted looks like that.
-const UNREACHED_PATIENCE: Duration = Duration::from_secs(5);
+const UNREACHED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A host out of contact is usually back after its agent's restart. Time that went by for other reasons does not count:
 /// agents move after an election.
-const HOST_PATIENCE: Duration = Duration::from_secs(5);
+const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// First pause between attempts; doubled each time.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
@@ -128,7 +128,7 @@ impl Retry {
         if !host_is_away {
             self.host_awaited_since = elapsed;
         }
-        let patience = match attempt {
+        let max_wait = match attempt {
             Attempt::Refused(status) => {
                 if !is_transient(&status) {
                     let refusal = Failure::from_status(&status, &self.doing);
@@ -139,7 +139,7 @@ impl Retry {
                     };
                 }
                 self.reached = true;
-                if elapsed >= self.host_awaited_since + HOST_PATIENCE {
+                if elapsed >= self.host_awaited_since + HOST_TIMEOUT {
                     return Decision::Fail(Failure::from_status(&status, &self.doing));
                 }
                 status.message().clone_into(&mut self.last);
@@ -154,8 +154,8 @@ impl Retry {
                 self.last = why;
                 match self.call {
                     // A change already sent must not be left in doubt.
-                    Call::Read if !self.reached => READ_PATIENCE.min(self.timeout),
-                    Call::Mutation { .. } if !self.reached => UNREACHED_PATIENCE.min(self.timeout),
+                    Call::Read if !self.reached => READ_WAIT_LIMIT.min(self.timeout),
+                    Call::Mutation { .. } if !self.reached => UNREACHED_TIMEOUT.min(self.timeout),
                     _ => self.timeout,
                 }
             }
@@ -169,7 +169,7 @@ impl Retry {
         };
         let pause = self.pause;
         self.pause = (pause * 2).min(PAUSE_MAX);
-        if elapsed + pause < patience { Decision::Again(pause) } else { Decision::Fail(self.give_up()) }
+        if elapsed + pause < max_wait { Decision::Again(pause) } else { Decision::Fail(self.give_up()) }
     }
 
     fn give_up(&self) -> Failure {

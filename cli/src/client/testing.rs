@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use stratavore_certs::tls::{self, Admission, Verdict};
+use stratavore_certs::tls::{self, Admission, KeyStatus};
 use stratavore_certs::{Ca, Credentials, Identity, KeyPair, SpkiHash, Validity};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -50,16 +50,16 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-struct Everybody(Verdict);
+struct Everybody(KeyStatus);
 
 impl Admission for Everybody {
-    fn admit(&self, _: &Identity, _: &SpkiHash) -> Verdict {
+    fn admit(&self, _: &Identity, _: &SpkiHash) -> KeyStatus {
         self.0
     }
 }
 
 /// Starts a node; its address.
-pub(crate) async fn node(pki: &Pki, verdict: Verdict, services: Routes) -> SocketAddr {
+pub(crate) async fn node(pki: &Pki, verdict: KeyStatus, services: Routes) -> SocketAddr {
     let own = pki.credentials(&Identity::Node { cluster: CLUSTER.to_owned(), id: 1 });
     let acceptor = TlsAcceptor::from(tls::grpc_server(&own, Arc::new(Everybody(verdict))).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stratavore_certs::tls::Verdict;
+use stratavore_certs::tls::KeyStatus;
 use stratavore_proto::v1;
 use stratavore_proto::v1::token_service_server::{TokenService, TokenServiceServer};
 use tonic::service::Routes;
@@ -77,7 +77,7 @@ struct Bench {
     seen: Arc<Mutex<Vec<String>>>,
 }
 
-async fn bench(verdict: Verdict, scripts: Vec<Script>) -> Bench {
+async fn bench(verdict: KeyStatus, scripts: Vec<Script>) -> Bench {
     let pki = Pki::new();
     let seen = Arc::default();
     let (wire, listener) = Cuttable::new().await;
@@ -113,7 +113,7 @@ async fn list(client: &Client) -> crate::errors::Result<v1::ListTokensResponse> 
 
 #[tokio::test]
 async fn a_change_is_repeated_with_the_same_request_id() {
-    let bench = bench(Verdict::Admit, vec![Script::Unavailable, Script::Cut, Script::Answer]).await;
+    let bench = bench(KeyStatus::Admit, vec![Script::Unavailable, Script::Cut, Script::Answer]).await;
     let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), None, false);
     revoke(&client).await.unwrap();
     let seen = bench.seen.lock().unwrap().clone();
@@ -124,7 +124,7 @@ async fn a_change_is_repeated_with_the_same_request_id() {
 
 #[tokio::test]
 async fn a_wrong_clock_is_learnt_from_the_refusal_and_a_first_attempt_made_anew() {
-    let bench = bench(Verdict::Admit, vec![Script::Late, Script::Answer, Script::Cut, Script::Late]).await;
+    let bench = bench(KeyStatus::Admit, vec![Script::Late, Script::Answer, Script::Cut, Script::Late]).await;
     let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), None, false);
     revoke(&client).await.unwrap();
     let seen: Vec<_> =
@@ -139,7 +139,7 @@ async fn a_wrong_clock_is_learnt_from_the_refusal_and_a_first_attempt_made_anew(
 
 #[tokio::test]
 async fn an_id_that_the_caller_chose_is_never_exchanged() {
-    let bench = bench(Verdict::Admit, vec![Script::Late]).await;
+    let bench = bench(KeyStatus::Admit, vec![Script::Late]).await;
     let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), None, false);
     let chosen = uuid::Uuid::now_v7();
     let revoke = client.mutate("revoke a token", Some(chosen), async |channel, request_id| {
@@ -153,7 +153,7 @@ async fn an_id_that_the_caller_chose_is_never_exchanged() {
 
 #[tokio::test]
 async fn another_change_has_another_request_id() {
-    let bench = bench(Verdict::Admit, vec![]).await;
+    let bench = bench(KeyStatus::Admit, vec![]).await;
     let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), None, false);
     revoke(&client).await.unwrap();
     revoke(&client).await.unwrap();
@@ -164,7 +164,7 @@ async fn another_change_has_another_request_id() {
 #[tokio::test]
 async fn without_quorum_a_change_ends_in_8() {
     let scripts = std::iter::repeat_with(|| Script::Unavailable).take(1000).collect();
-    let bench = bench(Verdict::Admit, scripts).await;
+    let bench = bench(KeyStatus::Admit, scripts).await;
     let timeout = Some(Duration::from_millis(300));
     let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), timeout, false);
     let failure = revoke(&client).await.unwrap_err();
@@ -174,7 +174,7 @@ async fn without_quorum_a_change_ends_in_8() {
 
 #[tokio::test]
 async fn every_endpoint_is_tried_and_7_means_that_none_replied() {
-    let bench = bench(Verdict::Admit, vec![]).await;
+    let bench = bench(KeyStatus::Admit, vec![]).await;
     let (dead, live) = (dead_endpoint().await, bench.wire.endpoint.clone());
     let client = Client::new(bench.pki.dialer(vec![dead.clone(), live]), None, false);
     list(&client).await.unwrap();
@@ -186,7 +186,7 @@ async fn every_endpoint_is_tried_and_7_means_that_none_replied() {
 
 #[tokio::test]
 async fn a_silent_endpoint_does_not_hold_up_the_others() {
-    let bench = bench(Verdict::Admit, vec![]).await;
+    let bench = bench(KeyStatus::Admit, vec![]).await;
     // Accepts at the kernel's level, and never speaks.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoints = [silent.local_addr().unwrap().to_string(), bench.wire.endpoint.clone()];
@@ -208,7 +208,7 @@ async fn a_silent_endpoint_does_not_hold_up_the_others() {
 
 #[tokio::test]
 async fn a_removed_key_and_a_foreign_cluster_are_permission_failures() {
-    let removed = bench(Verdict::Revoked, vec![]).await;
+    let removed = bench(KeyStatus::Revoked, vec![]).await;
     let client = Client::new(removed.pki.dialer(vec![removed.wire.endpoint.clone()]), None, false);
     let failure = list(&client).await.unwrap_err();
     assert_eq!(failure.exit(), Exit::Permission, "{}", failure.render());

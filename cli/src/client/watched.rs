@@ -11,9 +11,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Where the verdict is left.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Verdict(Arc<Mutex<Option<Refusal>>>);
+pub(crate) struct CloseReason(Arc<Mutex<Option<Refusal>>>);
 
-impl Verdict {
+impl CloseReason {
     /// Why the other end refused us, if it did.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.0.lock().map_or(None, |refusal| refusal.clone())
@@ -32,12 +32,12 @@ impl Verdict {
 #[derive(Debug)]
 pub(crate) struct Watched<S> {
     stream: S,
-    verdict: Verdict,
+    verdict: CloseReason,
 }
 
 impl<S> Watched<S> {
     /// Leaves the verdict on `stream` in `verdict`.
-    pub(crate) fn new(stream: S, verdict: Verdict) -> Self {
+    pub(crate) fn new(stream: S, verdict: CloseReason) -> Self {
         Self { stream, verdict }
     }
 

@@ -24,7 +24,7 @@ pub(crate) struct AuditArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// What people asked for, refused requests included, oldest first.
+    /// List the requests that people made, refused ones included, oldest first.
     #[command(after_help = "Example:\n  stratavore audit list --verb launch,kill --since 24h")]
     List(AuditFilter),
     /// Check that nobody altered, deleted or exchanged an event, in the event log and in Postgres.
@@ -48,7 +48,7 @@ pub(crate) struct AuditFilter {
     /// Before this time.
     #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
     pub(crate) until: Option<i64>,
-    /// Behind this event: the next page.
+    /// Start after this event, to get the next page.
     #[arg(long, value_name = "ID", value_parser = value::event_position)]
     pub(crate) after: Option<value::EventPosition>,
     #[command(flatten)]
@@ -105,7 +105,7 @@ async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
     })
     .await?;
     view::audit::print(app.output(), &page.entries)?;
-    page.tell_the_rest();
+    page.print_next_page_hint();
     OK
 }
 
@@ -131,12 +131,12 @@ async fn verify(app: &App, range: AuditRange) -> Result<ExitCode> {
         let place = view::audit::place(&source.source);
         return Err(Failure::new(Exit::Tampered, format!("the audit chain breaks at event {at} in {place}"))
             .cause(&broken.what)
-            .next("compare with a backup; stratavore audit verify --since TIME checks what is younger"));
+            .next("compare with a backup; stratavore audit verify --since TIME checks later events"));
     }
     ended?;
     if checked.is_empty() {
         return Err(Failure::new(Exit::Generic, format!("cannot {VERIFY}"))
-            .cause("the node ended before it was through")
+            .cause("the node ended the stream before the check was complete")
             .next("try again"));
     }
     OK

@@ -23,7 +23,7 @@ pub(crate) struct BudgetArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Make or change a budget; what is spent of it stays.
+    /// Create or change a budget; the amount already spent is kept.
     #[command(after_help = "Examples:\n  \
         stratavore budget set daily 50 --usd\n  \
         stratavore budget set monthly 200M --scope project:web --action warn")]
@@ -31,7 +31,7 @@ enum Action {
     /// Show budgets, and what is spent of them.
     #[command(after_help = "Example:\n  stratavore budget status --scope project:web")]
     Status,
-    /// Show the budgets that apply, who holds parts of them, and who waits why.
+    /// Show the budgets that apply, which sessions have reserved parts of them, and which wait.
     #[command(after_help = "Example:\n  stratavore budget explain web-1")]
     Explain {
         /// Short for --scope session:SESSION.
@@ -48,7 +48,7 @@ enum Action {
 
 #[derive(Debug, Clone, Args)]
 struct SetArgs {
-    /// How often it begins anew; a session's total never does.
+    /// How often the budget resets; a session's total never does.
     #[arg(value_parser = PERIODS)]
     period: String,
     /// Tokens, like 500000 or 2.5M; with --usd dollars, like 12.50.
@@ -57,10 +57,10 @@ struct SetArgs {
     /// The amount is in US dollars.
     #[arg(long)]
     usd: bool,
-    /// A request that it does not cover waits (park, the default), fails (stop) or goes out (warn).
+    /// A request over the budget waits (park, the default), fails (stop) or is sent anyway (warn).
     #[arg(long, value_parser = ["park", "stop", "warn"])]
     action: Option<String>,
-    /// Where its periods begin, like Europe/Berlin; by default the project's, else as for the scope's other budgets, else UTC.
+    /// Time zone of its periods, like Europe/Berlin; by default the project's, else as for the scope's other budgets, else UTC.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
 }

@@ -39,13 +39,13 @@ pub(crate) enum ClusterCommand {
     /// Show the nodes, and what the loss of one would mean.
     #[command(after_help = "Example:\n  stratavore cluster status")]
     Status(StatusArgs),
-    /// Take a node out for good: its key is void at once, and a node without a vote takes its place.
+    /// Remove a node permanently: its key is revoked at once, and a non-voting node takes over its vote.
     #[command(after_help = "Example:\n  stratavore cluster remove 3")]
     Remove {
         /// Id of the node (stratavore cluster status).
         #[arg(value_name = "NODE", add = complete::nodes())]
         node: u64,
-        /// Although an even number of nodes is left: one of them loses its vote.
+        /// Allow an even number of nodes to remain; one of them then loses its vote.
         #[arg(long)]
         allow_even: bool,
         #[command(flatten)]
@@ -57,10 +57,10 @@ pub(crate) enum ClusterCommand {
         #[arg(value_name = "NODE", add = complete::nodes())]
         node: Option<u64>,
     },
-    /// Save everything into a file: a backup. It holds the cluster's signing key.
+    /// Write a backup of the cluster's state to a file. It holds the cluster's signing key.
     #[command(after_help = "Example:\n  stratavore cluster snapshot farm.backup")]
     Snapshot {
-        /// The file to make; what exists is not overwritten.
+        /// The file to create; an existing file is not overwritten.
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
@@ -71,16 +71,16 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
         at: Option<u64>,
     },
-    /// Put the commands of this version in force, once all nodes run it; afterwards there is no way back.
+    /// Finish an upgrade once all nodes run the new version: enables its features and rules out a downgrade.
     #[command(after_help = "Example:\n  stratavore cluster finalize")]
     Finalize {
-        /// Another version than the newest.
+        /// Finalize this cluster version instead of the newest.
         #[arg(long, value_name = "N")]
         version: Option<u32>,
         #[command(flatten)]
         request: RequestId,
     },
-    /// Announce a planned absence of the control plane, so that no runner stops because of it.
+    /// Announce a planned outage of the control plane, so that no runner stops because of it.
     #[command(after_help = "Examples:\n  \
         stratavore cluster maintenance --for 20m\n  \
         stratavore cluster maintenance --end")]
@@ -88,7 +88,7 @@ pub(crate) enum ClusterCommand {
         /// How long, at most 30m.
         #[arg(long = "for", value_name = "DURATION", value_parser = value::duration, required_unless_present = "end")]
         length: Option<Duration>,
-        /// It is over.
+        /// End the maintenance now.
         #[arg(long, conflicts_with = "length")]
         end: bool,
         #[command(flatten)]
@@ -102,7 +102,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         request: RequestId,
     },
-    /// The time that the cluster goes by.
+    /// Manage the cluster's clock.
     #[command(after_help = "Example:\n  stratavore cluster clock reset")]
     Clock {
         #[command(subcommand)]
@@ -112,7 +112,7 @@ pub(crate) enum ClusterCommand {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ClockCommand {
-    /// Lower it to the real time after a wrong clock drove it ahead; unused tokens are void then.
+    /// Set it back to the real time after a wrong clock moved it ahead; unused tokens become invalid.
     #[command(after_help = "Example:\n  stratavore cluster clock reset")]
     Reset(RequestId),
 }
@@ -163,10 +163,10 @@ async fn remove(
 
 fn removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeResponse) -> Result<ExitCode> {
     if let (Some(node), Output::Table) = (&node, app.output()) {
-        view::tell(&format!("node {} is out for good; its directory is of no more use", node.id));
+        view::tell(&format!("node {} is removed permanently; its data directory can be deleted", node.id));
         if changes_ca {
             view::tell(
-                "it has the key of the cluster's CA, so that changes now; join tokens that are not used yet are void",
+                "it has the key of the cluster's CA, so the CA is replaced now; unused join tokens become invalid",
             );
         }
     }

@@ -24,10 +24,10 @@ pub(crate) struct ConstraintArgs {
     /// Never on hosts where this holds.
     #[arg(long, value_name = "CONDITION")]
     forbid: Vec<String>,
-    /// Rather on hosts where this holds.
+    /// Prefer hosts where this holds.
     #[arg(long, value_name = "CONDITION")]
     prefer: Vec<String>,
-    /// Rather not on hosts where this holds.
+    /// Avoid hosts where this holds, if possible.
     #[arg(long, value_name = "CONDITION")]
     avoid: Vec<String>,
     /// Its group within the project, for conditions and --spread.

@@ -36,10 +36,10 @@ pub(crate) enum ContextCommand {
     /// Print the cluster's CA certificate, for curl and other clients of the REST API.
     #[command(after_help = "Example:\n  stratavore context ca > ca.pem")]
     Ca,
-    /// Take over the context of a file, such as the admin.yaml of a node.
+    /// Import a context from a file, such as the admin.yaml of a node.
     #[command(after_help = "Example:\n  stratavore context add office --from admin.yaml")]
     Add {
-        /// Name it gets.
+        /// Name for the imported context.
         name: String,
         /// The context file.
         #[arg(long, value_name = "FILE")]

@@ -15,7 +15,7 @@ use stratavore_proto::v1::{Session, TunnelExec};
 use super::OK;
 use crate::app::App;
 use crate::errors::{Failure, Result};
-use crate::session::tunnel::{self, Down, Up};
+use crate::session::tunnel::{self, TunnelReceiver, TunnelSender};
 use crate::session::{self, cannot};
 use crate::view;
 
@@ -87,7 +87,7 @@ async fn put(app: &App, session: &Session, from: &Path, to: &str) -> Result<u64>
     );
     let (up, down) = shell(app, session, &[RECEIVE, "cp", to, &name, &meta.len().to_string(), &mode]).await?;
     tokio::select! {
-        Err(error) = up.pour(file, counter(meta.len())) => Err(unread(error)),
+        Err(error) = up.send_all(file, counter(meta.len())) => Err(unread(error)),
         ended = finish(down, to, std::io::sink(), 0) => ended.map(|()| meta.len()),
     }
 }
@@ -113,13 +113,13 @@ async fn get(app: &App, session: &Session, from: &str, mut to: PathBuf) -> Resul
     Ok(length)
 }
 
-async fn shell(app: &App, session: &Session, words: &[&str]) -> Result<(Up, Down)> {
+async fn shell(app: &App, session: &Session, words: &[&str]) -> Result<(TunnelSender, TunnelReceiver)> {
     let command = ["/bin/sh", "-c"].iter().chain(words).map(|word| (*word).to_owned()).collect();
     tunnel::open(app, session, Purpose::Exec(TunnelExec { command, size: None })).await
 }
 
 /// Takes the command's output; what it says on stderr is the cause if it fails.
-async fn finish(mut down: Down, name: &str, mut out: impl Write, length: u64) -> Result<()> {
+async fn finish(mut down: TunnelReceiver, name: &str, mut out: impl Write, length: u64) -> Result<()> {
     let (mut complaint, mut count) = (Vec::new(), counter(length));
     while let Some(output) = down.next().await? {
         if output.stderr {

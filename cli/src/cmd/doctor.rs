@@ -9,7 +9,7 @@ use stratavore_settings::chain;
 use super::{OK, status};
 use crate::app::App;
 use crate::args::Output;
-use crate::check::{Check, Verdict};
+use crate::check::{Check, CheckStatus};
 use crate::client::{Client, Dialer};
 use crate::context::Target;
 use crate::errors::{Exit, Result};
@@ -17,7 +17,7 @@ use crate::errors::{Exit, Result};
 use crate::read;
 use crate::view;
 use crate::view::json::{self, List};
-use crate::view::style::{BAD, CARE, GOOD, QUIET};
+use crate::view::style::{BAD, CAUTION, GOOD, QUIET};
 use crate::view::table::{Cell, Table, stdout_columns};
 
 /// One endpoint answers within this, or is called silent.
@@ -46,7 +46,7 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
             checks.extend(cluster(app).await);
         }
     }
-    let failed = checks.iter().any(|check| check.verdict == Verdict::Fail);
+    let failed = checks.iter().any(|check| check.verdict == CheckStatus::Fail);
     match app.output() {
         Output::Json => json::print(&List::new("CheckList", checks))?,
         Output::Table => view::print(&table(&checks))?,
@@ -58,9 +58,9 @@ fn table(checks: &[Check]) -> String {
     let mut table = Table::new(&["", "CHECK", "FOUND"]).wrapping();
     for check in checks {
         let mark = match check.verdict {
-            Verdict::Ok => Cell::styled(GOOD, "ok"),
-            Verdict::Warn => Cell::styled(CARE, "warn"),
-            Verdict::Fail => Cell::styled(BAD, "FAIL"),
+            CheckStatus::Ok => Cell::styled(GOOD, "ok"),
+            CheckStatus::Warn => Cell::styled(CAUTION, "warn"),
+            CheckStatus::Fail => Cell::styled(BAD, "FAIL"),
         };
         table.row(vec![mark, check.name.as_str().into(), check.detail.as_str().into()]);
         if let Some(next) = &check.next {
@@ -250,8 +250,7 @@ fn lacks(host: &Host) -> Vec<(String, String)> {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
     let mut lacks = Vec::new();
     if !has("cgroup2") && !has("pidns") {
-        let why =
-            "has neither cgroup v2 nor PID namespaces: its process trees are swept, not fenced (fence=weak)";
+        let why = "has neither cgroup v2 nor PID namespaces: a runner's processes are found by scanning, and some may escape (fence=weak)";
         lacks.push((why.to_owned(), "run the agent as root, or allow user namespaces".to_owned()));
     }
     for (feature, lack, next) in FEATURES {
@@ -283,6 +282,6 @@ mod tests {
             ["cgroup2", "pidns", "limit-memory", "limit-cpu", "limit-pids"].map(str::to_owned).to_vec();
         assert_eq!(host(&Host { features: full, ..bare.clone() }).len(), 1);
         let gone = Host { state: HostState::Unreachable.into(), ..bare };
-        assert_eq!(host(&gone)[0].verdict, Verdict::Fail);
+        assert_eq!(host(&gone)[0].verdict, CheckStatus::Fail);
     }
 }

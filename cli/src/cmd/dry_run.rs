@@ -12,7 +12,7 @@ use crate::app::App;
 use crate::args::Output;
 use crate::errors::Result;
 use crate::view::json::{self, Object, known};
-use crate::view::style::{CARE, GOOD};
+use crate::view::style::{CAUTION, GOOD};
 use crate::view::table::{Cell, Table, stdout_columns};
 use crate::{client, filter, program, read, session, view};
 
@@ -76,7 +76,7 @@ fn text(answer: &PreviewLaunchResponse) -> String {
     let mut table = Table::new(&["RUNNER", "PROJECT", "WOULD"]);
     for runner in &answer.runners {
         let would = match runner.host.as_str() {
-            "" => Cell::styled(CARE, "wait"),
+            "" => Cell::styled(CAUTION, "wait"),
             host => Cell::styled(GOOD, format!("start on {host}")),
         };
         table.row(vec![runner.name.as_str().into(), runner.project.as_str().into(), would]);

@@ -20,13 +20,13 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EventsArgs {
-    /// Accepted and without effect: events are always a subscription.
+    /// Has no effect: following new events is the default.
     #[arg(value_name = "subscribe", value_parser = ["subscribe"], hide_possible_values = true)]
     pub(crate) subscribe: Option<String>,
     /// After this event (1.42.0), or after everything of a log index (42).
     #[arg(long, value_name = "ID|INDEX", value_parser = value::event_position)]
     pub(crate) since: Option<EventPosition>,
-    /// Print what is there and end.
+    /// Print the existing events and exit.
     #[arg(long)]
     pub(crate) no_follow: bool,
     /// Only this project's.

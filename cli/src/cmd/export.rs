@@ -30,7 +30,7 @@ pub(crate) async fn run(app: &App, at: Option<u64>) -> Result<ExitCode> {
             Some(_) => break,
             None => {
                 return Err(Failure::new(Exit::Generic, format!("cannot {DOING}"))
-                    .cause("the node ended before it was whole")
+                    .cause("the node ended the stream before the export was complete")
                     .next("try again"));
             }
         }

@@ -80,7 +80,7 @@ async fn carry(app: &App, id: &str, port: Option<u16>, mut stream: TcpStream) ->
         Ok(())
     };
     tokio::select! {
-        Err(_) = up.pour(from, drop) => Ok(()),
+        Err(_) = up.send_all(from, drop) => Ok(()),
         answered = answering => answered,
     }
 }

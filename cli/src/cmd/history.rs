@@ -8,7 +8,7 @@ use stratavore_proto::v1::{
     DropHistoryRequest, EventId, ListHistoryRequest, RebuildHistoryRequest, ReplayHistoryRequest,
 };
 
-use super::{OK, status, sure};
+use super::{OK, confirm_or_abort, status};
 use crate::app::App;
 use crate::args::Output;
 use crate::args::value::{self, EventPosition, unix_ms};
@@ -47,7 +47,7 @@ pub(crate) struct HistoryFilter {
     /// Before this time.
     #[arg(long, value_name = "TIME", value_parser = value::point_in_time)]
     pub(crate) until: Option<i64>,
-    /// Behind this event: the next page.
+    /// Start after this event, to get the next page.
     #[arg(long, value_name = "ID", value_parser = value::event_position)]
     pub(crate) after: Option<EventPosition>,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Paging {
     /// The page that ends before this event.
     #[arg(long, value_name = "ID", value_parser = value::event_position)]
     before: Option<EventPosition>,
-    /// So many entries.
+    /// How many entries to show.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) limit: u32,
 }
@@ -108,7 +108,7 @@ impl<T: Default> Page<T> {
         }
     }
 
-    pub(super) fn tell_the_rest(&self) {
+    pub(super) fn print_next_page_hint(&self) {
         for (flag, id) in [("--after", self.next), ("--before", self.previous)] {
             if let Some(id) = id {
                 view::tell(&format!("there is more: {flag} {}", view::event::id_text(&id)));
@@ -122,7 +122,7 @@ impl<T: Default> Page<T> {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum HistoryCommand {
-    /// Fill the tables in Postgres again from the cluster's state; what was lost becomes a gap row.
+    /// Fill the tables in Postgres again from the cluster's state; lost events are recorded as a gap.
     #[command(after_help = "Example:\n  stratavore history rebuild")]
     Rebuild {
         /// Also when another copy of this cluster, such as a restored backup, holds the database. That one stops writing.
@@ -138,7 +138,7 @@ pub(crate) enum HistoryCommand {
         #[command(flatten)]
         filter: HistoryFilter,
     },
-    /// Give up the oldest events that Postgres, or without it the broker, does not have yet, until there is room again.
+    /// Free the backlog: delete the oldest events that Postgres (or, without it, RabbitMQ) does not have yet.
     #[command(after_help = "Example:\n  stratavore history drop")]
     Drop {
         /// Do not ask.
@@ -172,7 +172,7 @@ pub(crate) async fn run(app: &App, args: HistoryArgs) -> Result<ExitCode> {
     for event in &page.entries {
         view::event::print(app.output(), event)?;
     }
-    page.tell_the_rest();
+    page.print_next_page_hint();
     OK
 }
 
@@ -236,7 +236,7 @@ async fn rebuild(app: &App, take_over: bool) -> Result<ExitCode> {
 }
 
 async fn give_up(app: &App, yes: bool) -> Result<ExitCode> {
-    sure(app, yes, "Give up events that are nowhere else? They cannot be had back. [y/N] ")?;
+    confirm_or_abort(app, yes, "Delete events that are stored nowhere else? This cannot be undone. [y/N] ")?;
     let answer = app
         .client()?
         .mutate("give up events", None, async |channel, request_id| {
@@ -248,10 +248,10 @@ async fn give_up(app: &App, yes: bool) -> Result<ExitCode> {
         _ if !answer.wanted => {
             "no event waits for a database or a broker: the log forgets the oldest by itself".to_owned()
         }
-        None => format!("nothing was given up: only {now} % of what may wait is used"),
+        None => format!("nothing was given up: only {now} % of the backlog limit is used"),
         Some(upto) => {
             let upto = view::event::id_text(&upto);
-            format!("{now} % of what may wait is used; what was given up ends with event {upto}")
+            format!("{now} % of the backlog limit is used; events were dropped up to {upto}")
         }
     });
     OK

@@ -9,7 +9,7 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::{OK, constraints, seen, sure};
+use super::{OK, confirm_or_abort, constraints, seen};
 use crate::app::App;
 use crate::args::Output;
 use crate::args::value::{self, LabelChange};
@@ -35,7 +35,7 @@ pub(crate) struct HostsListArgs {
     /// Answer from the node's own state, without asking the leader.
     #[arg(long)]
     pub(crate) stale: bool,
-    /// Further columns.
+    /// Show more columns.
     #[arg(long)]
     pub(crate) verbose: bool,
 }
@@ -55,10 +55,10 @@ pub(crate) enum HostsCommand {
     /// Show the hosts.
     #[command(after_help = "Example:\n  stratavore hosts list --all")]
     List(HostsListArgs),
-    /// Place nothing new on a host.
+    /// Place no new runners on a host.
     #[command(after_help = "Example:\n  stratavore hosts cordon big-1")]
     Cordon(HostArg),
-    /// Place on it again.
+    /// Place runners on a cordoned host again.
     #[command(after_help = "Example:\n  stratavore hosts uncordon big-1")]
     Uncordon(HostArg),
     /// Set (KEY=VALUE) and remove (KEY-) labels.
@@ -70,7 +70,7 @@ pub(crate) enum HostsCommand {
         #[arg(required = true, value_name = "KEY=VALUE|KEY-", value_parser = value::label_change)]
         changes: Vec<LabelChange>,
     },
-    /// Keep a host for runners that are launched with --tolerate NAME; NAME- takes it back.
+    /// Reserve a host for runners launched with --tolerate NAME; NAME- removes the taint.
     #[command(after_help = "Example:\n  stratavore hosts taint big-1 gpu")]
     Taint {
         #[command(flatten)]
@@ -86,10 +86,10 @@ pub(crate) enum HostsCommand {
         #[arg(required = true, value_name = "NAME=N", value_parser = constraints::amount)]
         amounts: Vec<(String, u64)>,
     },
-    /// Cordon a host, and move what may run elsewhere (--on-disconnect stop); what is kept stays until it ends.
+    /// Cordon a host and move its runners elsewhere; those with --on-disconnect keep stay until they end.
     #[command(after_help = "Example:\n  stratavore hosts drain big-1")]
     Drain(HostArg),
-    /// Vouch that nothing runs on a silent host any more: its runners end, or start elsewhere.
+    /// Declare that nothing runs on an unreachable host any more: its runners end, or start elsewhere.
     #[command(after_help = "Example:\n  stratavore hosts declare-dead big-1")]
     DeclareDead {
         #[command(flatten)]
@@ -98,12 +98,12 @@ pub(crate) enum HostsCommand {
         #[arg(short = 'y', long)]
         yes: bool,
     },
-    /// Take a host out of the cluster for good: its key is void at once and its runners are stopped.
+    /// Remove a host permanently: its key is revoked at once and its runners are stopped.
     #[command(after_help = "Example:\n  stratavore hosts remove big-1")]
     Remove {
         #[command(flatten)]
         host: HostArg,
-        /// Although it has live runners.
+        /// Even if it has live runners.
         #[arg(long)]
         force: bool,
     },
@@ -140,7 +140,7 @@ async fn list(app: &App, args: &HostsListArgs) -> Result<ExitCode> {
     }
     if hosts.iter().any(|host| host.forgotten) && app.output() == Output::Table {
         view::tell(
-            "a forgotten host joined in history that a recovery has lost, and goes on with what it runs; next: stratavore token \
+            "a forgotten host joined after the state that was restored, and its runners keep running; next: stratavore token \
              create --role host, then stratavore-agent join --again there, or stratavore hosts declare-dead HOST if it is gone",
         );
     }
@@ -203,7 +203,7 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
         .await?;
     if app.output() == Output::Table {
         view::tell(
-            "what is kept stays until it ends; next: stratavore runners, and hosts uncordon takes it back",
+            "runners with --on-disconnect keep stay until they end; next: stratavore runners, and hosts uncordon takes it back",
         );
     }
     Ok(answer.host)
@@ -211,7 +211,7 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
 
 async fn declare_dead(app: &App, args: &HostArg, yes: bool) -> Result<Option<Host>> {
     let seen = seen(read::hosts(app, false, false).await?.info);
-    sure(app, yes, &format!("Does really nothing run on {} any more? [y/N] ", args.host))?;
+    confirm_or_abort(app, yes, &format!("Are you sure that nothing runs on {} any more? [y/N] ", args.host))?;
     let doing = format!("declare host {} dead", args.host);
     let answer = app
         .client()?

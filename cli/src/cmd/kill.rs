@@ -9,7 +9,7 @@ use stratavore_proto::v1::{KillRunnersRequest, KillRunnersResponse, Runner, Runn
 use uuid::Uuid;
 
 use super::watch::Changes;
-use super::{OK, sure};
+use super::{OK, confirm_or_abort};
 use crate::app::App;
 use crate::client;
 use crate::complete;
@@ -30,7 +30,7 @@ pub(crate) struct KillArgs {
     /// Every live runner of a project.
     #[arg(long, value_name = "PROJECT", num_args = 0..=1, default_missing_value = "", add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// KILL at once; closes the record of a lost runner that is kept.
+    /// Send SIGKILL at once; also mark a lost runner with --on-disconnect keep as ended.
     #[arg(long)]
     pub(crate) force: bool,
     /// Do not ask before a bulk kill.
@@ -182,7 +182,7 @@ fn confirm(app: &App, args: &KillArgs, targets: &Targets) -> Result<()> {
     match targets {
         Targets::Named(_) => Ok(()),
         Targets::Project(_) | Targets::All => {
-            sure(app, args.yes, &format!("Kill {}? [y/N] ", targets.words()))
+            confirm_or_abort(app, args.yes, &format!("Kill {}? [y/N] ", targets.words()))
         }
     }
 }

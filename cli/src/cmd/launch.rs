@@ -9,7 +9,7 @@ use clap::{ArgAction, Args, ValueEnum};
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
-use super::{OK, attach, constraints, dry_run, explain, launch_file, new, outfit, schedules, tuning};
+use super::{OK, attach, constraints, dry_run, explain, launch_file, new, schedules, session_args, tuning};
 use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::{Output, value};
@@ -51,7 +51,7 @@ pub(crate) struct LaunchArgs {
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) project: String,
     #[command(flatten)]
-    pub(crate) session: outfit::SessionArgs,
+    pub(crate) session: session_args::SessionArgs,
     #[command(flatten)]
     pub(crate) tuning: tuning::TuningArgs,
     /// How many runners to start.
@@ -60,7 +60,7 @@ pub(crate) struct LaunchArgs {
     /// Name of the runner; by default PROJECT-<n>.
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// Set an environment variable; without a value the present one is handed on.
+    /// Set an environment variable; without a value it is copied from this shell.
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::env_var, action = ArgAction::Append)]
     pub(crate) env: Vec<(String, String)>,
     /// Directory on the host; by default the project's path.
@@ -110,13 +110,13 @@ pub(crate) struct LaunchArgs {
     /// Start nothing: say where each runner would go, or why it would wait and what would make it fit.
     #[arg(long, conflicts_with_all = ["at", "cron"])]
     pub(crate) dry_run: bool,
-    /// From -9 to 9: higher ones start first when room is short. Above 0 it takes an operator.
+    /// From -9 to 9: higher ones start first when room is short. Above 0 needs the operator role.
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
     pub(crate) priority: i32,
     /// Start all of --count at once, instead of each as it fits.
     #[arg(long)]
     pub(crate) together: bool,
-    /// Stop it after so long.
+    /// Stop the runner after this time.
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
     pub(crate) max_runtime: Option<Duration>,
     #[command(flatten)]
@@ -201,7 +201,7 @@ pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunner
     if window.is_some() && args.request_id.is_none() {
         spec.env.splice(..0, kind::variables(crate::session::variable));
     }
-    let kind = Box::pin(outfit::complete(app, args, &mut spec)).await?;
+    let kind = Box::pin(session_args::complete(app, args, &mut spec)).await?;
     // That there is no such project is for the launch to say.
     if args.tuning.needs_agent() && crate::read::project_for_launch(app, &args.project).await?.is_some() {
         args.tuning.apply(kind, &mut spec)?;

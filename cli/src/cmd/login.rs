@@ -97,7 +97,7 @@ fn read_token(args: &LoginArgs) -> Result<JoinToken> {
     })?;
     if token.role() != Role::User {
         return Err(Failure::usage(format!("this token is for a {}, not for a person", token.role()))
-            .cause("a token admits one kind of party")
+            .cause("a token is for one role: node, host or user")
             .next("stratavore token create --role user"));
     }
     Ok(token)
@@ -161,7 +161,7 @@ fn user_name() -> String {
 
 fn context(answer: &JoinResponse, key: KeyPair) -> Result<Context> {
     let credentials = Credentials::new(&answer.ca_der, &answer.certificate_der, key).map_err(|error| {
-        Failure::new(Exit::Permission, "the cluster's answer does not hold")
+        Failure::new(Exit::Permission, "the cluster's answer is not valid")
             .cause(chain(&error))
             .next("stratavore login again, with a new token")
     })?;

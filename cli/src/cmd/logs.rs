@@ -9,7 +9,7 @@ use clap::Args;
 use stratavore_proto::v1::{Epoch, ReadLogsRequest, ReadLogsResponse, RunnerState};
 use tonic::Streaming;
 
-use super::again::{self, After};
+use super::next_start::{self, NextStart};
 use super::{OK, describe};
 use crate::app::App;
 use crate::args::value;
@@ -33,13 +33,13 @@ pub(crate) struct LogsArgs {
     pub(crate) runner: Option<String>,
     #[arg(long = "runner", hide = true, conflicts_with = "runner", value_name = "RUNNER")]
     pub(crate) runner_flag: Option<String>,
-    /// Go on with new output.
+    /// Keep printing new output.
     #[arg(short = 'f', long)]
     pub(crate) follow: bool,
     /// Only the last N lines.
     #[arg(long, visible_alias = "limit", value_name = "N")]
     pub(crate) tail: Option<u64>,
-    /// The start before this one, or the Nth before it.
+    /// The output of the previous start, or of the Nth previous.
     #[arg(
         long,
         conflicts_with = "follow",
@@ -95,9 +95,9 @@ async fn goes_on(app: &App, name: &str, epoch: &mut Option<Epoch>) -> Result<boo
     if view::runner::is_ended(&runner) {
         return Ok(false);
     }
-    match again::after(app, &runner.id, *epoch).await? {
-        After::Over(_) => Ok(false),
-        After::Started(next) => {
+    match next_start::after(app, &runner.id, *epoch).await? {
+        NextStart::Over(_) => Ok(false),
+        NextStart::Started(next) => {
             *epoch = next.epoch;
             Ok(true)
         }
@@ -118,7 +118,7 @@ async fn previous(app: &App, name: &str, back: u32) -> Result<Epoch> {
         0 => Failure::new(Exit::NotFound, format!("{name} has no previous start"))
             .cause("it was started once")
             .next(format!("stratavore logs {name}")),
-        _ => Failure::new(Exit::NotFound, format!("{name} has no start that lies {back} back"))
+        _ => Failure::new(Exit::NotFound, format!("{name} has fewer than {back} earlier starts"))
             .cause(format!("{known} earlier starts are known"))
             .next(format!("stratavore logs {name} --previous={known}")),
     })

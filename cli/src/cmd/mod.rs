@@ -1,7 +1,6 @@
 //! The list of commands. Each has a file with its grammar and what it does.
 
 mod acp;
-mod again;
 mod attach;
 mod audit;
 mod budget;
@@ -34,8 +33,8 @@ mod login;
 mod logs;
 mod mcp;
 mod new;
+mod next_start;
 mod notify;
-mod outfit;
 mod prices;
 mod projects;
 mod pull;
@@ -52,6 +51,7 @@ mod schedules;
 mod screen;
 mod secrets;
 mod send;
+mod session_args;
 mod sessions;
 pub(crate) mod smart;
 mod snapshot;
@@ -148,7 +148,7 @@ pub(crate) enum Command {
     /// Stop runners with every process they started.
     #[command(after_help = "Examples:\n  stratavore kill web-1 web-2\n  stratavore kill --project web --yes")]
     Kill(kill::KillArgs),
-    /// Start an ended or live runner anew, under the same id.
+    /// Restart an ended or live runner, under the same id.
     #[command(after_help = "Example:\n  stratavore restart web-1")]
     Restart(restart::RestartArgs),
     /// Wait until a runner ends or reaches a state.
@@ -167,7 +167,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  stratavore inbox --watch\n  stratavore inbox answer 3f2a allow"
     )]
     Inbox(inbox::InboxArgs),
-    /// Go on with a resting session, on any host.
+    /// Resume a resting session, on any host.
     #[command(after_help = "Examples:\n  \
         stratavore resume web-1\n  \
         stratavore resume web-1 --detach -m 'now add tests'")]
@@ -175,7 +175,7 @@ pub(crate) enum Command {
     /// Start a new session with another one's conversation and files.
     #[command(after_help = "Example:\n  stratavore fork web-1 --at 3 -m 'try another way'")]
     Fork(resume::ForkArgs),
-    /// Let a session go on at another host.
+    /// Move a session to another host.
     #[command(after_help = "Example:\n  stratavore move web-1 --to big-1")]
     Move(relocate::MoveArgs),
     /// Put a session's files back to an earlier turn.
@@ -184,13 +184,13 @@ pub(crate) enum Command {
     /// Bring a session's work into this repository as a branch.
     #[command(after_help = "Example:\n  stratavore pull web-1 --branch fix-tests")]
     Pull(pull::PullArgs),
-    /// Find work that no running session has.
+    /// Recover changes that are in no running session's tree.
     #[command(after_help = "Example:\n  stratavore salvage")]
     Salvage(salvage::SalvageArgs),
     /// A shell or a command in a session's tree.
     #[command(after_help = "Examples:\n  stratavore exec web-1\n  stratavore exec web-1 -- git status")]
     Exec(exec::ExecArgs),
-    /// Reach a server of a session from this machine.
+    /// Forward a local port to a server in a session.
     #[command(after_help = "Example:\n  stratavore forward web-1 8080:3000")]
     Forward(forward::ForwardArgs),
     /// Copy a file into a session's tree, or out of it.
@@ -251,19 +251,19 @@ pub(crate) enum Command {
     /// Show and manage the control plane.
     #[command(after_help = "Example:\n  stratavore cluster status")]
     Cluster(cluster::ClusterArgs),
-    /// What happened, and what happens.
+    /// Show past events, then follow new ones.
     #[command(after_help = "Examples:\n  \
         stratavore events subscribe --project web --type alerts\n  \
         stratavore events --since 0 --no-follow -o json")]
     Events(events::EventsArgs),
-    /// What happened, by filters, page by page: months of it where Postgres is configured.
+    /// Search past events, page by page; goes back months where Postgres is configured.
     #[command(args_conflicts_with_subcommands = true)]
     #[command(after_help = "Example:\n  stratavore history --project web --type 'runner.*' --since 24h")]
     History(history::HistoryArgs),
-    /// Who did what, and proof that nobody changed what is written about it.
+    /// Show who did what, and verify that the audit log is unaltered.
     #[command(after_help = "Example:\n  stratavore audit list --since 1h")]
     Audit(audit::AuditArgs),
-    /// How the API, Postgres and RabbitMQ do.
+    /// Show the health of the API, Postgres and RabbitMQ.
     #[command(after_help = "Example:\n  stratavore health --verbose")]
     Health(health::HealthArgs),
     /// Test one connection: database, messaging or api.
@@ -278,7 +278,7 @@ pub(crate) enum Command {
     /// Join a cluster as a person, with a token.
     #[command(after_help = "Example:\n  stratavore login --server farm.example:50054 --token-file token.txt")]
     Login(login::LoginArgs),
-    /// Check what could be wrong, from here.
+    /// Check this machine and the cluster for common problems.
     #[command(after_help = "Example:\n  stratavore doctor")]
     Doctor,
     /// Clusters this machine knows.
@@ -406,8 +406,8 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
 ///
 /// # Errors
 /// Exit 130 when the answer is no.
-pub(crate) fn sure(app: &App, yes: bool, question: &str) -> Result<()> {
-    if yes || app.globals.no_input || !term::is_interactive() || term::prompt::agreed(question)? {
+pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<()> {
+    if yes || app.globals.no_input || !term::is_interactive() || term::prompt::ask_yes_no(question)? {
         return Ok(());
     }
     Err(Failure::interrupted())

@@ -34,7 +34,7 @@ pub(crate) struct NewArgs {
     /// Quota of memory for its runners together: MB, or like 16G.
     #[arg(long, value_name = "MB", value_parser = |text: &str| Quota::Memory.amount(text))]
     pub(crate) memory_limit: Option<u64>,
-    /// Of its budgets and schedules, like Europe/Berlin.
+    /// Time zone of its budgets and schedules, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     pub(crate) time_zone: Option<String>,
     /// The adapter of its sessions, and without COMMAND that agent's program.

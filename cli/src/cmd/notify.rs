@@ -17,7 +17,7 @@ use crate::{client, complete, view};
 
 const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "urgent"];
 /// A node gives a server 15 s for each of its addresses.
-const TEST_PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NotifyArgs {
@@ -155,8 +155,7 @@ pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
                 priority: priority.unwrap_or_default(),
             };
             let call = async |channel| client::notify(channel).test_channel(request.clone()).await;
-            let failure =
-                app.client()?.read_within(TEST_PATIENCE, "send a test message", call).await?.failure;
+            let failure = app.client()?.read_within(TEST_TIMEOUT, "send a test message", call).await?.failure;
             if !failure.is_empty() {
                 return Err(Failure::new(Exit::Generic, format!("channel {} did not take the message", request.name))
                     .cause(failure)

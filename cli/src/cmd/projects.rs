@@ -7,7 +7,7 @@ use stratavore_adapter::Kind;
 use stratavore_proto::v1::{RemoveProjectRequest, UpdateProjectRequest};
 use uuid::Uuid;
 
-use super::{OK, new, sure};
+use super::{OK, confirm_or_abort, new};
 use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::value;
@@ -30,7 +30,7 @@ pub(crate) struct ProjectsArgs {
     /// Answer from the node's own state, without asking the leader.
     #[arg(long, global = true)]
     pub(crate) stale: bool,
-    /// Further columns.
+    /// Show more columns.
     #[arg(long, global = true)]
     pub(crate) verbose: bool,
 }
@@ -61,10 +61,10 @@ struct SetArgs {
     /// Directory on the host in which its runners start.
     #[arg(long, value_name = "DIR-ON-HOST")]
     path: Option<String>,
-    /// Its part of a full farm, against that of other projects: 1 (the default) to 1000.
+    /// Its share of a full farm, relative to other projects: 1 (the default) to 1000.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
-    /// Of its budgets and later schedules, like Europe/Berlin.
+    /// Time zone of its budgets and later schedules, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
     /// `user`: each launch runs under its person's account on the host. `process` leaves that to the launch.
@@ -91,7 +91,11 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
             return set(app, project, change).await;
         }
         Some(ProjectsCommand::Remove { project: Some(project), yes, request_id }) => {
-            sure(app, *yes, &format!("Remove project {project}, its ended runners and its secrets? [y/N] "))?;
+            confirm_or_abort(
+                app,
+                *yes,
+                &format!("Remove project {project}, its ended runners and its secrets? [y/N] "),
+            )?;
             return remove(app, project, *request_id).await;
         }
         // A project may be called like these.

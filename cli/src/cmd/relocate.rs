@@ -100,7 +100,7 @@ async fn until(
             return Ok(now);
         }
         if app.globals.timeout.is_some_and(|timeout| began.elapsed() > timeout) {
-            let failure = Failure::new(Exit::Timeout, format!("waited in vain for {what}"));
+            let failure = Failure::new(Exit::Timeout, format!("timed out waiting for {what}"));
             return Err(failure
                 .cause(format!("{} is {}", now.name, now.state))
                 .next(format!("stratavore sessions show {}", now.name)));

@@ -15,7 +15,7 @@ use crate::context::Target;
 use crate::view;
 
 /// The command has done its work; a cluster that is slow now is asked again at the next one.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Renews what the command used, if it is due.
 pub(crate) async fn if_due(app: &App) {
@@ -46,7 +46,7 @@ fn is_old(present: &Credentials) -> bool {
 async fn renewed(client: &Client, present: &Credentials) -> Result<Credentials, String> {
     let csr_der = present.key().csr_der().map_err(|error| chain(&error))?;
     let answer = client
-        .read_within(PATIENCE, "renew the certificate", async |channel| {
+        .read_within(TIMEOUT, "renew the certificate", async |channel| {
             let request = RenewCertificateRequest { csr_der: csr_der.clone().into() };
             client::cluster(channel).renew_certificate(request).await
         })

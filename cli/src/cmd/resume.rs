@@ -9,20 +9,20 @@ use stratavore_journal::Point;
 use stratavore_proto::v1::{LaunchRunnersRequest, Session, SessionOrigin, SessionSpec, Workspace};
 use uuid::Uuid;
 
-use super::{attach, launch, new, outfit};
+use super::{attach, launch, new, session_args};
 use crate::app::App;
 use crate::args::isolation::{self, Isolation};
 use crate::args::value;
 use crate::complete;
 use crate::errors::{Failure, Result};
-use crate::session::store::send_home;
+use crate::session::store::upload_settings;
 use crate::session::{self, content};
 use crate::term::raw;
 use crate::view;
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct GoOnArgs {
-    /// Go on at this host.
+    /// Resume on this host.
     #[arg(long, value_name = "HOST", add = complete::hosts())]
     host: Option<String>,
     /// A name for it.
@@ -165,9 +165,10 @@ async fn request(
     let is_task = kind != Kind::Command && kind.mode(&spec.command, false, spec.tty) == Mode::Task;
     let has_begun = !session::summary(session).own_id.is_empty();
     wanted.chat = how.chat || if is_task { how.message.is_none() && has_begun } else { wanted.chat };
-    (wanted.message, wanted.program) = (how.message.clone().unwrap_or_default(), outfit::program(&spec));
+    (wanted.message, wanted.program) =
+        (how.message.clone().unwrap_or_default(), session_args::program(&spec));
     if wanted.home.is_empty() {
-        wanted.home = send_home(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
+        wanted.home = upload_settings(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
     }
     if is_fork || how.host.is_some() {
         spec.host = how.host.clone().unwrap_or_default();

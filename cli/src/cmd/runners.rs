@@ -8,7 +8,7 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::{OK, describe, seen, sure};
+use super::{OK, confirm_or_abort, describe, seen};
 use crate::app::App;
 use crate::args::{Output, State};
 use crate::client;
@@ -27,7 +27,7 @@ pub(crate) struct RunnersArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum RunnersCommand {
-    /// Give a project and a name to a runner that a host had and the cluster did not know (project `orphaned`).
+    /// Move a runner out of project `orphaned` (found on a host, unknown to the cluster) into a project.
     #[command(after_help = "Example:\n  stratavore runners adopt orphaned-1 --project web --name web-9")]
     Adopt {
         /// Name, id or unique id prefix.
@@ -43,7 +43,7 @@ pub(crate) enum RunnersCommand {
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
-    /// Vouch that a lost runner is dead: it ends, or starts elsewhere (--on-disconnect stop).
+    /// Declare a lost runner dead: it ends, or starts elsewhere (--on-disconnect stop).
     #[command(after_help = "Example:\n  stratavore runners declare-dead web-1")]
     DeclareDead {
         /// Name, id or unique id prefix.
@@ -75,7 +75,7 @@ pub(crate) struct RunnersListArgs {
     /// Answer from the node's own state, without asking the leader.
     #[arg(long)]
     pub(crate) stale: bool,
-    /// Further columns.
+    /// Show more columns.
     #[arg(long)]
     pub(crate) verbose: bool,
 }
@@ -94,7 +94,11 @@ pub(crate) async fn run(app: &App, args: RunnersArgs) -> Result<ExitCode> {
         }
         Some(RunnersCommand::DeclareDead { runner, yes, request_id }) => {
             let seen = seen(describe::get(app, &runner).await?.info);
-            sure(app, yes, &format!("Does really nothing of {runner} run any more? [y/N] "))?;
+            confirm_or_abort(
+                app,
+                yes,
+                &format!("Are you sure that no process of {runner} runs any more? [y/N] "),
+            )?;
             declare_dead(app, &runner, seen, request_id).await
         }
     }

@@ -24,7 +24,7 @@ pub(crate) struct SalvageArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Changed trees of resting sessions, late work of hosts that were cut off, and trees from before a rewind.
+    /// List changed trees of resting sessions, work of hosts that were cut off, and trees from before a rewind.
     #[command(after_help = "Example:\n  stratavore salvage list web-1")]
     List {
         /// Only of this one.

@@ -24,7 +24,7 @@ pub(crate) struct WhenArgs {
     /// Launch again and again: '0 3 * * mon-fri', @daily.
     #[arg(long, value_name = "PATTERN", group = "later", conflicts_with = "from")]
     cron: Option<String>,
-    /// Of --at and --cron, like Europe/Berlin; by default the project's, else this machine's.
+    /// Time zone of --at and --cron, like Europe/Berlin; by default the project's, else this machine's.
     #[arg(long, value_name = "ZONE", requires = "later")]
     time_zone: Option<String>,
 }
@@ -46,7 +46,7 @@ pub(crate) struct SchedulesArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum SchedulesCommand {
-    /// Remove one; what it has launched goes on.
+    /// Remove a schedule; runners that it has launched keep running.
     #[command(after_help = "Example:\n  stratavore schedules remove SCHEDULE")]
     Remove {
         #[arg(add = complete::schedules())]
@@ -143,7 +143,7 @@ fn instant(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
     match text.parse().ok().or_else(|| local(text.parse().ok()?)).or_else(of_day).or_else(from_now) {
         Some(at) if at >= now.timestamp() => Ok(at),
         Some(_) => Err(wrong("that time is over")),
-        None => Err(wrong("it is no time that can be read in one way only")),
+        None => Err(wrong("it is not a time, or is ambiguous")),
     }
 }
 

@@ -40,7 +40,7 @@ enum Action {
     /// Show their names.
     #[command(after_help = "Example:\n  stratavore secrets list --project web")]
     List,
-    /// Remove one; what runs keeps it until its next start.
+    /// Remove a secret; running runners keep it until their next start.
     #[command(after_help = "Example:\n  stratavore secrets remove GIT_TOKEN")]
     Remove {
         #[arg(add = complete::secrets())]
@@ -52,7 +52,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     let (client, project) = (app.client()?, args.project.unwrap_or_default());
     let change = match args.action {
         Some(Action::Set { name }) if name.contains('=') => {
-            return Err(Failure::usage("the value of a secret is no argument")
+            return Err(Failure::usage("the value of a secret cannot be given as an argument")
                 .cause("arguments show in `ps` and in your shell's history")
                 .next("stratavore secrets set NAME, and type or pipe the value"));
         }

@@ -26,7 +26,7 @@ pub(crate) struct SendArgs {
     /// A key to press after the text: enter, tab, esc, up, f5, ctrl-c, alt-x, …
     #[arg(short = 'k', long = "key", value_name = "KEY", add = complete::keys())]
     pub(crate) keys: Vec<String>,
-    /// Although somebody else drives.
+    /// Even if somebody else has the keyboard.
     #[arg(long)]
     pub(crate) steal: bool,
     /// Idempotency key: under the same one it is typed once.
@@ -36,7 +36,7 @@ pub(crate) struct SendArgs {
 
 /// What is known of the attempts before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Before {
+enum EarlierAttempts {
     /// There was none.
     Nothing,
     /// A node has refused it for the moment.
@@ -54,24 +54,28 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     let doing = format!("type into {}", args.runner);
     let request =
         SendInputRequest { runner: args.runner, data: data.into(), steal: args.steal, ..Default::default() };
-    let before = Cell::new(if args.request_id.is_some() { Before::Unknown } else { Before::Nothing });
+    let before = Cell::new(if args.request_id.is_some() {
+        EarlierAttempts::Unknown
+    } else {
+        EarlierAttempts::Nothing
+    });
     let in_doubt = Cell::new(false);
     let sent = app.client()?.mutate(&doing, args.request_id, async |channel, request_id| {
         let mut terminal = client::terminal(channel);
         let request = SendInputRequest { request_id, ..request.clone() };
-        if before.get() != Before::Nothing {
+        if before.get() != EarlierAttempts::Nothing {
             // Without data it types nothing, and says whether this way knows request ids: the first release does not.
             let question = SendInputRequest { data: Default::default(), ..request.clone() };
             let counted = terminal.send_input(question).await?.into_inner().taken.is_some();
-            if !counted && before.get() == Before::Unknown {
+            if !counted && before.get() == EarlierAttempts::Unknown {
                 in_doubt.set(true);
                 return Err(Status::failed_precondition("an older version cannot tell"));
             }
         }
-        before.set(Before::Unknown);
+        before.set(EarlierAttempts::Unknown);
         let sent = terminal.send_input(request).await;
         if sent.as_ref().is_err_and(client::is_reply) {
-            before.set(Before::Refused);
+            before.set(EarlierAttempts::Refused);
         }
         sent
     });

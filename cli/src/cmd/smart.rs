@@ -12,7 +12,7 @@ use super::{attach, resume, runners};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::line::usage;
-use crate::term::prompt::{agreed, ask};
+use crate::term::prompt::{ask, ask_yes_no};
 use crate::{session, term, view};
 
 /// Resting sessions to choose from.
@@ -111,7 +111,7 @@ async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
             if usage::mistyped_command(project).is_some() || app.globals.no_input || !term::is_interactive() {
                 return Err(failure.next(format!("stratavore new {project}")));
             }
-            if !agreed(&format!(
+            if !ask_yes_no(&format!(
                 "There is no project \"{project}\". Create it for the current directory? [y/N] "
             ))? {
                 return Err(failure.next(format!("stratavore new {project}")));

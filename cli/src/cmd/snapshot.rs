@@ -58,7 +58,7 @@ async fn receive(stream: &mut Streaming<SaveSnapshotResponse>, part: &Part) -> R
             Some(end) if end.bytes == received && received > 0 => return Ok(end),
             _ => {
                 return Err(Failure::new(Exit::Generic, format!("cannot {DOING}"))
-                    .cause(format!("the node ended after {received} bytes, before it was whole"))
+                    .cause(format!("the node ended after {received} bytes, before the snapshot was complete"))
                     .next("try again; nothing was written"));
             }
         }

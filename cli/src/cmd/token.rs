@@ -12,7 +12,7 @@ use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
 use crate::errors::Result;
-use crate::token::{TokenRole, Wanted, create, create_for_api};
+use crate::token::{TokenRole, TokenSpec, create, create_for_api};
 use crate::view;
 use crate::view::json::{self, List};
 use crate::view::token::TokenJson;
@@ -52,7 +52,7 @@ pub(crate) enum TokenCommand {
     /// Show the tokens (never their secrets).
     #[command(after_help = "Example:\n  stratavore token list")]
     List,
-    /// Make a token useless.
+    /// Revoke a token.
     #[command(after_help = "Example:\n  stratavore token revoke TOKEN-ID")]
     Revoke {
         #[arg(value_name = "TOKEN-ID", add = crate::complete::tokens())]
@@ -71,7 +71,7 @@ pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     match args.command {
         TokenCommand::Create { role, user_role, projects, ttl, labels, request_id } => {
             let roles = roles(user_role.map(|role| role.to_lowercase()), projects);
-            print_created(app, Wanted { role, roles, ttl, labels, request_id }).await
+            print_created(app, TokenSpec { role, roles, ttl, labels, request_id }).await
         }
         TokenCommand::List => {
             let answer = app
@@ -108,7 +108,7 @@ fn roles(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
     })
 }
 
-async fn print_created(app: &App, wanted: Wanted) -> Result<ExitCode> {
+async fn print_created(app: &App, wanted: TokenSpec) -> Result<ExitCode> {
     if wanted.role == TokenRole::Api {
         return print_for_api(app, wanted).await;
     }
@@ -134,7 +134,7 @@ async fn print_created(app: &App, wanted: Wanted) -> Result<ExitCode> {
     OK
 }
 
-async fn print_for_api(app: &App, wanted: Wanted) -> Result<ExitCode> {
+async fn print_for_api(app: &App, wanted: TokenSpec) -> Result<ExitCode> {
     let (token, info) = create_for_api(app, wanted).await?;
     if app.output() == Output::Json {
         json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&token, "")]))?;

@@ -15,7 +15,7 @@ const DAY_MS: i64 = 86_400_000;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TokensArgs {
-    /// A line for each of these; several with commas.
+    /// Group the lines by these, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "project")]
     #[arg(value_parser = ["project", "person", "model", "host", "account", "day"])]
     by: Vec<String>,

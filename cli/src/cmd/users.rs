@@ -8,7 +8,7 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::{OK, sure};
+use super::{OK, confirm_or_abort};
 use crate::app::App;
 use crate::errors::Result;
 use crate::{client, complete, view};
@@ -24,7 +24,7 @@ enum UsersCommand {
     /// Show everybody with their roles.
     #[command(after_help = "Example:\n  stratavore users list")]
     List,
-    /// Give somebody a role, in place of all that they have.
+    /// Give somebody a role, replacing all their roles.
     #[command(after_help = "Examples:\n  \
         stratavore users set NAME --as operator\n  \
         stratavore users set NAME --as viewer --project web --keep")]
@@ -49,11 +49,11 @@ enum UsersCommand {
         after_help = "Examples:\n  stratavore users devices\n  stratavore users devices --remove 3f2a9c1b7e"
     )]
     Devices {
-        /// Shut this one out.
+        /// Revoke this one's access.
         #[arg(long, value_name = "DEVICE")]
         remove: Option<String>,
     },
-    /// Shut somebody out for good, and delete their secrets. Their runners and sessions stay.
+    /// Remove a user permanently, and delete their secrets. Their runners and sessions stay.
     #[command(after_help = "Example:\n  stratavore users remove NAME")]
     Remove {
         #[arg(add = complete::users())]
@@ -106,7 +106,7 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
             view::tell(&format!("device {device} is removed"));
         }
         UsersCommand::Remove { user, yes, request_id } => {
-            sure(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;
+            confirm_or_abort(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;
             let call = async |channel, request_id| {
                 client::users(channel).remove_user(RemoveUserRequest { request_id, user: name(&user) }).await
             };

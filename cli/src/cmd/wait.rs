@@ -28,7 +28,7 @@ pub(crate) struct WaitArgs {
 
 /// What a runner's present state means to the one who waits.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum WaitOutcome {
     Reached,
     NotYet,
     /// It ended without getting there.
@@ -41,16 +41,16 @@ enum Verdict {
 /// Exit 8 when the time is over, 5 when the state can no longer be reached.
 pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
     let wanted = args.state;
-    let patience = app.globals.timeout;
+    let max_wait = app.globals.timeout;
     let mut runner = describe::get(app, &args.runner).await?.runner.unwrap_or_default();
-    match patience {
+    match max_wait {
         None => until(app, &mut runner, wanted).await?,
-        Some(patience) => match tokio::time::timeout(patience, until(app, &mut runner, wanted)).await {
+        Some(max_wait) => match tokio::time::timeout(max_wait, until(app, &mut runner, wanted)).await {
             Ok(result) => result?,
-            Err(_) => return Err(overdue(&runner, wanted, patience)),
+            Err(_) => return Err(overdue(&runner, wanted, max_wait)),
         },
     }
-    if judge(&runner, wanted) != Verdict::Reached {
+    if judge(&runner, wanted) != WaitOutcome::Reached {
         return Err(never(&runner, wanted));
     }
     view::runner::print(app.output(), std::slice::from_ref(&runner), false)?;
@@ -60,7 +60,7 @@ pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
 async fn until(app: &App, runner: &mut Runner, wanted: Option<State>) -> Result<()> {
     let filter = RunnerFilter { runners: vec![runner.id.clone()], include_ended: true, ..Default::default() };
     let mut changes = Changes::new(app, filter);
-    while judge(runner, wanted) == Verdict::NotYet {
+    while judge(runner, wanted) == WaitOutcome::NotYet {
         let change = changes.next().await?;
         if change.removed.contains(&runner.id) {
             return Err(Failure::new(Exit::NotFound, format!("cannot wait for {}", runner.name))
@@ -74,13 +74,13 @@ async fn until(app: &App, runner: &mut Runner, wanted: Option<State>) -> Result<
     Ok(())
 }
 
-fn judge(runner: &Runner, wanted: Option<State>) -> Verdict {
+fn judge(runner: &Runner, wanted: Option<State>) -> WaitOutcome {
     let ended = view::runner::is_ended(runner);
     match wanted {
-        None if ended => Verdict::Reached,
-        Some(state) if runner.state() == state.wire() => Verdict::Reached,
-        Some(_) if ended => Verdict::Never,
-        _ => Verdict::NotYet,
+        None if ended => WaitOutcome::Reached,
+        Some(state) if runner.state() == state.wire() => WaitOutcome::Reached,
+        Some(_) if ended => WaitOutcome::Never,
+        _ => WaitOutcome::NotYet,
     }
 }
 
@@ -94,7 +94,7 @@ fn propagated(runner: &Runner) -> ExitCode {
     ExitCode::from(u8::try_from(code & 0xff).unwrap_or(u8::MAX))
 }
 
-fn overdue(runner: &Runner, wanted: Option<State>, patience: std::time::Duration) -> Failure {
+fn overdue(runner: &Runner, wanted: Option<State>, max_wait: std::time::Duration) -> Failure {
     let name = &runner.name;
     let what = wanted.map_or_else(
         || "has not ended".to_owned(),
@@ -103,7 +103,7 @@ fn overdue(runner: &Runner, wanted: Option<State>, patience: std::time::Duration
     let state = view::runner::state_word(runner.state());
     let why = if runner.reason.is_empty() { String::new() } else { format!(" ({})", runner.reason) };
     Failure::new(Exit::Timeout, format!("{name} {what}, and the time is over"))
-        .cause(format!("it is still {state}{why} after {}", humantime::format_duration(patience)))
+        .cause(format!("it is still {state}{why} after {}", humantime::format_duration(max_wait)))
         .next(format!("stratavore explain {name}"))
 }
 
@@ -127,12 +127,12 @@ mod tests {
 
     #[test]
     fn the_end_or_the_state_asked_for() {
-        assert_eq!(judge(&runner(RunnerState::Running), None), Verdict::NotYet);
-        assert_eq!(judge(&runner(RunnerState::Failed), None), Verdict::Reached);
-        assert_eq!(judge(&runner(RunnerState::Running), Some(State::Running)), Verdict::Reached);
-        assert_eq!(judge(&runner(RunnerState::Terminated), Some(State::Running)), Verdict::Never);
-        assert_eq!(judge(&runner(RunnerState::Pending), Some(State::Running)), Verdict::NotYet);
-        assert_eq!(judge(&runner(RunnerState::Lost), None), Verdict::NotYet);
+        assert_eq!(judge(&runner(RunnerState::Running), None), WaitOutcome::NotYet);
+        assert_eq!(judge(&runner(RunnerState::Failed), None), WaitOutcome::Reached);
+        assert_eq!(judge(&runner(RunnerState::Running), Some(State::Running)), WaitOutcome::Reached);
+        assert_eq!(judge(&runner(RunnerState::Terminated), Some(State::Running)), WaitOutcome::Never);
+        assert_eq!(judge(&runner(RunnerState::Pending), Some(State::Running)), WaitOutcome::NotYet);
+        assert_eq!(judge(&runner(RunnerState::Lost), None), WaitOutcome::NotYet);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::supervisor::nudge_supervisor;
 use super::{Layout, ports, tool};
 use crate::app::App;
 use crate::errors::Result;
-use crate::token::{self, TokenRole, Wanted};
+use crate::token::{self, TokenRole, TokenSpec};
 use crate::view;
 
 /// Lets everybody join who has not, nodes first, one after the other: each is a handful of milliseconds.
@@ -50,7 +50,7 @@ async fn join(
     member: &Member,
     servers: &str,
 ) -> Result<()> {
-    let wanted = Wanted { role, roles: None, ttl: None, labels: Vec::new(), request_id: None };
+    let wanted = TokenSpec { role, roles: None, ttl: None, labels: Vec::new(), request_id: None };
     let (token, _) = token::create(app, wanted).await?;
     command.arg("--data-dir").arg(&member.data_dir).arg("--server").arg(servers).args(["--token-file", "-"]);
     let doing = format!("let {} join", member.name);

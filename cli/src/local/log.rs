@@ -19,7 +19,7 @@ pub(crate) fn open_log(path: &Path) -> io::Result<std::fs::File> {
 }
 
 /// The last lines of a log, for an error message: its last `error:` and what follows, else its last line.
-pub(crate) fn last_words(path: &Path) -> String {
+pub(crate) fn log_tail(path: &Path) -> String {
     let text =
         std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
@@ -40,9 +40,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("x.log");
         std::fs::write(&log, "error: old\ninfo\nerror: port taken\ncause: x\nnext: y\nbye\n").unwrap();
-        assert_eq!(last_words(&log), "port taken; x; y");
+        assert_eq!(log_tail(&log), "port taken; x; y");
         std::fs::write(&log, "a\nb\n").unwrap();
-        assert_eq!(last_words(&log), "b");
-        assert_eq!(last_words(&dir.path().join("none")), "its log is empty");
+        assert_eq!(log_tail(&log), "b");
+        assert_eq!(log_tail(&dir.path().join("none")), "its log is empty");
     }
 }

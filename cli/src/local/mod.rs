@@ -77,7 +77,7 @@ impl Layout {
 
     /// Left by a `down` that could tell no node what it ended. Until one has been told, no agent is started: a restart
     /// policy would bring back what `down` has ended.
-    pub(crate) fn untold(&self) -> PathBuf {
+    pub(crate) fn unreported(&self) -> PathBuf {
         self.root.join("ended-untold")
     }
 

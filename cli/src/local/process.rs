@@ -35,7 +35,7 @@ impl Process {
     }
 
     /// Waits until the number of a dead process is free, or the time is up.
-    pub(crate) async fn until_buried(self, limit: Duration) {
+    pub(crate) async fn wait_until_reaped(self, limit: Duration) {
         const LOOK_INTERVAL: Duration = Duration::from_millis(50);
         let entry = std::path::PathBuf::from(format!("/proc/{}", self.pid));
         let buried = async {

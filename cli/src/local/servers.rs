@@ -14,7 +14,7 @@ use stratavore_settings::write::replace_private;
 use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
-use super::log::{last_words, open_log};
+use super::log::{log_tail, open_log};
 use super::process::Process;
 use super::record::Record;
 use super::{Layout, ports};
@@ -146,7 +146,7 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
     if let Some(server) = servers.postgres.as_mut().filter(|server| server.alive().is_none()) {
         // Its number stands in the lock file, and Postgres takes a zombie for a server that lives.
         if let Some(killed) = server.process {
-            killed.until_buried(BURIED_WITHIN).await;
+            killed.wait_until_reaped(BURIED_WITHIN).await;
         }
         run_postgres(layout, server)?;
     }
@@ -242,7 +242,7 @@ async fn until_it_listens(layout: &Layout, name: &str, server: &Server) -> Resul
     while TcpStream::connect_timeout(&address, LOOK_INTERVAL).is_err() {
         if server.alive().is_none() || begin.elapsed() > READY_WITHIN {
             return Err(Failure::new(Exit::Generic, format!("{name} does not start"))
-                .cause(last_words(&layout.log(name)))
+                .cause(log_tail(&layout.log(name)))
                 .next(format!("see {}", layout.log(name).display())));
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
@@ -354,7 +354,7 @@ fn detached(layout: &Layout, name: &str, command: Command) -> Result<Process> {
     let child = command.stdin(Stdio::null()).stdout(log).stderr(log_too).process_group(0).spawn();
     let child = child.map_err(|error| failed(&what, &error))?;
     let process = child.id().and_then(Process::find);
-    process.ok_or_else(|| Failure::new(Exit::Generic, what).cause(last_words(&layout.log(name))))
+    process.ok_or_else(|| Failure::new(Exit::Generic, what).cause(log_tail(&layout.log(name))))
 }
 
 #[cfg(test)]

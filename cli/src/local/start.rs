@@ -8,7 +8,7 @@ use stratavore_settings::chain;
 use stratavore_settings::context::{Context, Contexts};
 use tokio::process::Command;
 
-use super::log::{last_words, open_log};
+use super::log::{log_tail, open_log};
 use super::ports::{self, Ports};
 use super::programs::Programs;
 use super::record::{Member, Record, present};
@@ -167,7 +167,7 @@ pub(crate) async fn ensure_supervisor(layout: &Layout, record: &Record) -> Resul
         }
         let ended = child.try_wait().map_err(|error| failed(error.to_string()))?;
         if ended.is_some() || begin.elapsed() > SUPERVISOR_WITHIN {
-            return Err(failed(last_words(&layout.log("supervisor"))));
+            return Err(failed(log_tail(&layout.log("supervisor"))));
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
@@ -187,7 +187,7 @@ pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs)
         Ok(status.is_ok_and(|status| status.quorum))
     })
     .await?;
-    stop::tell_untold(app, layout, &record).await?;
+    stop::report_unreported(app, layout, &record).await?;
     join::all(app, layout, programs, &record).await?;
 
     wait.until("all nodes are voters", async || {
@@ -259,7 +259,7 @@ impl Deaths {
                 self.0.iter().find(|(name, _)| *name == member.name).map_or(0, |(_, restarts)| *restarts);
             if member.restarts >= before + DEATHS_MAX {
                 return Err(Failure::new(Exit::Generic, format!("{} does not stay up", member.name))
-                    .cause(last_words(&member.log))
+                    .cause(log_tail(&member.log))
                     .next(format!("see {}", member.log.display())));
             }
         }

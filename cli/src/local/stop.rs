@@ -62,7 +62,7 @@ pub(crate) async fn stop_all(
     failures.extend(join_all(agents).await.into_iter().filter_map(Result::err));
     let told = record.nodes.iter().any(|node| node.alive().is_some()) && tell_waiting(globals).await;
     if !told {
-        let noted = noted(std::fs::write(layout.untold(), ""));
+        let noted = noted(std::fs::write(layout.unreported(), ""));
         failures.extend(noted.map_err(|error| cannot_stop("what waits for its next start", &error)).err());
     }
     failures.extend(join_all(record.nodes.iter().map(stop_node)).await.into_iter().filter_map(Result::err));
@@ -83,7 +83,7 @@ pub(crate) async fn stop_all(
 fn noted(written: std::io::Result<()>) -> std::io::Result<()> {
     match written {
         Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
-            view::tell("the file system is read-only: the next up may take what was stopped for lost");
+            view::tell("the file system is read-only: the next up may report the stopped runners as lost");
             Ok(())
         }
         written => written,
@@ -102,13 +102,13 @@ async fn tell_waiting(globals: &Globals) -> bool {
 ///
 /// # Errors
 /// The cluster's refusal.
-pub(crate) async fn tell_untold(app: &App, layout: &Layout, record: &Record) -> Result<()> {
-    if !layout.untold().exists() {
+pub(crate) async fn report_unreported(app: &App, layout: &Layout, record: &Record) -> Result<()> {
+    if !layout.unreported().exists() {
         return Ok(());
     }
     let ours = |runner: &Runner| record.agents.iter().any(|agent| agent.name == runner.host);
     end(app, |runner| backs_off(runner) || ours(runner)).await?;
-    std::fs::remove_file(layout.untold())?;
+    std::fs::remove_file(layout.unreported())?;
     nudge_supervisor(layout)
 }
 
@@ -123,7 +123,7 @@ async fn end(app: &App, is_meant: impl Fn(&Runner) -> bool) -> Result<()> {
         return Ok(());
     }
     app.client()?
-        .mutate("end what is not to start again", None, async |channel, request_id| {
+        .mutate("end the runners that should not start again", None, async |channel, request_id| {
             let request = KillRunnersRequest { request_id, runners: runners.clone(), ..Default::default() };
             client::runners(channel).kill_runners(request).await
         })

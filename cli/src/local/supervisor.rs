@@ -137,7 +137,7 @@ impl Supervisor {
     /// Adopts what lives; the rest is due now, if it has joined.
     fn begin(&mut self) {
         let members: Vec<Member> = self.record.members().cloned().collect();
-        let untold = self.layout.untold().exists();
+        let unreported = self.layout.unreported().exists();
         for member in members {
             let running = self.watched.get(&member.name).is_some_and(|watched| watched.started.is_some());
             if running {
@@ -145,7 +145,7 @@ impl Supervisor {
             }
             let joined = match member.ports {
                 Some(_) => self.layout.is_initialised(&member.name),
-                None => self.layout.has_joined(&member.name) && !untold,
+                None => self.layout.has_joined(&member.name) && !unreported,
             };
             let watched = self.watched.entry(member.name.clone()).or_default();
             watched.backoff = Backoff::default();

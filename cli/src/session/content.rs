@@ -16,7 +16,7 @@ use crate::view;
 
 /// One message, for readers.
 #[derive(Debug, Serialize)]
-pub(crate) struct Said {
+pub(crate) struct TranscriptMessage {
     pub(crate) turn: u32,
     pub(crate) role: String,
     pub(crate) text: String,
@@ -26,7 +26,7 @@ pub(crate) struct Said {
 #[derive(Debug, Default)]
 pub(crate) struct Content {
     pub(crate) end: Point,
-    pub(crate) said: Vec<Said>,
+    pub(crate) said: Vec<TranscriptMessage>,
     /// Each with the place behind it.
     pub(crate) marks: Vec<(Point, Mark)>,
     /// The program's own transcripts, if they were asked for.
@@ -83,7 +83,7 @@ async fn gather(store: &Store<'_>, mut records: Records, end: Point, with_files:
     let (mut content, mut turn) = (Content { end, ..Content::default() }, 1);
     while let Some(record) = records.next(store).await? {
         match record {
-            Record::Said { role, text } => content.said.push(Said { turn, role, text }),
+            Record::Said { role, text } => content.said.push(TranscriptMessage { turn, role, text }),
             Record::Turn(ended) => turn = ended.saturating_add(1),
             Record::Checkpoint(mark) => content.marks.push((records.place(), *mark)),
             Record::Line { file, text, .. } if with_files => {

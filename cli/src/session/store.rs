@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use stratavore_adapter::{Home, Kind};
 use stratavore_journal::progress::{Meter, Unit};
-use stratavore_journal::{Remote, Trouble, names, remote};
+use stratavore_journal::{Remote, RemoteError, names, remote};
 use stratavore_proto::v1::{StoreRequest, StoreResponse};
 
 use super::{cannot, variable};
@@ -46,14 +46,14 @@ impl Remote for Store<'_> {
     }
 }
 
-impl From<Trouble> for Failure {
-    fn from(trouble: Trouble) -> Self {
-        cannot("transfer the session")(trouble).next("stratavore doctor")
+impl From<RemoteError> for Failure {
+    fn from(problem: RemoteError) -> Self {
+        cannot("transfer the session")(problem).next("stratavore doctor")
     }
 }
 
 /// Sends the person's own settings for this kind of agent, unless the project has them; the name of their object.
-pub(crate) async fn send_home(app: &App, project: &str, kind: Kind, dir: &Path) -> Result<String> {
+pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &Path) -> Result<String> {
     // What a runner starts gets that runner's settings from the node.
     if app.runner_access().is_some() {
         return Ok(String::new());

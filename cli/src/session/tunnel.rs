@@ -20,18 +20,22 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Towards the host. Dropping it tells the host that the person has gone.
 #[derive(Debug)]
-pub(crate) struct Up(mpsc::Sender<TunnelRequest>);
+pub(crate) struct TunnelSender(mpsc::Sender<TunnelRequest>);
 
 /// From the host.
 #[derive(Debug)]
-pub(crate) struct Down {
+pub(crate) struct TunnelReceiver {
     stream: Box<Streaming<AttachResponse>>,
     doing: String,
     /// Known when [`Self::next`] has given none.
     pub(crate) exit: v1::Exit,
 }
 
-pub(crate) async fn open(app: &App, session: &Session, purpose: Purpose) -> Result<(Up, Down)> {
+pub(crate) async fn open(
+    app: &App,
+    session: &Session,
+    purpose: Purpose,
+) -> Result<(TunnelSender, TunnelReceiver)> {
     let verb = match purpose {
         Purpose::Exec(_) => "run a command beside",
         Purpose::Port(_) => "connect to",
@@ -50,7 +54,7 @@ pub(crate) async fn open(app: &App, session: &Session, purpose: Purpose) -> Resu
             .map(|stream| (up, Box::new(stream))))
     };
     let (up, stream) = Box::pin(app.client()?.read(&doing, call)).await?;
-    Ok((Up(up), Down { stream, doing, exit: v1::Exit::default() }))
+    Ok((TunnelSender(up), TunnelReceiver { stream, doing, exit: v1::Exit::default() }))
 }
 
 /// Has the host do something, and waits for that.
@@ -60,15 +64,15 @@ pub(crate) async fn order(app: &App, session: &Session, purpose: Purpose) -> Res
     Ok(())
 }
 
-impl Up {
-    /// A broken stream shows in [`Down::next`].
+impl TunnelSender {
+    /// A broken stream shows in [`TunnelReceiver::next`].
     pub(crate) async fn send(&self, message: Typed) {
         let message = Some(tunnel_request::Message::Input(AttachRequest { message: Some(message) }));
         self.0.send(TunnelRequest { message }).await.ok();
     }
 
     /// Sends all that `from` has, and then its end.
-    pub(crate) async fn pour(
+    pub(crate) async fn send_all(
         &self,
         mut from: impl AsyncRead + Unpin,
         mut sent: impl FnMut(usize),
@@ -85,7 +89,7 @@ impl Up {
     }
 }
 
-impl Down {
+impl TunnelReceiver {
     /// None at its end.
     pub(crate) async fn next(&mut self) -> Result<Option<AttachOutput>> {
         loop {

@@ -8,7 +8,7 @@ use crate::errors::{Failure, Result};
 ///
 /// # Errors
 /// When the terminal is gone.
-pub(crate) fn agreed(question: &str) -> Result<bool> {
+pub(crate) fn ask_yes_no(question: &str) -> Result<bool> {
     Ok(matches!(ask(question)?.to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 

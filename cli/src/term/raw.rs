@@ -41,7 +41,7 @@ pub(crate) fn restore_line_mode() {
 
 /// How a runner's program has left the terminal.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Left {
+pub(crate) struct TerminalState {
     /// The alternate screen is on.
     pub(crate) alternate: bool,
     /// The cursor is counted from the scroll region's top.
@@ -88,7 +88,7 @@ impl LentTerminal {
     }
 
     /// Resets what the runner's program switched on, then line mode as it was found. Further calls do nothing.
-    pub(crate) fn give_back(&mut self, left: &Left) {
+    pub(crate) fn give_back(&mut self, left: &TerminalState) {
         if std::mem::replace(&mut self.returned, true) {
             return;
         }
@@ -104,14 +104,14 @@ impl LentTerminal {
 
 impl Drop for LentTerminal {
     fn drop(&mut self) {
-        self.give_back(&Left::default());
+        self.give_back(&TerminalState::default());
     }
 }
 
 /// What is written so that the outer terminal is sane again. With the alternate screen on, leaving it brings back
 /// what stood there before and the cursor with it; without, what follows begins on the line below the cursor, and
 /// what a full-screen program drew below that is erased.
-fn reset_trailer(left: &Left) -> Vec<u8> {
+fn reset_trailer(left: &TerminalState) -> Vec<u8> {
     let mut trailer = Vec::new();
     let mut write = |bytes: &[u8]| trailer.extend_from_slice(bytes);
     if left.origin {
@@ -201,7 +201,8 @@ mod tests {
     fn the_trailer_ends_what_programs_switch_on() {
         for (alternate, origin) in [(false, false), (true, false), (false, true)] {
             let trailer =
-                String::from_utf8(reset_trailer(&Left { alternate, origin, undo: Vec::new() })).unwrap();
+                String::from_utf8(reset_trailer(&TerminalState { alternate, origin, undo: Vec::new() }))
+                    .unwrap();
             for mode in [
                 "[0m", "[?1000l", "[?1002l", "[?1003l", "[?1006l", "[?1004l", "[?2004l", "[?2026l", "[?1049l",
             ] {

@@ -5,7 +5,7 @@ use stratavore_proto::v1;
 
 use super::event::{ABANDONED, WIDE, id_text, narrow};
 use super::json::known;
-use super::style::{BAD, CARE, GOOD, PLAIN};
+use super::style::{BAD, CAUTION, GOOD, PLAIN};
 use super::table::{Cell, Table, stdout_columns};
 use super::time;
 use crate::args::Output;
@@ -50,7 +50,7 @@ pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
     if let Some(columns) = stdout_columns().filter(|columns| output == Output::Table && *columns < WIDE) {
         return entries.iter().try_for_each(|entry| {
             let (style, outcome) =
-                if entry.outcome == "refused" { (CARE, " (refused)") } else { (PLAIN, "") };
+                if entry.outcome == "refused" { (CAUTION, " (refused)") } else { (PLAIN, "") };
             let text = format!("{}{outcome}: {}", entry.actor.trim_start_matches("user/"), arguments(entry));
             super::print(&narrow(entry.time_unix_ms, style, &entry.verb, &text, columns))
         });
@@ -58,7 +58,7 @@ pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
     super::list(output, "AuditList", entries.iter().map(EntryJson::from).collect(), || {
         let mut table = Table::new(&["TIME", "ID", "ACTOR", "VERB", "OUTCOME", "ARGUMENTS"]);
         for entry in entries {
-            let style = if entry.outcome == "refused" { CARE } else { PLAIN };
+            let style = if entry.outcome == "refused" { CAUTION } else { PLAIN };
             table.row(vec![
                 time::rfc3339(entry.time_unix_ms).unwrap_or_default().into(),
                 id_text(&entry.id.unwrap_or_default()).into(),

@@ -63,7 +63,8 @@ pub(crate) fn print(
     super::list(output, "ChannelList", channels.iter().map(|channel| item(channel, made)).collect(), || {
         let heads = ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
         let wide: &[&str] = if of_all { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
-        let mut table = Table::new(&heads).wide(wide).dispensable(&["EVENTS", "SENT", "TEXT"]).wrapping();
+        let mut table =
+            Table::new(&heads).wide(wide).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
         for channel in channels {
             let quiet = known(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
             let cells = [

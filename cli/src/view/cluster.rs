@@ -8,7 +8,7 @@ use stratavore_proto::v1::{self, GetStatusResponse, HostState};
 use super::host::{self, HostJson};
 use super::json::{self, Object};
 use super::metrics::Metrics;
-use super::style::{BAD, CARE, GOOD, QUIET, paint};
+use super::style::{BAD, CAUTION, GOOD, QUIET, paint};
 use super::table::{Cell, Table, stdout_columns};
 use super::time;
 use crate::args::Output;
@@ -227,7 +227,7 @@ fn availability(status: &GetStatusResponse) -> String {
     let spare = present.saturating_sub(voters / 2 + 1);
     let mut lines = vec![match (status.quorum, spare) {
         (false, _) => paint(BAD, "no quorum: changes wait until more nodes are back"),
-        (true, 0) if voters > 1 => paint(CARE, "the loss of one more node stops all changes"),
+        (true, 0) if voters > 1 => paint(CAUTION, "the loss of one more node stops all changes"),
         (true, 0) => "one node: its loss stops all changes until it is back".to_owned(),
         (true, spare) => format!("the loss of {} stops nothing", counted(spare, "more node")),
     }];
@@ -240,12 +240,15 @@ fn availability(status: &GetStatusResponse) -> String {
     }
     if let Some(ms) = status.self_stop_ms {
         lines.push(paint(
-            CARE,
-            &format!("runners that are not kept stop by themselves in {} at the earliest", time::span(ms)),
+            CAUTION,
+            &format!(
+                "runners with --on-disconnect stop end by themselves in {} at the earliest",
+                time::span(ms)
+            ),
         ));
     }
     if let Some(until) = time::rfc3339(status.maintenance_until_unix_ms) {
-        lines.push(paint(CARE, &format!("maintenance until {until}: holds are longer")));
+        lines.push(paint(CAUTION, &format!("maintenance until {until}: hold times are extended")));
     }
     if status.cluster_version < status.max_version {
         lines.push(format!(
@@ -261,13 +264,13 @@ fn headline(status: &GetStatusResponse) -> String {
     let ready = status.hosts.iter().filter(|h| h.state() == HostState::Ready).count();
     let health = match (status.quorum, ready) {
         (false, _) => paint(BAD, "no quorum"),
-        (true, 0) => paint(CARE, "no host ready"),
+        (true, 0) => paint(CAUTION, "no host ready"),
         (true, _) if status.alarms.is_empty() => paint(GOOD, "healthy"),
-        (true, _) => paint(CARE, "alarms"),
+        (true, _) => paint(CAUTION, "alarms"),
     };
     let stale = if info.stale {
         paint(
-            CARE,
+            CAUTION,
             &format!(", stale: node {}'s own state at index {}", status.answered_by, info.applied_index),
         )
     } else {
@@ -435,6 +438,6 @@ mod tests {
     fn p13_without_quorum_the_time_until_self_stop_is_said() {
         let status = GetStatusResponse { self_stop_ms: Some(42_000), ..Default::default() };
         let text = anstream::adapter::strip_str(&availability(&status)).to_string();
-        assert!(text.contains("stop by themselves in 42s at the earliest"), "{text}");
+        assert!(text.contains("end by themselves in 42s at the earliest"), "{text}");
     }
 }

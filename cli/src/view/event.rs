@@ -5,7 +5,7 @@ use stratavore_proto::v1;
 
 use super::fold::fold;
 use super::json::{self, known};
-use super::style::{BAD, CARE, GOOD, PLAIN, QUIET, paint};
+use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET, paint};
 use super::table::{self, Cell, Table};
 use super::time;
 use crate::args::Output;
@@ -150,7 +150,7 @@ fn style_of(kind: &str) -> anstyle::Style {
     match kind {
         "runner.started" | "runner.recovered" | "host.ready" => GOOD,
         "runner.failed" | "runner.lost" | "host.unreachable" | "system.alert" => BAD,
-        "runner.queued" | "runner.stop_requested" | "host.cordoned" | "host.removed" => CARE,
+        "runner.queued" | "runner.stop_requested" | "host.cordoned" | "host.removed" => CAUTION,
         "runner.stopped" => QUIET,
         _ => PLAIN,
     }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use stratavore_proto::v1::{self, HostState};
 
 use super::json::known;
-use super::style::{BAD, CARE, GOOD, PLAIN, QUIET};
+use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
 use super::table::{Cell, Table};
 use super::time;
 use crate::args::Output;
@@ -149,9 +149,9 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
 
 fn state_cell(host: &v1::Host) -> Cell {
     let style = match host.state() {
-        HostState::Ready if host.cordoned || host.memory_pressure => CARE,
+        HostState::Ready if host.cordoned || host.memory_pressure => CAUTION,
         HostState::Ready => GOOD,
-        HostState::Joined => CARE,
+        HostState::Joined => CAUTION,
         HostState::Unreachable => BAD,
         HostState::Removed => QUIET,
         HostState::Unspecified => PLAIN,

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use stratavore_proto::v1::{GetQuestionResponse, Policy, Question};
 
 use super::json::{self, known};
-use super::style::{CARE, QUIET, paint};
+use super::style::{CAUTION, QUIET, paint};
 use super::table::Table;
 use super::time;
 use crate::args::Output;
@@ -96,7 +96,7 @@ pub(crate) fn outcome(question: &Question) -> String {
 /// Every line of the agent's stands behind a bar, so that none can pass for ours.
 fn block(question: &Question, lines_max: usize) -> String {
     let Question { id, session_name, project, .. } = question;
-    let style = if question.state == "open" { CARE } else { QUIET };
+    let style = if question.state == "open" { CAUTION } else { QUIET };
     let age = time::age(question.asked_at_unix_ms);
     let mut text =
         format!("{}  {session_name} ({project}) {}, {age} ago\n", paint(style, id), wish(question));

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use stratavore_proto::v1;
 
-use super::style::{CARE, PLAIN};
+use super::style::{CAUTION, PLAIN};
 use super::table::{Cell, Table};
 use super::time;
 use crate::args::{Output, isolation};
@@ -89,7 +89,7 @@ fn table(projects: &[v1::Project], verbose: bool) -> Table {
 
 fn used(project: &v1::Project) -> Cell {
     let full = project.runners >= project.max_runners;
-    Cell::styled(if full { CARE } else { PLAIN }, project.runners.to_string())
+    Cell::styled(if full { CAUTION } else { PLAIN }, project.runners.to_string())
 }
 
 #[cfg(test)]

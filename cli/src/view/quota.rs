@@ -6,14 +6,14 @@ use stratavore_proto::v1::{self, Resources};
 
 use super::json::{self, List};
 use super::project::ProjectJson;
-use super::style::{CARE, PLAIN};
+use super::style::{CAUTION, PLAIN};
 use super::table::{self, Cell, Table};
 use crate::args::Output;
 use crate::errors::Result;
 
 /// A list, and beside it what belongs to no item.
 #[derive(Serialize)]
-struct Beside<T> {
+struct ListWithExtra<T> {
     #[serde(flatten)]
     list: List<T>,
     #[serde(flatten)]
@@ -43,7 +43,7 @@ pub(crate) fn print(output: Output, answer: &v1::ListProjectsResponse) -> Result
     if output == Output::Json {
         let list = List::new("ProjectList", answer.projects.iter().map(ProjectJson::from).collect());
         let global: Vec<_> = answer.global_quotas.iter().map(quota_json).collect();
-        return json::print(&Beside { list, rest: json!({"global_quotas": global}) });
+        return json::print(&ListWithExtra { list, rest: json!({"global_quotas": global}) });
     }
     let mut table = Table::new(&["PROJECT", "QUOTA", "USED", "LIMIT"]).complete(true);
     answer.global_quotas.iter().for_each(|quota| table.row(row("(global)", quota)));
@@ -67,7 +67,7 @@ fn row(project: &str, quota: &v1::Quota) -> Vec<Cell> {
         "max-memory" => memory(amount),
         _ => amount.to_string(),
     };
-    let used = Cell::styled(if quota.used >= quota.limit { CARE } else { PLAIN }, shown(quota.used));
+    let used = Cell::styled(if quota.used >= quota.limit { CAUTION } else { PLAIN }, shown(quota.used));
     let source = if quota.scope == "file" { " (.stratavore.yaml)" } else { "" };
     vec![project.into(), quota.name.as_str().into(), used, (shown(quota.limit) + source).into()]
 }
@@ -97,7 +97,7 @@ pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered:
         };
         let Resources { slots, cpu_milli, memory_bytes, .. } = offered;
         let rest = json!({"hosts": {"slots": slots, "cpu_milli": cpu_milli, "memory_bytes": memory_bytes}});
-        return json::print(&Beside {
+        return json::print(&ListWithExtra {
             list: List::new("ResourceList", projects.iter().map(item).collect()),
             rest,
         });

@@ -136,7 +136,7 @@ pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
         heads.extend(["EPOCH", "PID", "RESTARTS", "BY"]);
     }
     heads.extend(["REASON", "COMMAND"]);
-    let mut table = Table::new(&heads).complete(verbose).dispensable(&["ID", "PROJECT"]);
+    let mut table = Table::new(&heads).complete(verbose).optional_columns(&["ID", "PROJECT"]);
     for runner in runners {
         let state = runner.state();
         let mut row: Vec<Cell> = vec![

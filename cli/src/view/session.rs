@@ -6,13 +6,13 @@ use stratavore_journal::progress::bytes;
 use stratavore_proto::v1::Session;
 
 use super::json::{self, Object, known};
-use super::style::{BAD, CARE, GOOD, PLAIN, QUIET};
+use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
 use super::table::{Cell, Table, fields};
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 use crate::filter::{LogFilter, one_line};
-use crate::session::content::Said;
+use crate::session::content::TranscriptMessage;
 use crate::session::{spec, summary};
 
 const SHORT_ID: usize = 8;
@@ -105,7 +105,7 @@ fn detail(session: &Session) -> String {
 fn state(session: &Session) -> Cell {
     let style = match session.state.as_str() {
         "working" | "running" => GOOD,
-        "waiting" | "parked" | "throttled" | "pending" | "starting" => CARE,
+        "waiting" | "parked" | "throttled" | "pending" | "starting" => CAUTION,
         "failed" | "lost" => BAD,
         "idle" => PLAIN,
         _ => QUIET,
@@ -167,7 +167,7 @@ pub(crate) fn described(session: &Session) -> String {
 }
 
 /// A conversation to read.
-pub(crate) fn transcript(said: &[Said], with_turns: bool) -> String {
+pub(crate) fn transcript(said: &[TranscriptMessage], with_turns: bool) -> String {
     let (mut text, mut turn) = (String::new(), 0);
     for said in said {
         if std::mem::replace(&mut turn, said.turn) != said.turn && with_turns {
@@ -176,14 +176,14 @@ pub(crate) fn transcript(said: &[Said], with_turns: bool) -> String {
         text += &format!(
             "{:>8}  {}\n",
             one_line(&said.role),
-            harmless(said.text.trim().as_bytes()).trim_end().replace('\n', "\n          ")
+            sanitized(said.text.trim().as_bytes()).trim_end().replace('\n', "\n          ")
         );
     }
     text
 }
 
 /// Without what a terminal would act on.
-pub(crate) fn harmless(text: &[u8]) -> String {
+pub(crate) fn sanitized(text: &[u8]) -> String {
     let (mut filter, mut out) = (LogFilter::new(false), Vec::new());
     filter.push(text, &mut out);
     filter.finish(&mut out);

@@ -148,7 +148,7 @@ pub(crate) fn bill(output: Output, by: &[String], lines: &[BillLine]) -> Result<
         };
         let rest =
             "BILLING,REQUESTS,INPUT,OUTPUT,CACHE READ,CACHE WRITE,TOKENS,ESTIMATED,UNPRICED,USD".split(',');
-        let mut table = Table::new(&by.iter().map(head).chain(rest).collect::<Vec<_>>()).dispensable(&[
+        let mut table = Table::new(&by.iter().map(head).chain(rest).collect::<Vec<_>>()).optional_columns(&[
             "REQUESTS",
             "CACHE WRITE",
             "CACHE READ",

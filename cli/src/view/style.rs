@@ -8,7 +8,7 @@ pub(crate) const HEAD: Style = Style::new().dimmed();
 /// All is well.
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
 /// On its way, or in need of a look.
-pub(crate) const CARE: Style = AnsiColor::Yellow.on_default();
+pub(crate) const CAUTION: Style = AnsiColor::Yellow.on_default();
 /// Broken.
 pub(crate) const BAD: Style = AnsiColor::Red.on_default();
 /// Over, or beside the point.
@@ -20,7 +20,7 @@ pub(crate) const PLAIN: Style = Style::new();
 pub(crate) fn of_state(state: RunnerState) -> Style {
     match state {
         RunnerState::Running => GOOD,
-        RunnerState::Pending | RunnerState::Starting | RunnerState::Paused | RunnerState::Stopping => CARE,
+        RunnerState::Pending | RunnerState::Starting | RunnerState::Paused | RunnerState::Stopping => CAUTION,
         RunnerState::Failed | RunnerState::Lost => BAD,
         RunnerState::Terminated => QUIET,
         RunnerState::Unspecified => PLAIN,
@@ -38,7 +38,7 @@ pub(crate) fn error_lines(text: &str) -> String {
     for line in text.lines() {
         let (label, style) = match line.split_once(": ") {
             Some(("error", _)) => ("error:", BAD),
-            Some(("cause", _)) => ("cause:", CARE),
+            Some(("cause", _)) => ("cause:", CAUTION),
             Some(("next", _)) => ("next:", GOOD),
             _ => ("", PLAIN),
         };

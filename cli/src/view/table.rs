@@ -38,7 +38,7 @@ impl<T: AsRef<str>> From<T> for Cell {
 pub(crate) struct Table {
     heads: Vec<&'static str>,
     rows: Vec<Vec<Cell>>,
-    dispensable: &'static [&'static str],
+    optional_columns: &'static [&'static str],
     wide: &'static [&'static str],
     wraps: bool,
     is_complete: bool,
@@ -51,8 +51,8 @@ impl Table {
     }
 
     /// Columns that a narrow terminal goes without, in this order.
-    pub(crate) fn dispensable(self, dispensable: &'static [&'static str]) -> Self {
-        Self { dispensable, ..self }
+    pub(crate) fn optional_columns(self, optional_columns: &'static [&'static str]) -> Self {
+        Self { optional_columns, ..self }
     }
 
     /// Columns that only `-o wide` shows.
@@ -118,7 +118,7 @@ impl Table {
     fn narrow(&self, shown: &mut Vec<(usize, usize)>, columns: usize) {
         let Some((last, wanted)) = shown.pop() else { return };
         let room = columns.saturating_sub(wanted.min(WIDTH_MIN) + 2);
-        for head in self.dispensable {
+        for head in self.optional_columns {
             if total(shown) > room {
                 shown.retain(|(column, _)| self.heads[*column] != *head);
             }
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn what_does_not_fit_is_dropped_wrapped_or_listed() {
         let narrow = |table: Table| plain(&table.render(Some(27)));
-        assert!(narrow(sample().dispensable(&["STATE"])).contains("a-long-name  sleep 1000000\n"));
+        assert!(narrow(sample().optional_columns(&["STATE"])).contains("a-long-name  sleep 1000000\n"));
         assert!(narrow(sample().wrapping()).contains(&format!("sleep\n{:20}1000000\n", "")));
         assert!(
             narrow(sample().complete(true))

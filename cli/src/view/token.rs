@@ -67,7 +67,7 @@ impl From<&v1::TokenInfo> for TokenJson {
 pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
     super::list(output, "TokenList", tokens.iter().map(TokenJson::from).collect(), || {
         let mut table = Table::new(&["TOKEN", "ROLE", "STATE", "CREATED", "EXPIRES", "BY", "USED BY"])
-            .dispensable(&["CREATED"]);
+            .optional_columns(&["CREATED"]);
         for token in tokens {
             let style = if matches!(token.state.as_str(), "unused" | "active") { GOOD } else { QUIET };
             table.row(vec![

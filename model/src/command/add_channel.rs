@@ -5,7 +5,7 @@ use crate::channel::{
     CHANNELS_MAX, CHANNELS_PER_PERSON_MAX, ChannelRecord, Cursor, Destination, Preferences, Progress,
 };
 use crate::cluster::SecretBytes;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::id::{EventId, UserName};
 use crate::identity::Actor;
 use crate::query::known_project;
@@ -45,7 +45,7 @@ impl Body for AddChannel {
         audit.words("events", &self.preferences.events);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Actor::User(owner) = tx.actor else {
             return Err(Rejected::new(
                 Code::NotAllowed,

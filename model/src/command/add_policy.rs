@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::inbox::{ALLOW, DENY, POLICIES_MAX, PolicyRecord};
@@ -46,7 +46,7 @@ impl Body for AddPolicy {
         audit.words("pattern", Some(&self.pattern).filter(|pattern| !pattern.is_empty()));
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Self { id, project, tool, pattern, allows } = self.clone();
         let is_name = tool.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte));
         if tool.is_empty() || tool.len() > TOOL_BYTES_MAX || !is_name {

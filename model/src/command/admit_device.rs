@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::bearer::{Bearer, BearerKind, DEVICE_MS, id_of};
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::identity::{KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
@@ -34,7 +34,7 @@ impl Body for AdmitDevice {
         audit.add("device", id_of(&self.key));
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (now, state) = (tx.now(), tx.state());
         let link =
             state.key(&self.link).filter(|link| link.identity == *tx.actor && state.key(&self.key).is_none());

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::host_connect::ORPHANED;
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, Success, Who, hash};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::id::{ProjectName, RunnerName};
@@ -42,7 +42,7 @@ impl Body for AdoptRunner {
         self.name.iter().for_each(|name| audit.add("name", name));
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
         check_orphan(&runner)?;

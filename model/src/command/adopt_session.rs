@@ -1,7 +1,7 @@
 //! Gives a row to a session that only the store knows: imported, long at rest, or newer than a backup (S3).
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::limits::check_spec;
 use crate::reply::Reply;
@@ -25,7 +25,7 @@ impl Body for AdoptSession {
         audit.add("session", self.session.id);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_spec(tx.state(), &self.session.spec)?;
         let found = SessionRecord { summary: self.session.summary.bounded(), ..self.session.clone() };
         let epoch = |session: &SessionRecord| session.joint.map(|joint| joint.epoch);

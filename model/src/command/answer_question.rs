@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::inbox::{
     ALLOW, ALWAYS, Answer, Asked, DENY, OPTIONS, QUESTION_BYTES_MAX, TERMINAL, cut, not_found,
@@ -41,7 +41,7 @@ impl Body for AnswerQuestion {
         audit.words("through", [&self.through]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let mut question = tx.state().question(&self.id).ok_or_else(|| not_found(&self.id))?.clone();
         if !question.is_open() {
             let code =

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere, misfit};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
@@ -38,7 +38,7 @@ impl Body for Assign {
     const WHO: Who = Who::Cluster;
     const GROWTH: Growth = Growth::Wish;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if self.placements.len() > PLACEMENTS_MAX {
             let message = format!("{} placements are more than {PLACEMENTS_MAX}", self.placements.len());
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::raise_incarnation::void_unused_tokens;
 use crate::cluster::{ClusterRecord, FormerCa, SecretBytes};
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
 use crate::row::Row;
@@ -31,7 +31,7 @@ impl Body for ChangeCa {
     const SINCE: u32 = REVISED_SINCE;
     const NEEDS_TERM: bool = true;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let answers =
             |cluster: &&ClusterRecord| cluster.ca_lost_at != 0 && cluster.ca_lost_at == self.lost_at;
         let Some(cluster) = tx.state().cluster().filter(answers).cloned() else {
@@ -61,7 +61,7 @@ impl Body for ChangeCa {
 }
 
 /// Notes that somebody outside has the key of the present CA.
-pub(super) fn lose_ca(tx: &mut Tx<'_>) {
+pub(super) fn mark_ca_exposed(tx: &mut Tx<'_>) {
     let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.version >= REVISED_SINCE) else {
         return;
     };

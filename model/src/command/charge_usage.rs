@@ -1,6 +1,6 @@
 //! What a host's sessions have spent and want to spend, many in one entry (S9, S10).
 
-use crate::command::{Body, Kill, REVISED_SINCE, Selector, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Kill, REVISED_SINCE, Selector, Success, Who};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
@@ -26,7 +26,7 @@ impl Body for ChargeUsage {
         *actor == Actor::Host(self.host)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         for report in &self.reports {
             let effects = settle(tx.state(), tx.now(), self.host, report);
             effects.rows.into_iter().for_each(|row| tx.put(row.into()));

@@ -1,7 +1,7 @@
 //! The leader has waited as long as the holds for renewals of a host's earlier boot, and none came (P8).
 
 use super::fence_host::check_named;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::host::HostRecord;
 use crate::id::{Epoch, HostId};
 use crate::lease::{
@@ -28,7 +28,7 @@ impl Body for ConfirmReboot {
     const WHO: Who = Who::Cluster;
     const NEEDS_TERM: bool = true;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_named(&self.runners)?;
         let host = tx.state().host(self.host).filter(|host| self.is_waited_for(tx, host));
         let Some(host) = host.cloned() else {

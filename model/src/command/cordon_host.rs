@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Success, Who, hash};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::query::resolve_host;
@@ -30,7 +30,7 @@ impl Body for CordonHost {
         audit.add("cordoned", self.cordoned);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         // Uncordoning also ends a drain, and says that a copy of the machine is gone.

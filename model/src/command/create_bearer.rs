@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::bearer::{Bearer, BearerKind, DEVICES_MAX, LINK_MS, TOKEN_MS_DEFAULT, TOKEN_MS_MAX, id_of};
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::{NAME_BYTES_MAX, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
@@ -54,7 +54,7 @@ impl Body for CreateBearer {
         }
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if tx.state().key(&self.key).is_some() {
             return Err(taken());
         }

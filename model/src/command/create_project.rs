@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::{PROJECTS_MAX, bounded, check_command, check_path};
@@ -56,7 +56,7 @@ impl Body for CreateProject {
         audit.words("command", &self.command);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if tx.state().project(&self.name).is_some() {
             let message = format!("project {} exists", self.name);
             let next = format!("launch in it with `stratavore {}`, or choose another name", self.name);

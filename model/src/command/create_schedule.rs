@@ -1,7 +1,7 @@
 //! `stratavore launch --at` and `--cron`.
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, Launch, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, Launch, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::bounded;
@@ -45,7 +45,7 @@ impl Body for CreateSchedule {
         self.launch.tell(audit);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Launch { project, ids, name, spec, no_queue } = self.launch.clone();
         if spec.session.as_ref().is_some_and(|session| session.resumes || session.origin.is_some()) {
             let next = "let it begin in the project's directory";

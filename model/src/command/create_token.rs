@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, Success, Who, hash};
 use crate::event::EventKind;
 use crate::host::Labels;
 use crate::id::TokenId;
@@ -49,7 +49,7 @@ impl Body for CreateToken {
         audit.words("as", self.roles.as_ref().map(ToString::to_string));
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if tx.state().token(self.id).is_some() {
             let message = format!("token {} exists", self.id);
             return Err(Rejected::new(Code::IdTaken, message, "retry").field("token_id"));

@@ -1,8 +1,8 @@
 //! `stratavored restore --removed-keys FILE` (P30).
 
 use super::RemoveHost;
-use super::change_ca::lose_ca;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use super::change_ca::mark_ca_exposed;
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::host::HostState;
 use crate::id::HostId;
@@ -25,7 +25,7 @@ impl Body for CutKeys {
     const NAME: &'static str = "cut_keys";
     const WHO: Who = Who::Cluster;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if self.keys.len() > CUT_KEYS_MAX {
             let message = format!("{} keys are more than {CUT_KEYS_MAX}", self.keys.len());
             return Err(Rejected::new(Code::TooMany, message, "send several entries"));
@@ -45,7 +45,7 @@ impl Body for CutKeys {
             }
         }
         if of_nodes {
-            lose_ca(tx);
+            mark_ca_exposed(tx);
         }
         tx.event(EventKind::KeysCut, &format!("{cut} of {}", self.keys.len()));
         Ok(Success::done(Reply::Done))

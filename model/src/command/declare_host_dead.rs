@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::declare_runner_dead::check_seen;
 use super::fence_host::end_host_epoch;
 use crate::audit::Arguments;
-use crate::command::{Body, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Success, Who, hash};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::Epoch;
@@ -37,7 +37,7 @@ impl Body for DeclareHostDead {
         audit.words("host", [&self.host]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         if host.state == HostState::Ready {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::Epoch;
 use crate::lifecycle::{DECLARED_DEAD, close};
@@ -35,7 +35,7 @@ impl Body for DeclareRunnerDead {
         audit.words("runner", [&self.runner]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
         check_open(&runner)?;
@@ -56,10 +56,10 @@ fn check_open(runner: &RunnerRecord) -> Result<(), Rejected> {
         (true, Some(_), _) | (false, _, false) => Ok(()),
         (true, None, _) => {
             let next = format!("end it with `stratavore kill {}`", runner.id);
-            refuse(Code::HostReachable, "is reported on by its host", next)
+            refuse(Code::HostReachable, "is still reported by its host", next)
         }
         (false, _, true) => {
-            let next = format!("see how it stands with `stratavore describe {}`", runner.id);
+            let next = format!("see its state with `stratavore describe {}`", runner.id);
             refuse(Code::RunnerEnded, "is on no host", next)
         }
     }
@@ -73,9 +73,11 @@ pub(super) fn check_seen<'a>(
 ) -> Result<(), Rejected> {
     let Some(seen) = seen else { return Ok(()) };
     let Some(newer) = runners.into_iter().find(|runner| runner.epoch > Some(seen)) else { return Ok(()) };
-    let message = format!("runner {} ({}) was started after you looked", newer.name, newer.id);
-    let next =
-        format!("look again with `stratavore describe {}`, and repeat it if nothing of it lives", newer.id);
+    let message = format!("runner {} ({}) was started again in the meantime", newer.name, newer.id);
+    let next = format!(
+        "look again with `stratavore describe {}`, and repeat if none of its processes runs",
+        newer.id
+    );
     Err(Rejected::new(Code::HostReachable, message, next))
 }
 

@@ -4,7 +4,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
 use crate::session::{SessionRecord, Summary, known};
@@ -29,7 +29,7 @@ impl Body for DeleteSession {
         audit.add("session", self.session);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let session = known(tx.state(), self.session)?.clone();
         session.check_rests(tx.state())?;
         let scope = session.id.to_string();

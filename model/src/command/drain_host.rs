@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Success, Who, hash};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::lifecycle::{After, ask_to_stop};
@@ -31,7 +31,7 @@ impl Body for DrainHost {
         audit.words("host", [&self.host]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         if !host.draining {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Success, Who, hash};
 use crate::event::EventKind;
 use crate::history::HistoryRecord;
 use crate::reply::Reply;
@@ -30,7 +30,7 @@ impl Body for DropHistory {
         audit.add("end", self.end);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(history) = tx.state().history().cloned() else { return Ok(Success::done(Reply::Done)) };
         if self.end {
             tx.event(

@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::session::SessionRecord;
@@ -37,7 +37,7 @@ impl Body for DropSessions {
     const WHO: Who = Who::Cluster;
     const SINCE: u32 = REVISED_SINCE;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
         let row = |id: &Uuid| state.session(*id);
         let deleted = self.deleted.iter().filter_map(row).filter(|session| session.deleted);

@@ -1,7 +1,7 @@
 //! The leader has waited out the holds of a silent host's runners (P7).
 
 use super::host_unreachable::show_unreachable;
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState, LeaseBound};
 use crate::id::{Epoch, HostId};
@@ -27,7 +27,7 @@ impl Body for FenceHost {
     const WHO: Who = Who::Cluster;
     const NEEDS_TERM: bool = true;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_named(&self.runners)?;
         let host = self.fenceable(tx)?;
         let (covered, refused) = self.sort_out(tx);
@@ -58,7 +58,7 @@ impl FenceHost {
         }
         if host.lease.bound != LeaseBound::Bounded || host.unlisted {
             let message = format!("shims of host {} may hold no deadline, so it cannot be fenced", host.name);
-            let next = "wait for it, or vouch for its end with `stratavore hosts declare-dead`";
+            let next = "wait for it, or declare it dead with `stratavore hosts declare-dead`";
             return Err(Rejected::new(Code::LeaseUnbounded, message, next));
         }
         Ok(host)

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::change_ca::lose_ca;
+use super::change_ca::mark_ca_exposed;
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::end::before;
 use crate::event::EventKind;
 use crate::reply::{Code, Rejected, Reply};
@@ -32,7 +32,7 @@ impl Body for Finalize {
         audit.add("version", self.version);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().cloned() else {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };
@@ -54,7 +54,7 @@ impl Body for Finalize {
             tx.put(Row::Cluster(Arc::new(ClusterRecord { version: wanted, ..cluster })));
         }
         if present < REVISED_SINCE && tx.state().nodes().any(|node| node.removed) {
-            lose_ca(tx);
+            mark_ca_exposed(tx);
         }
         Ok(Success::done(Reply::Done))
     }

@@ -1,6 +1,6 @@
 //! A schedule's time has come.
 
-use crate::command::{Body, Command, Growth, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, Command, CommandResult, Growth, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::quota::ProjectFile;
@@ -30,7 +30,7 @@ impl Body for FireSchedule {
     const SINCE: u32 = REVISED_SINCE;
     const GROWTH: Growth = Growth::Start;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(schedule) =
             tx.state().schedule(&self.id).filter(|row| row.next_at == Some(self.due_at)).cloned()
         else {

@@ -1,6 +1,6 @@
 //! A host has not listed since a recovery, and whatever it ran is past the longest hold (P30).
 
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::host::{HostRecord, LeaseBound};
 use crate::id::HostId;
@@ -24,14 +24,14 @@ impl Body for ForgoList {
     const WHO: Who = Who::Cluster;
     const NEEDS_TERM: bool = true;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = known_host(tx, self.host)?;
         if !host.unlisted {
             return Ok(Success::done(Reply::Host(self.host)));
         }
         if let Some(why) = only_its_list_counts(tx, &host) {
             let message = format!("host {} has to list what it runs first: {why}", host.name);
-            let next = "bring it back, or vouch for its end with `stratavore hosts declare-dead`";
+            let next = "bring it back, or declare it dead with `stratavore hosts declare-dead`";
             return Err(Rejected::new(Code::NotCoverable, message, next));
         }
         let longest = tx.state().cluster().map_or(u64::MAX, |cluster| cluster.lease.hold_max_ms);

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::host_reachable::widened;
-use super::report::{Seen, check_count, known_host, observe};
-use crate::command::{Body, Observation, REVISED_SINCE, Success, Verdict, Who};
+use super::report::{ObserveResult, check_count, known_host, observe};
+use crate::command::{Body, CommandResult, Observation, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::host::{HostFacts, HostLease, HostRecord, HostState, LeaseBound, Reboot};
 use crate::id::{Epoch, HostId, NodeId, ProjectName};
@@ -46,7 +46,7 @@ impl Body for HostConnect {
         *actor == Actor::Host(self.host)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let revised = tx.state().is_at(REVISED_SINCE);
         self.check_length(revised)?;
         self.check_texts()?;
@@ -170,7 +170,7 @@ impl HostConnect {
         let mut strangers = tx.state().host(self.host).map_or(0, |host| host.strangers);
         for observation in &self.observations {
             adopt_newer(tx, self.host, observation);
-            if observe(tx, self.host, observation) == Seen::Stranger && strangers < STRANGERS_MAX {
+            if observe(tx, self.host, observation) == ObserveResult::Stranger && strangers < STRANGERS_MAX {
                 strangers += u32::from(quarantine(tx, self.host, observation));
             }
             acknowledged.push(observation.key());

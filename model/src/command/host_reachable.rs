@@ -1,7 +1,7 @@
 //! A host renewed again (P7).
 
 use super::host_unreachable::holder;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::id::{Epoch, HostId};
@@ -21,7 +21,7 @@ impl Body for HostReachable {
     const NAME: &'static str = "host_reachable";
     const WHO: Who = Who::Cluster;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = holder(tx, self.host, self.host_epoch)?;
         if host.state == HostState::Unreachable {
             tx.host_event(EventKind::HostReady, &host, "");

@@ -1,7 +1,7 @@
 //! The leader has had no renewal of a host for too long (P7).
 
 use super::report::known_host;
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::{Epoch, HostId};
@@ -21,7 +21,7 @@ impl Body for HostUnreachable {
     const NAME: &'static str = "host_unreachable";
     const WHO: Who = Who::Cluster;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = holder(tx, self.host, self.host_epoch)?;
         if host.state == HostState::Ready {
             show_unreachable(tx, host);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::finalize::check_new_enough;
 use crate::cluster::{ClockRecord, ClusterRecord, LeaseNumbers, NodeAddresses, NodeRecord, SecretBytes};
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::id::{ClusterId, Incarnation, NodeId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
@@ -37,7 +37,7 @@ impl Body for InitCluster {
     const NAME: &'static str = "init_cluster";
     const WHO: Who = Who::Cluster;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(cluster) = tx.state().cluster() {
             let message = format!("this is already cluster {}", cluster.id);
             return Err(Rejected::new(Code::AlreadyInitialized, message, "start it with `stratavored run`"));

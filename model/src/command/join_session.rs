@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::id::Epoch;
 use crate::reply::{Code, Rejected, Reply};
 use crate::session::{Joint, Point, known};
@@ -22,7 +22,7 @@ impl Body for JoinSession {
     const WHO: Who = Who::Nodes;
     const SINCE: u32 = REVISED_SINCE;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let mut session = known(tx.state(), self.session)?.clone();
         let owner = session.owner(tx.state()).filter(|owner| owner.epoch == Some(self.epoch));
         let Some(host) = owner.and_then(|owner| owner.host) else {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::end::before;
 use crate::id::ProjectName;
 use crate::lifecycle::{After, CLOSED_WHILE_LOST, End, KILLED, ask_to_stop, conclude};
@@ -61,7 +61,7 @@ impl Body for Kill {
         audit.add("force", self.force);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runners = self.selected(tx)?;
         let ids: Vec<_> = runners.iter().map(|runner| runner.id).collect();
         for runner in runners {

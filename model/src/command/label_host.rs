@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, Success, Who, hash};
 use crate::event::EventKind;
 use crate::host::Labels;
 use crate::limits::check_labels;
@@ -34,7 +34,7 @@ impl Body for LabelHost {
         audit.words("remove", &self.remove);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         // The only copy: this is the command of farms that label their hosts by what they measure.
         let mut host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::fit::{Need, fits_nowhere};
 use crate::host::Fence;
@@ -91,14 +91,14 @@ impl Body for Launch {
         audit.words("command", &self.spec.command);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         self.apply_for(tx, tx.actor)
     }
 }
 
 impl Launch {
     /// A schedule launches for the person who made it.
-    pub(super) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> Verdict {
+    pub(super) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
         let project = known_project(tx.state(), &self.project)?.clone();
         self.check_ids(tx)?;
         let (spec, pinned) = self.complete_spec(tx, &project)?;

@@ -1,7 +1,7 @@
 //! A renewal said that every shim of a host holds its own deadline (P13).
 
 use super::host_unreachable::holder;
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, LeaseBound};
 use crate::id::{Epoch, HostId};
@@ -22,7 +22,7 @@ impl Body for LeaseBounded {
     const WHO: Who = Who::Cluster;
     const NEEDS_TERM: bool = true;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = holder(tx, self.host, self.host_epoch)?;
         if host.lease.bound == LeaseBound::Unbounded {
             let message = format!("host {} is the only one, its lease is unbounded", host.name);

@@ -124,7 +124,7 @@ pub(crate) trait Body {
     /// What the audit chain says of it, when it is a person's to ask for. Never a secret, and keys say nothing to anybody.
     fn tell(&self, _: &mut Arguments) {}
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict;
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult;
 }
 
 /// Whose a command is.
@@ -246,7 +246,7 @@ macro_rules! commands {
                 }
             }
 
-            pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+            pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
                 match self {
                     $(Self::$name(command) => command.apply(tx),)*
                     Self::Batch(_) => Err(Rejected::new(Code::NotAllowed, "a batch holds no batch", "")),
@@ -379,7 +379,7 @@ pub(crate) struct Success {
 }
 
 /// A refusal, or what happened.
-pub(crate) type Verdict = Result<Success, Rejected>;
+pub(crate) type CommandResult = Result<Success, Rejected>;
 
 impl Success {
     /// An answer that a retry gets as plain `Done`, or that no retry asks for.

@@ -6,7 +6,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::lifecycle::{After, ask_to_stop};
 use crate::query::resolve_host;
@@ -38,7 +38,7 @@ impl Body for MoveSession {
         audit.words("host", [&self.host]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
         let mut session = known(state, self.session)?.clone();
         let host = resolve_host(state, &self.host)?;

@@ -1,7 +1,7 @@
 //! How far the leader has come with a channel's messages.
 
 use crate::channel::{Cursor, Failure};
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::reply::Reply;
 use crate::tx::Tx;
 
@@ -23,7 +23,7 @@ impl Body for NoteDelivery {
     const SINCE: u32 = REVISED_SINCE;
     const NEEDS_TERM: bool = true;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(mut row) =
             tx.state().channel(&self.channel).filter(|row| row.progress.done <= self.done).cloned()
         {

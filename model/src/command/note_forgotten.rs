@@ -1,6 +1,6 @@
 //! A host that nobody here has heard of shows a certificate of the cluster: it joined in history that a recovery has lost (P30).
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::{HostId, HostName, IdError};
@@ -22,7 +22,7 @@ impl Body for NoteForgotten {
     const WHO: Who = Who::Nodes;
     const SINCE: u32 = REVISED_SINCE;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         // A node that lags behind refuses hosts that are known here.
         if !tx.state().has_forgotten(self.host, &self.spki) {
             return Ok(Success::done(Reply::Done));

@@ -1,6 +1,6 @@
 //! The leader's word about how far events have come to where they are wanted (P26, P28).
 
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::history::{HELD_MAX, HistoryRecord, RelayCursor};
 use crate::id::EventId;
@@ -27,7 +27,7 @@ impl Body for NoteHistory {
     const WHO: Who = Who::Cluster;
     const NEEDS_TERM: bool = true;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if self.relay.as_ref().is_some_and(|relay| relay.held.len() > HELD_MAX) {
             let message = format!("a cursor names at most {HELD_MAX} keys that wait");
             return Err(Rejected::new(Code::TooMany, message, ""));

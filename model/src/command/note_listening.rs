@@ -1,7 +1,7 @@
 //! How the leader fares with fetching a channel's answers.
 
 use crate::channel::Failure;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::limits::bounded;
 use crate::reply::Reply;
 use crate::tx::Tx;
@@ -22,7 +22,7 @@ impl Body for NoteListening {
     const SINCE: u32 = REVISED_SINCE;
     const NEEDS_TERM: bool = true;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(mut row) = tx.state().channel(&self.channel).cloned() {
             let progress = &mut row.progress;
             if let Some(heard) = &self.heard {

@@ -1,6 +1,6 @@
 //! What a node says about itself, so that history has it: its quarantine (P24), its clock (P4).
 
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::Actor;
@@ -36,7 +36,7 @@ impl Body for NoteNode {
         *actor == Actor::Node(self.node)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let kind = match self.what {
             NodeNote::Quarantined => EventKind::NodeQuarantined,
             NodeNote::Rebuilt => EventKind::NodeRebuilt,

@@ -1,6 +1,6 @@
 //! A host is short of memory, or no longer is.
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::HostId;
@@ -24,7 +24,7 @@ impl Body for NotePressure {
         *actor == Actor::Host(self.host)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(host) =
             tx.state().host(self.host).filter(|host| host.memory_pressure != self.memory).cloned()
         {

@@ -1,6 +1,6 @@
 //! An agent program was installed on a host, or removed, while the host was connected.
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::id::{HostId, NAME_BYTES_MAX};
 use crate::identity::Actor;
 use crate::reply::Reply;
@@ -25,7 +25,7 @@ impl Body for NotePrograms {
         *actor == Actor::Host(self.host)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(mut host) = tx.state().host(self.host).cloned() {
             let is_program = |feature: &String| feature.starts_with(PROGRAM_FEATURE);
             let told =

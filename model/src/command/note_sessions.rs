@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
@@ -34,7 +34,7 @@ impl Body for NoteSessions {
         *actor == Actor::Host(self.host)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         self.notes.iter().for_each(|note| self.take(tx, note));
         Ok(Success::done(Reply::Done))
     }

@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use crate::command::{AnswerQuestion, Body, Command, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{AnswerQuestion, Body, Command, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
@@ -35,7 +35,7 @@ impl Body for OpenQuestion {
         *actor == Actor::Host(self.host)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
         if let Some(row) = state.question(&self.id) {
             if (row.session, row.epoch, row.host) != (self.session, self.epoch, self.host) {

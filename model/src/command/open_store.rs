@@ -1,7 +1,7 @@
 //! The first use of the store. Until then nodes do nothing for it.
 
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
@@ -14,7 +14,7 @@ impl Body for OpenStore {
     const WHO: Who = Who::Nodes;
     const SINCE: u32 = REVISED_SINCE;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().filter(|cluster| !cluster.has_store).cloned() else {
             return Err(Rejected::new(Code::AlreadyInitialized, "the store is in use already", ""));
         };

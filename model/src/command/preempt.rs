@@ -1,6 +1,6 @@
 //! Room for a waiting runner, checked again against the newest state.
 
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who};
 use crate::id::{HostId, RunnerId};
 use crate::parking::{Parked, Reason, Victim, park};
 use crate::reply::{Code, Rejected, Reply};
@@ -22,7 +22,7 @@ impl Body for Preempt {
     const SINCE: u32 = REVISED_SINCE;
     const GROWTH: Growth = Growth::Wish;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let outdated = |id| Rejected::new(Code::Fenced, format!("runner {id} is no longer as planned"), "");
         let waiting = tx.state().runner(self.runner).filter(|runner| runner.state == RunnerState::Pending);
         let mut waiting = waiting.cloned().ok_or_else(|| outdated(self.runner))?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::host_unreachable::show_unreachable;
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
 use crate::id::Incarnation;
@@ -29,7 +29,7 @@ impl Body for RaiseIncarnation {
     const NAME: &'static str = "raise_incarnation";
     const WHO: Who = Who::Cluster;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().cloned() else {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };

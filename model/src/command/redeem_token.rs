@@ -9,7 +9,7 @@ use super::init_cluster::register;
 use super::reserve_node::reserved;
 use super::set_node_address::{Reach, check_addresses, other_reach};
 use crate::cluster::{ClusterRecord, NodeAddresses, NodeRecord};
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState, Labels, SLOTS_DEFAULT};
 use crate::id::{HostId, HostName, NodeId, TokenId, UserName};
@@ -73,7 +73,7 @@ impl Body for RedeemToken {
     const NAME: &'static str = "redeem_token";
     const WHO: Who = Who::Nodes;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let token = self.presented(tx)?;
         if let Some(reply) = self.again(tx, &token)? {
             return Ok(Success::done(reply));

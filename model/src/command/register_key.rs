@@ -2,7 +2,7 @@
 
 use super::init_cluster::register;
 use crate::cluster::NodeRecord;
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::host::HostRecord;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected, Reply};
@@ -25,7 +25,7 @@ impl Body for RegisterKey {
         *actor != Actor::System
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let identity = tx.actor.clone();
         let valid = |key: &KeyRecord| key.identity == identity && !key.removed;
         if !tx.state().key(&self.present).is_some_and(valid) {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::id::UserName;
 use crate::reply::Reply;
 use crate::row::RowKey;
@@ -30,7 +30,7 @@ impl Body for RemoveChannel {
         audit.words("name", [&self.name]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let id = crate::channel::known(tx.state(), &self.owner, &self.name)?.id.clone();
         tx.remove(RowKey::Channel(id));
         Ok(Success::done(Reply::Done))

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::init_cluster::register;
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::end::before;
 use crate::event::EventKind;
 use crate::host::{HostRecord, HostState};
@@ -40,16 +40,18 @@ impl Body for RemoveHost {
         audit.add("force", self.force);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         let runners: Vec<_> = tx.state().runners_on(id).cloned().collect();
         let live = runners.iter().filter(|runner| runner.is_live()).count();
         let forgotten = tx.state().is_forgotten(&host);
         if forgotten && host.unlisted && !self.force {
-            let message =
-                format!("host {} has not said what it runs: it joined in history that is lost", host.name);
-            let next = "let it join again with `stratavore-agent join --again`, or vouch for its end with `stratavore hosts \
+            let message = format!(
+                "host {} has not reported its runners: it joined after the state that was restored",
+                host.name
+            );
+            let next = "let it join again with `stratavore-agent join --again`, or declare it dead with `stratavore hosts \
                         declare-dead`, or remove it with --force";
             return Err(Rejected::new(Code::HostHasRunners, message, next).field("host"));
         }

@@ -2,12 +2,12 @@
 
 use serde::Serialize;
 
-use super::change_ca::lose_ca;
+use super::change_ca::mark_ca_exposed;
 use super::remove_host::cut_keys;
 use super::reserve_node::is_reserved;
 use crate::audit::Arguments;
 use crate::cluster::NodeRecord;
-use crate::command::{Body, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::Actor;
@@ -34,7 +34,7 @@ impl Body for RemoveNode {
         audit.add("node", self.node);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let node = tx.state().node(self.node).filter(|node| !node.removed);
         let Some(node) = node.cloned() else {
             if self.waits_for_restore(tx) {
@@ -63,7 +63,7 @@ impl RemoveNode {
     fn cut(&self, tx: &mut Tx<'_>) {
         cut_keys(tx, &Actor::Node(self.node));
         if matches!(tx.actor, Actor::User(_)) {
-            lose_ca(tx);
+            mark_ca_exposed(tx);
         }
     }
 

@@ -1,7 +1,7 @@
 //! `stratavore inbox policy remove`.
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::limits::bounded;
 use crate::reply::{Code, Rejected, Reply};
@@ -26,7 +26,7 @@ impl Body for RemovePolicy {
         audit.words("policy", [&self.id]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(project) = tx.state().policy(&self.id).map(|rule| rule.project.clone()) else {
             let message = format!("there is no policy {:?}", bounded(&self.id));
             return Err(Rejected::new(

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::query::known_project;
@@ -36,7 +36,7 @@ impl Body for RemoveProject {
         audit.add("project", &self.project);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (state, project) = (tx.state(), &self.project);
         known_project(state, project)?;
         check_unused(state, project)?;

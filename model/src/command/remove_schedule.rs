@@ -1,7 +1,7 @@
 //! `stratavore schedules remove`.
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::limits::bounded;
 use crate::reply::{Code, Rejected, Reply};
@@ -27,7 +27,7 @@ impl Body for RemoveSchedule {
         audit.words("schedule", [&self.id]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(project) = tx.state().schedule(&self.id).map(|schedule| schedule.project.clone()) else {
             let message = format!("there is no schedule {:?}", bounded(&self.id));
             return Err(Rejected::new(

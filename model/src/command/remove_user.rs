@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::set_roles::{assign, known_user};
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::UserName;
 use crate::identity::{Actor, KeyRecord, UserRecord};
@@ -34,7 +34,7 @@ impl Body for RemoveUser {
         audit.add("user", &self.user);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (user, actor) = (known_user(tx.state(), &self.user)?.clone(), Actor::User(self.user.clone()));
         tx.event(EventKind::UserRemoved, &format!("user {}", user.name));
         assign(tx, user.clone(), Roles::default())?;

@@ -1,6 +1,6 @@
 //! A period is over (S10). The entry carries the next one: nodes may differ in their time zone data.
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Budget, Period, Spending, Window, budgets};
@@ -19,7 +19,7 @@ impl Body for RenewBudgets {
     const WHO: Who = Who::Nodes;
     const SINCE: u32 = REVISED_SINCE;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let now = tx.now();
         let is_due = |it: &&Budget| {
             it.period == self.period
@@ -32,7 +32,7 @@ impl Body for RenewBudgets {
             if budget.spent > 0 {
                 Budget::event(&budget.scope, tx, EventKind::BudgetRenewed, &budget.to_string());
             }
-            let fresh = Budget { window: self.window, ..budget.afresh(tx.epoch()) };
+            let fresh = Budget { window: self.window, ..budget.zeroed(tx.epoch()) };
             tx.put(Spending::Budget(fresh).into());
         }
         Ok(Success::done(Reply::Done))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::end::{self, Next, before};
 use crate::event::EventKind;
 use crate::host::{Fence, HostRecord, HostState};
@@ -55,7 +55,7 @@ impl Body for Report {
         *actor == Actor::Host(self.host)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_count(self.observations.len())?;
         let host = known_host(tx, self.host)?;
         if host.host_epoch != Some(self.host_epoch) {
@@ -68,7 +68,7 @@ impl Body for Report {
         }
         let mut acknowledged = Vec::with_capacity(self.observations.len());
         for observation in &self.observations {
-            if observe(tx, self.host, observation) == Seen::Known {
+            if observe(tx, self.host, observation) == ObserveResult::Known {
                 acknowledged.push(observation.key());
             }
         }
@@ -103,7 +103,7 @@ pub(super) fn known_host(tx: &Tx<'_>, id: HostId) -> Result<HostRecord, Rejected
 
 /// Whether the cluster has, or needs nothing of, what was observed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum ObserveResult {
     /// To be acknowledged: taken, or stale and of no more use.
     Known,
     /// A live runner that the cluster knows nothing about (P14).
@@ -111,7 +111,7 @@ pub(super) enum Seen {
 }
 
 /// Takes one observation in; what is not of the present epoch or not newer changes nothing (P2, P15).
-pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> Seen {
+pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> ObserveResult {
     let revised = tx.state().is_at(REVISED_SINCE);
     // P22: nodes of the first release would not keep it.
     if let Some(exit) = observation.exit.as_ref().filter(|exit| !revised && !exit.detail.is_empty()) {
@@ -119,33 +119,33 @@ pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) 
         return observe(tx, host, &Observation { exit, ..observation.clone() });
     }
     let Some(runner) = tx.state().runner(observation.runner).cloned() else {
-        return if observation.state.is_ended() { Seen::Known } else { Seen::Stranger };
+        return if observation.state.is_ended() { ObserveResult::Known } else { ObserveResult::Stranger };
     };
     if runner.epoch != Some(observation.epoch) || runner.host != Some(host) {
         if revised && observation.state.is_ended() {
             correct(tx, host, runner, observation);
         }
-        return Seen::Known;
+        return ObserveResult::Known;
     }
     if observation.state.is_ended() && claims_reboot(tx, host, &runner, observation) {
         if !revised && runner.is_live() {
             before::end_by_reboot(tx, runner);
         }
-        return Seen::Known;
+        return ObserveResult::Known;
     }
     if !runner.is_live() {
         settle(tx, runner, observation);
-        return Seen::Known;
+        return ObserveResult::Known;
     }
     if observation.rev < runner.rev {
-        return Seen::Known;
+        return ObserveResult::Known;
     }
     let mut runner = find(tx, host, runner, observation);
     if observation.rev > runner.rev || runner.rev == 0 {
         runner.lost = runner.lost.filter(|_| !observation.state.is_ended());
         advance(tx, runner, observation);
     }
-    Seen::Known
+    ObserveResult::Known
 }
 
 /// Its host speaks of it, so it is not lost (P15); but while the host does not renew, a report that was long on its way does

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::init_cluster::register;
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
 use crate::id::NodeId;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
@@ -29,7 +29,7 @@ impl Body for ReserveNode {
     const NAME: &'static str = "reserve_node";
     const WHO: Who = Who::People;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().cloned() else {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::limits::bounded;
 use crate::reply::{Code, Rejected, Reply};
@@ -37,7 +37,7 @@ impl Body for ResetBudget {
         audit.add("removed", self.remove);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let is_meant = |it: &&Budget| {
             self.period.is_none_or(|period| period == it.period)
                 && self.unit.is_none_or(|unit| unit == it.unit)
@@ -53,7 +53,7 @@ impl Body for ResetBudget {
             if self.remove {
                 tx.remove(RowKey::Spending(budget.key()));
             } else {
-                let fresh = budget.afresh(tx.epoch());
+                let fresh = budget.zeroed(tx.epoch());
                 tx.put(Spending::Budget(fresh).into());
             }
         }

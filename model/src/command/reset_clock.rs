@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::raise_incarnation::void_unused_tokens;
 use crate::audit::Arguments;
 use crate::cluster::{ClockRecord, ClusterRecord};
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::dedup::WINDOW_MS;
 use crate::event::EventKind;
 use crate::reply::{Rejected, Reply};
@@ -42,7 +42,7 @@ impl Body for ResetClock {
         }
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let (clock, revised) = (tx.state().clock(), tx.state().is_at(REVISED_SINCE));
         let to = if revised && self.to == Self::BY_LEADER { tx.stamp } else { self.to };
         if to >= clock.now && self.to == Self::BY_LEADER {

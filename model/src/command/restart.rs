@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::dedup::StoredReply;
 use crate::event::EventKind;
 use crate::lifecycle::{After, ask_to_stop, requeue};
@@ -35,7 +35,7 @@ impl Body for Restart {
         audit.words("runner", [&self.runner]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
         check_known(tx, &runner)?;
@@ -81,7 +81,7 @@ fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
 
 /// P14: of what a host brought nobody here knows the command, and another one is no restart.
 fn check_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
-    if !runner.is_brought() || !tx.state().is_at(REVISED_SINCE) {
+    if !runner.is_command_unknown() || !tx.state().is_at(REVISED_SINCE) {
         return Ok(());
     }
     let message =
@@ -94,7 +94,7 @@ fn check_restartable(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected>
     if !runner.settled {
         let message = match runner.exit.as_ref().filter(|exit| !exit.leftovers.is_empty()) {
             Some(exit) => format!("processes of its last start are left: {}", exit.leftovers.join(", ")),
-            None => "nobody has seen the end of its last start yet".into(),
+            None => "the end of its last start is not confirmed yet".into(),
         };
         let next = "end them on the host, or launch a new runner";
         return Err(Rejected::new(Code::RunnerUnsettled, message, next).field("runner"));

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::RemoveUser;
 use crate::audit::Arguments;
 use crate::bearer::{self, Bearer, BearerKind, id_of};
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::reply::{Code, Rejected};
@@ -33,7 +33,7 @@ impl Body for RevokeBearer {
         audit.add("id", id_of(&self.key));
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let id = id_of(&self.key);
         let found = tx.state().key(&self.key).and_then(|key| Some((key.clone(), key.bearer.clone()?)));
         let Some((key, bearer)) = found else {

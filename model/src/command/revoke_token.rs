@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::TokenId;
 use crate::reply::{Code, Rejected};
@@ -29,7 +29,7 @@ impl Body for RevokeToken {
         audit.add("token", self.id);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(token) = tx.state().token(self.id).cloned() else {
             let message = format!("there is no token {}", self.id);
             return Err(Rejected::new(Code::TokenUnknown, message, "list them with `stratavore token list`"));
@@ -38,7 +38,7 @@ impl Body for RevokeToken {
             TokenState::Revoked { .. } => {}
             TokenState::Used { identity, .. } => {
                 let message = format!("token {} was used already, by {identity}", self.id);
-                let next = "remove what joined with it";
+                let next = "remove the node, host or user that joined with it";
                 return Err(Rejected::new(Code::TokenUsed, message, next));
             }
             TokenState::Unused => {

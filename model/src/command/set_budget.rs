@@ -1,7 +1,7 @@
 //! `stratavore budget set`.
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::limits::bounded;
 use crate::query::known_project;
@@ -47,7 +47,7 @@ impl Body for SetBudget {
         audit.words("time_zone", [&self.time_zone]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
         self.check(state)?;
         let before =

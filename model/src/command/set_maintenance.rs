@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::{ClusterRecord, Maintenance};
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::identity::Actor;
@@ -39,7 +39,7 @@ impl Body for SetMaintenance {
         audit.add("for_ms", self.for_ms);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().cloned() else {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };

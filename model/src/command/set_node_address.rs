@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::finalize::check_new_enough;
 use crate::cluster::{NodeAddresses, NodeRecord};
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::id::NodeId;
 use crate::identity::Actor;
 use crate::limits::bounded;
@@ -30,7 +30,7 @@ impl Body for SetNodeAddress {
         *actor == Actor::Node(self.node) || Who::People.includes(actor)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let node = tx.state().node(self.node).filter(|node| !node.removed);
         let Some(node) = node.cloned() else {
             let message = format!("there is no node {}", self.node);

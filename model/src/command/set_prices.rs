@@ -1,7 +1,7 @@
 //! `stratavore prices set`.
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::reply::Reply;
 use crate::spending::{Prices, Spending};
@@ -27,7 +27,7 @@ impl Body for SetPrices {
         audit.words("date", [&self.date]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         tx.put(Spending::Prices(Prices { text: self.text.clone() }).into());
         tx.event(EventKind::PricesSet, &self.date);
         Ok(Success::done(Reply::Done))

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::create_project::check_quota;
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::lifecycle::admit_waiting;
@@ -41,7 +41,7 @@ impl Body for SetQuota {
         audit.add("max_runners", self.max_runners);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let project = known_project(tx.state(), &self.project)?.clone();
         check_quota(self.max_runners)?;
         let reason = format!("max_runners {} -> {}", project.max_runners, self.max_runners);

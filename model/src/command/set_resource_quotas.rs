@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::audit::Arguments;
 use crate::cluster::ClusterRecord;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::bounded;
@@ -79,7 +79,7 @@ impl Body for SetResourceQuotas {
         self.changes().for_each(|(resource, amount)| audit.add(&resource.name().replace('-', "_"), amount));
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         self.check()?;
         if let Some(name) = &self.project {
             let project = known_project(tx.state(), name)?.clone();

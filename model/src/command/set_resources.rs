@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::constraints::{Amounts, check_amounts, host_with};
 use crate::event::EventKind;
 use crate::query::resolve_host;
@@ -34,7 +34,7 @@ impl Body for SetResources {
         audit.words("set", in_words(&self.amounts));
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_amounts("amounts", &self.amounts)?;
         let mut added = self.amounts.iter().filter(|(_, amount)| **amount > 0).map(|(name, _)| name);
         let told = in_words(&self.amounts).collect::<Vec<_>>().join(",");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::{ProjectName, UserName};
 use crate::identity::{Actor, UserRecord};
@@ -44,7 +44,7 @@ impl Body for SetRoles {
         audit.add("keep", self.keeps_others);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let user = known_user(tx.state(), &self.user)?.clone();
         let mut roles = if self.keeps_others { user.roles().clone() } else { Roles::default() };
         if self.projects.is_empty() {

@@ -2,7 +2,7 @@
 
 use crate::audit::Arguments;
 use crate::cluster::SecretBytes;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::id::ProjectName;
 use crate::limits::bounded;
 use crate::query::known_project;
@@ -43,7 +43,7 @@ impl Body for SetSecret {
         audit.add("removed", self.value.is_none());
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if !self.is_name() {
             let message = "the name of a secret has letters, digits and _, and begins with no digit";
             return Err(Rejected::bad_argument("name", message, "for example ANTHROPIC_API_KEY"));

@@ -1,6 +1,6 @@
 //! A host says how a question has ended in the program.
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
@@ -29,7 +29,7 @@ impl Body for SettleQuestion {
         *actor == Actor::Host(self.host)
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         self.settle(tx);
         Ok(Success::done(Reply::Done))
     }

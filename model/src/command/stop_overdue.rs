@@ -1,6 +1,6 @@
 //! `--max-runtime`.
 
-use crate::command::{Body, PLACEMENTS_MAX, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, PLACEMENTS_MAX, REVISED_SINCE, Success, Who};
 use crate::lifecycle::{After, ask_to_stop};
 use crate::reply::Reply;
 use crate::tx::Tx;
@@ -14,7 +14,7 @@ impl Body for StopOverdue {
     const WHO: Who = Who::Cluster;
     const SINCE: u32 = REVISED_SINCE;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let overdue =
             tx.state().overdue(tx.now()).take(PLACEMENTS_MAX).filter_map(|id| tx.state().runner(id));
         for mut runner in overdue.cloned().collect::<Vec<_>>() {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::constraints::check_names;
 use crate::event::EventKind;
 use crate::query::resolve_host;
@@ -34,7 +34,7 @@ impl Body for TaintHost {
         audit.words("remove", &self.remove);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         check_names("add", self.add.iter())?;
         let mut host = resolve_host(tx.state(), &self.host)?.clone();
         let (id, before) = (host.id, host.taints.clone());

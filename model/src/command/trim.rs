@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::ClockRecord;
-use crate::command::{Body, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, Success, Who};
 use crate::dedup::{WINDOW_MS, WINDOW_ROWS, v7_time};
 use crate::host::{HostRecord, HostState};
 use crate::reply::Reply;
@@ -70,7 +70,7 @@ impl Body for Trim {
     const NAME: &'static str = "trim";
     const WHO: Who = Who::Cluster;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let clock = tx.state().clock();
         let step = self.elapsed_ms.saturating_mul(AGE_PER_ELAPSED);
         let age = clock.now.min(clock.age.plus(step)).max(clock.age);

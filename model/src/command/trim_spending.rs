@@ -1,6 +1,6 @@
 //! Keeps the table of spending within its bounds (P26).
 
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::spending::{Charge, Item, REPLAY_MS, Spending, charges};
@@ -47,7 +47,7 @@ impl Body for TrimSpending {
     const WHO: Who = Who::Cluster;
     const SINCE: u32 = REVISED_SINCE;
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let doomed: Vec<_> = self.doomed(tx.state()).take(ROWS_MAX).cloned().collect();
         for row in doomed {
             tx.remove(RowKey::Spending(row.key()));

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, Growth, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::ProjectName;
 use crate::limits::{bounded, check_command, check_path};
@@ -52,7 +52,7 @@ impl Body for UpdateProject {
         audit.words("command", &self.command);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let mut project = known_project(tx.state(), &self.project)?.clone();
         if let Some(path) = &self.path {
             check_path("path", path)?;

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::audit::Arguments;
-use crate::command::{Body, REVISED_SINCE, Success, Verdict, Who, hash};
+use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who, hash};
 use crate::event::EventKind;
 use crate::id::RunnerId;
 use crate::reply::Reply;
@@ -32,7 +32,7 @@ impl Body for UseTerminal {
         audit.words("how", [&self.how]);
     }
 
-    fn apply(&self, tx: &mut Tx<'_>) -> Verdict {
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some(runner) = tx.state().runner(self.runner).cloned() {
             tx.runner_event(EventKind::TerminalUsed, &runner, &self.how);
             // Keeps it from being preempted before the input shows as a turn.

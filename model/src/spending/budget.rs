@@ -117,7 +117,7 @@ impl Budget {
     }
 
     /// With nothing spent and its grants void, also those of hosts that never came back.
-    pub(crate) fn afresh(self, opened: Epoch) -> Self {
+    pub(crate) fn zeroed(self, opened: Epoch) -> Self {
         Self { opened, spent: 0, granted: 0, wanted: 0, warned: 0, ..self }
     }
 
@@ -254,7 +254,7 @@ impl Meter {
     }
 
     /// Whether the budget can hold it back.
-    pub(super) fn obeys(&self, state: &State, budget: &Budget) -> bool {
+    pub(super) fn is_subject_to(&self, state: &State, budget: &Budget) -> bool {
         let runner = self.runner.and_then(|id| state.runner(id));
         budget.action != Action::Warn && runner.is_none_or(|runner| runner.spec.god.is_empty())
     }
@@ -273,7 +273,11 @@ impl Meter {
                 recalled: left > 0 && (overdrawn || budget.free() < budget.awaited()),
             }
         };
-        self.budgets(state).into_iter().filter(|budget| self.obeys(state, budget)).map(allowance).collect()
+        self.budgets(state)
+            .into_iter()
+            .filter(|budget| self.is_subject_to(state, budget))
+            .map(allowance)
+            .collect()
     }
 }
 

@@ -185,7 +185,11 @@ impl Settlement<'_> {
                 grant.left = grant.left.saturating_sub(amount);
             }
             self.effects.warn(budget, false);
-            if unproxied && amount > 0 && budget.unspent() == 0 && self.meter.obeys(self.state, budget) {
+            if unproxied
+                && amount > 0
+                && budget.unspent() == 0
+                && self.meter.is_subject_to(self.state, budget)
+            {
                 let runner = self.meter.runner.filter(|_| self.meter.is_live(self.state));
                 let reason = format!("{budget} is spent");
                 if budget.action == Action::Stop {

@@ -7,22 +7,22 @@ use crate::canonical;
 use crate::row::{Row, RowKey};
 
 /// What a row adds to the sum: its SHA-256, the lowest word first.
-type Words = [u64; 4];
+type HashWords = [u64; 4];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Digest(Words);
+pub(super) struct Digest(HashWords);
 
 impl Digest {
     pub(super) fn add(&mut self, row: &Row) {
         self.add_words(words(row));
     }
 
-    fn add_words(&mut self, words: Words) {
+    fn add_words(&mut self, words: HashWords) {
         let mut carry = false;
-        for (lane, word) in self.0.iter_mut().zip(words) {
-            let (sum, over) = lane.overflowing_add(word);
+        for (level, word) in self.0.iter_mut().zip(words) {
+            let (sum, over) = level.overflowing_add(word);
             let (sum, over_again) = sum.overflowing_add(u64::from(carry));
-            *lane = sum;
+            *level = sum;
             carry = over || over_again;
         }
     }
@@ -31,20 +31,20 @@ impl Digest {
         self.subtract_words(words(row));
     }
 
-    fn subtract_words(&mut self, words: Words) {
+    fn subtract_words(&mut self, words: HashWords) {
         let mut borrow = false;
-        for (lane, word) in self.0.iter_mut().zip(words) {
-            let (difference, under) = lane.overflowing_sub(word);
+        for (level, word) in self.0.iter_mut().zip(words) {
+            let (difference, under) = level.overflowing_sub(word);
             let (difference, under_again) = difference.overflowing_sub(u64::from(borrow));
-            *lane = difference;
+            *level = difference;
             borrow = under || under_again;
         }
     }
 
     pub(super) fn value(self) -> [u8; 32] {
         let mut value = [0; 32];
-        for (bytes, lane) in value.chunks_exact_mut(8).zip(self.0) {
-            bytes.copy_from_slice(&lane.to_le_bytes());
+        for (bytes, level) in value.chunks_exact_mut(8).zip(self.0) {
+            bytes.copy_from_slice(&level.to_le_bytes());
         }
         value
     }
@@ -53,16 +53,16 @@ impl Digest {
 /// The digest and the rows that it has not followed yet. A row that many entries of a batch change is hashed once for all
 /// of them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Following {
+pub(super) struct LazyDigest {
     digest: Digest,
     /// Each row as it is contained in `digest`.
     behind: BTreeMap<RowKey, Row>,
     /// What rows add that have changed before, and so will again: it need not be hashed to be taken away. Most rows never
     /// change, and are not here.
-    added: BTreeMap<RowKey, Words>,
+    added: BTreeMap<RowKey, HashWords>,
 }
 
-impl Following {
+impl LazyDigest {
     pub(super) fn enter(&mut self, row: &Row) {
         self.digest.add(row);
     }
@@ -110,15 +110,15 @@ impl Following {
 }
 
 /// Follows from the rows, which are compared themselves.
-impl PartialEq for Following {
+impl PartialEq for LazyDigest {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Following {}
+impl Eq for LazyDigest {}
 
-fn words(row: &Row) -> Words {
+fn words(row: &Row) -> HashWords {
     let hash = canonical::hash(row);
     let mut words = [0; 4];
     for (word, bytes) in words.iter_mut().zip(hash.chunks_exact(8)) {
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn a_row_that_changes_often_is_followed_as_one_that_changed_once() {
         let key = RowKey::Clock;
-        let mut following = Following::default();
+        let mut following = LazyDigest::default();
         following.changed(&key, None, Some(&row(1)));
         for now in 2..=5 {
             following.changed(&key, Some(row(now - 1)), Some(&row(now)));

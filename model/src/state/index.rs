@@ -14,7 +14,7 @@ use crate::host::{HostRecord, HostState};
 use crate::id::{HostId, HostName, ProjectName, RunnerId};
 use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::load::HostLoad;
-use crate::queue::Lanes;
+use crate::queue::PriorityLevels;
 use crate::runner::{QueuePlace, RunnerRecord, RunnerState, ShownState, Want};
 use crate::spending::Spending;
 use crate::time::Millis;
@@ -60,9 +60,9 @@ pub(super) struct ProjectUse {
     pub(super) admitted: u32,
     pub(super) live: BTreeSet<RunnerId>,
     /// Pending without a quota place.
-    pub(super) waiting: Lanes,
+    pub(super) waiting: PriorityLevels,
     /// Pending with one.
-    pub(super) queued: Lanes,
+    pub(super) queued: PriorityLevels,
     /// Slots, milli CPU and bytes of the placed ones; wide, so that no sum is cut.
     pub(super) placed: [u128; 3],
     /// Their countable resources.

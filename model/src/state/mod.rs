@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use self::digest::{Digest, Following};
+use self::digest::{Digest, LazyDigest};
 use self::index::Index;
 use crate::channel::ChannelRecord;
 use crate::cluster::{ClockRecord, ClusterRecord, NodeRecord};
@@ -62,7 +62,7 @@ pub struct State {
     policies: BTreeMap<String, Arc<crate::inbox::PolicyRecord>>,
     channels: BTreeMap<String, Arc<ChannelRecord>>,
     index: Index,
-    following: Following,
+    following: LazyDigest,
 }
 
 impl State {

@@ -62,13 +62,13 @@ impl State {
 
     /// All that must be placed together with `runner`, itself included; none if it is in no batch.
     pub fn batch_of<'a>(&'a self, runner: &'a RunnerRecord) -> impl Iterator<Item = &'a RunnerRecord> {
-        let lanes = self
+        let levels = self
             .index
             .projects
             .get(&runner.project)
             .into_iter()
             .flat_map(|uses| [&uses.queued, &uses.waiting]);
-        lanes.flat_map(|lanes| lanes.batch_of(runner))
+        levels.flat_map(|levels| levels.batch_of(runner))
     }
 
     /// Runners of the queue for which sessions were parked.

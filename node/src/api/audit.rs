@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
 use crate::api::error::ApiError;
-use crate::api::history::{Answer, page_size};
+use crate::api::history::{EventPage, page_size};
 use crate::api::{Answers, Api, STREAM_QUEUE};
 use crate::convert::id;
 use crate::history::query::{Found, Query};
@@ -42,7 +42,7 @@ impl Api {
             until_ms: request.until_unix_ms,
             ..Query::default()
         };
-        let Answer { found, next, previous, mut note } = Box::pin(self.search_history(query)).await?;
+        let EventPage { found, next, previous, mut note } = Box::pin(self.search_history(query)).await?;
         if let Some(user) = user
             && found.is_empty()
             && !self.raft.read(|state| user.parse().is_ok_and(|name| state.user(&name).is_some()))

@@ -84,7 +84,7 @@ impl Api {
             found.retain(|budget| require_sight(&who, state, &budget.scope).is_ok());
             let by_key: BTreeMap<_, _> = found.iter().map(|budget| (budget.key(), *budget)).collect();
             let meters = spending::meters(state, None).take_while(|_| request.explain);
-            let meters = meters.filter(|meter| who.may_in(state, &meter.project));
+            let meters = meters.filter(|meter| who.may_in_project(state, &meter.project));
             let sessions = meters.filter_map(|meter| user(state, meter, &by_key, &scopes[0])).collect();
             Ok(ListBudgetsResponse {
                 budgets: found.into_iter().map(convert::spending::budget).collect(),
@@ -99,8 +99,9 @@ impl Api {
         request: v1::GetBillRequest,
     ) -> Result<v1::GetBillResponse, ApiError> {
         self.fresh(None).await?;
-        let extract =
-            self.raft.read(|state| bill::extract(state, &request, |project| who.may_in(state, project)));
+        let extract = self
+            .raft
+            .read(|state| bill::extract(state, &request, |project| who.may_in_project(state, project)));
         Ok(bill::of(extract, &request)?)
     }
 
@@ -135,7 +136,7 @@ impl Api {
                 accounts.entry(&limit.account).or_default().limits.push(convert::spending::limit(limit, now));
             }
             for meter in spending::meters(state, None)
-                .filter(|meter| meter.is_live(state) && who.may_in(state, &meter.project))
+                .filter(|meter| meter.is_live(state) && who.may_in_project(state, &meter.project))
             {
                 accounts.entry(&meter.account).or_default().sessions.push(name(state, meter));
             }

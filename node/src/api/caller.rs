@@ -112,7 +112,7 @@ impl<P: Needs> Authorized<P> {
     }
 
     /// As [`Self::may`], for a name as rows of the past have it.
-    pub(crate) fn may_in(&self, state: &State, project: &str) -> bool {
+    pub(crate) fn may_in_project(&self, state: &State, project: &str) -> bool {
         self.may(state, None) || self.may(state, project.parse().ok().as_ref())
     }
 
@@ -182,16 +182,16 @@ impl Api {
     ) -> Result<Authorized<P>, ApiError> {
         let who = caller.authorized::<P>(what)?;
         let check = |state: &State| match (P::PERMISSION.role(), Roles::of(state, &caller.actor)) {
-            (Some((role, true)), roles) if !roles.has_somewhere(role) => Err(roles.refusal(role, "")),
+            (Some((role, true)), roles) if !roles.has_in_any_project(role) => Err(roles.refusal(role, "")),
             (Some((role, false)), roles) => roles.require(role, None),
             _ => Ok(()),
         };
         if self.raft.read(check).is_err() {
             // The role may have been given through another node a moment ago.
             Box::pin(self.confirmed()).await.ok();
-            self.raft
-                .read(check)
-                .inspect_err(|_| tracing::info!(actor = %caller.actor, what, "refused for want of a role"))?;
+            self.raft.read(check).inspect_err(
+                |_| tracing::info!(actor = %caller.actor, what, "refused: the caller lacks the role"),
+            )?;
         }
         Ok(who)
     }
@@ -213,7 +213,7 @@ impl Caller {
     /// # Errors
     /// That it is no node.
     pub(crate) fn as_peer(&self) -> Result<Authorized<Peer>, ApiError> {
-        self.authorized("what nodes do for each other")
+        self.authorized("methods that are for nodes only")
     }
 
     /// Whether it may look whether anybody is there.

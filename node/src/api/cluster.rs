@@ -303,7 +303,7 @@ fn alarms_of(node: &v1::Node) -> Vec<String> {
 fn unlisted(state: &State) -> Option<String> {
     let hosts = stratavore_scheduler::awaited(state)?;
     Some(format!(
-        "recovery: nothing from before is placed until these hosts have said what they run: {hosts}"
+        "recovery: runners from before it are not placed until these hosts have reported their runners: {hosts}"
     ))
 }
 
@@ -311,13 +311,13 @@ fn unlisted(state: &State) -> Option<String> {
 fn backlog(state: &State) -> Option<String> {
     let backlog = state.backlog();
     let what = match (backlog.is_full(), backlog.holds_back_launches(), backlog.is_alarming()) {
-        (true, ..) => "nothing new is taken and nothing starts",
+        (true, ..) => "new launches are refused and nothing starts",
         (_, true, _) => "launches are refused",
         (_, _, true) => "launches are refused from 75 % on",
         _ => return None,
     };
     Some(format!(
-        "history_backlog: {} % of the event log is filled with events that are not yet where they are wanted, {what} \
+        "history_backlog: {} % of the event log is filled with events that Postgres or RabbitMQ does not have yet, {what} \
          (`stratavore health` says what they wait for, `stratavore history drop` gives the oldest up)",
         backlog.percent()
     ))
@@ -326,10 +326,13 @@ fn backlog(state: &State) -> Option<String> {
 fn own_alarms(figures: &RaftMetrics, quorum: bool) -> Vec<String> {
     let mut alarms = Vec::new();
     if !quorum {
-        alarms.push("no quorum: changes wait, reads are as old as their index".to_owned());
+        alarms.push("no quorum: changes wait, and reads may be stale".to_owned());
     }
     if figures.apply_panics > 0 {
-        alarms.push(format!("{} commands hit a defect and were refused", figures.apply_panics));
+        alarms.push(format!(
+            "{} commands hit a bug and were refused; see system.alert in `stratavore events`",
+            figures.apply_panics
+        ));
     }
     if !figures.reserve_present {
         alarms.push("the disk was full: the reserve file is gone, free some space".to_owned());

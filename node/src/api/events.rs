@@ -124,7 +124,7 @@ impl Subscription {
         self.cursor = Some(last.id);
         let mut shown: Vec<_> =
             events.iter().filter(|event| self.filter.passes(event)).map(event::to_proto).collect();
-        self.raft.read(|state| shown.retain(|event| self.who.may_in(state, &event.project)));
+        self.raft.read(|state| shown.retain(|event| self.who.may_in_project(state, &event.project)));
         if !shown.is_empty() {
             self.raft.read(|state| event::name_runners(&mut shown, state));
             self.out.send(Ok(SubscribeEventsResponse { events: shown, gap: None })).await.ok();

@@ -17,9 +17,9 @@ use crate::api::error::ApiError;
 use crate::api::events::check_types;
 use crate::convert::{event, id};
 use crate::history::check::Finding;
-use crate::history::notes::Wanted;
+use crate::history::error::HistoryError;
+use crate::history::progress_notes::Destination;
 use crate::history::query::{Found, Query, fitting};
-use crate::history::trouble::Trouble;
 
 /// Parts that can be looked at.
 const COMPONENTS: [&str; 3] = ["api", "database", "messaging"];
@@ -36,7 +36,7 @@ const LEADER_WITHIN: Duration = Duration::from_secs(20);
 const QUORUM_WITHIN: Duration = Duration::from_secs(3);
 
 /// A page as callers get it.
-pub(super) struct Answer {
+pub(super) struct EventPage {
     pub(super) found: Vec<Found>,
     pub(super) next: Option<EventId>,
     pub(super) previous: Option<EventId>,
@@ -82,7 +82,7 @@ impl Api {
         mut request: ListHistoryRequest,
     ) -> Result<ListHistoryResponse, ApiError> {
         request.project = self.project_to_search(&who, request.project)?;
-        let Answer { found, next, previous, note } =
+        let EventPage { found, next, previous, note } =
             Box::pin(self.search_history(query_of(request)?)).await?;
         let mut events: Vec<_> = found.into_iter().map(|one| one.shown).collect();
         self.raft.read(|state| event::name_runners(&mut events, state));
@@ -106,7 +106,7 @@ impl Api {
         let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
         let cluster =
             cluster.ok_or_else(|| Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""))?;
-        let Answer { found, next, .. } =
+        let EventPage { found, next, .. } =
             Box::pin(self.search_history(query_of(request.events.unwrap_or_default())?)).await?;
         let sent = Box::pin(self.history.replay(cluster, &queue, &found)).await.map_err(unavailable)?;
         tracing::info!(by = %who.actor(), queue, sent, "messages were replayed");
@@ -122,7 +122,7 @@ impl Api {
         Box::pin(self.history.rebuild(&self.raft, request.take_over, caught_up))
             .await
             .map_err(unavailable)?;
-        tracing::warn!(by = %who.actor(), "the history in Postgres is to be seeded again");
+        tracing::warn!(by = %who.actor(), "a rebuild of the history in Postgres was requested");
         Ok(RebuildHistoryResponse {})
     }
 
@@ -132,7 +132,7 @@ impl Api {
         request: DropHistoryRequest,
     ) -> Result<DropHistoryResponse, ApiError> {
         let request_id = request.request_id;
-        let end = self.history.wanted() == Wanted::Nowhere;
+        let end = self.history.wanted() == Destination::Nowhere;
         let show = |state: &State, reply: &Reply| {
             let history = state.history();
             let response = DropHistoryResponse {
@@ -148,7 +148,7 @@ impl Api {
 
 impl Api {
     /// A page of events. A project or runner that is known nowhere is an error, and not an empty page.
-    pub(super) async fn search_history(&self, mut query: Query) -> Result<Answer, ApiError> {
+    pub(super) async fn search_history(&self, mut query: Query) -> Result<EventPage, ApiError> {
         let is_current = match self.history.is_projected() {
             true => matches!(tokio::time::timeout(QUORUM_WITHIN, self.confirmed()).await, Ok(Ok(()))),
             false => self.confirmed().await.map(|()| true)?,
@@ -175,7 +175,7 @@ impl Api {
         let stopped = page.stopped.map(id::event_id);
         let (next, previous) = if backwards { (None, stopped) } else { (stopped, None) };
         let note = if is_current { "" } else { "no quorum answers, so the newest events may be missing" };
-        Ok(Answer { found: page.found, next, previous, note: note.to_owned() })
+        Ok(EventPage { found: page.found, next, previous, note: note.to_owned() })
     }
 
     /// The id of a runner that the state may have forgotten.
@@ -240,7 +240,7 @@ impl Api {
         let began = std::time::Instant::now();
         let finding = match self.confirmed().await {
             Ok(()) => Finding::Well("a quorum confirms reads".to_owned()),
-            Err(error) => Finding::Bad(Trouble::new(
+            Err(error) => Finding::Bad(HistoryError::new(
                 format!("reads are not confirmed: {error}"),
                 "look at `stratavore cluster status`",
             )),
@@ -253,7 +253,7 @@ impl Api {
         let now = self.history.shared.now();
         let mut details = self.leader_detail(now.leads);
         let backlog = self.raft.read(State::backlog);
-        details.push(detail("backlog", format!("{} % of what may wait", backlog.percent())));
+        details.push(detail("backlog", format!("{} % of the backlog limit", backlog.percent())));
         details.extend(now.projected.map(|projected| detail("projected_upto", projected.upto)));
         details
     }
@@ -299,9 +299,9 @@ fn detail(name: &str, value: impl ToString) -> HealthDetail {
 }
 
 /// What holds the leader's loop is bad even when the server can be reached.
-fn held_by(finding: Finding, held: Option<Trouble>) -> Finding {
+fn held_by(finding: Finding, held: Option<HistoryError>) -> Finding {
     match (finding, held) {
-        (Finding::Well(_), Some(trouble)) => Finding::Bad(trouble),
+        (Finding::Well(_), Some(problem)) => Finding::Bad(problem),
         (finding, _) => finding,
     }
 }
@@ -317,7 +317,7 @@ fn shown(name: &str, finding: Finding, details: Vec<HealthDetail>) -> ComponentH
             };
         }
         Finding::Well(message) => (Health::Well, message, String::new()),
-        Finding::Bad(Trouble { what, next, .. }) => (Health::Bad, what, next),
+        Finding::Bad(HistoryError { what, next, .. }) => (Health::Bad, what, next),
     };
     ComponentHealth { name: name.to_owned(), health: health as i32, message, next, details }
 }
@@ -330,6 +330,6 @@ pub(super) fn page_size(wanted: u32) -> usize {
     }
 }
 
-fn unavailable(trouble: Trouble) -> ApiError {
-    ApiError::HistoryUnavailable { message: trouble.what, next: trouble.next }
+fn unavailable(problem: HistoryError) -> ApiError {
+    ApiError::HistoryUnavailable { message: problem.what, next: problem.next }
 }

@@ -16,13 +16,13 @@ use crate::api::error::ApiError;
 use crate::api::{Answers, Api};
 use crate::convert::{id, inbox};
 use crate::link::relay::RelayError;
-use crate::peer::terminal::Way;
+use crate::peer::terminal::HostRoute;
 use crate::server::tasks::TaskKind;
 use crate::sessions::questions::changed;
 
 /// Questions of one answer, which has to fit a message.
 const LISTED_MAX: usize = 500;
-const HOST_PATIENCE: Duration = Duration::from_secs(5);
+const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which questions a caller sees.
 struct Filter {
@@ -128,7 +128,7 @@ impl Api {
         })?;
         let fetched = match row.closed {
             Some(_) => Err("its host keeps a question only while it waits".to_owned()),
-            None => match tokio::time::timeout(HOST_PATIENCE, Box::pin(self.fetch(&who, &row))).await {
+            None => match tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.fetch(&who, &row))).await {
                 Ok(fetched) => fetched.map_err(|error| error.to_string()),
                 Err(_) => Err("its host does not answer".to_owned()),
             },
@@ -145,8 +145,9 @@ impl Api {
         who: &Authorized<Operate>,
         row: &QuestionRecord,
     ) -> Result<v1::QuestionReply, ApiError> {
-        let way =
-            self.raft.read(|state| Way::to(state.host(row.host)?, self.node, &self.hub, &self.channels));
+        let way = self
+            .raft
+            .read(|state| HostRoute::to(state.host(row.host)?, self.node, &self.hub, &self.channels));
         let away = || ApiError::HostUnavailable { message: "its host is not connected to any node".into() };
         let wish = stream_header::Request::Question(v1::QuestionStream { id: row.id.clone() });
         let (up, down) = way.ok_or_else(away)?.0.open(row.host, who.actor(), wish).await?;

@@ -49,8 +49,8 @@ use crate::convert::id;
 use crate::health::clock::Clock;
 use crate::health::quarantine::Quarantine;
 use crate::history::History;
-use crate::leader::ahead::Ahead;
 use crate::leader::liveness::Renewals;
+use crate::leader::speculative::SpeculativePlacer;
 use crate::link::certificate::Issuer;
 use crate::link::hub::Hub;
 use crate::notify::Notifier;
@@ -67,10 +67,10 @@ const STREAM_QUEUE: usize = 16;
 
 /// How long a mutation is proposed again under its request id, for callers without a deadline of their own: several
 /// elections. A deadline of the caller's ends it earlier, because it drops the call.
-const MUTATION_PATIENCE: Duration = Duration::from_secs(30);
+const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a read waits for somebody to lead: an election takes two seconds.
-const READ_PATIENCE: Duration = Duration::from_secs(6);
+const READ_WAIT_LIMIT: Duration = Duration::from_secs(6);
 
 /// Between two attempts of a read.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -85,7 +85,7 @@ pub(crate) type Answers<T> = ReceiverStream<Result<T, ApiError>>;
 pub(crate) struct Api {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
-    pub(crate) ahead: Ahead,
+    pub(crate) placer: SpeculativePlacer,
     pub(crate) hub: Hub,
     pub(crate) renewals: Renewals,
     pub(crate) tasks: Tasks,
@@ -132,7 +132,7 @@ impl Api {
         if entry.command.since() >= REVISED_SINCE {
             self.check_finalized("this request").await?;
         }
-        let reply = self.ahead.propose(entry, MUTATION_PATIENCE).await?.reply.into_result()?;
+        let reply = self.placer.propose(entry, MUTATION_TIMEOUT).await?.reply.into_result()?;
         self.raft.read(|state| show(state, &reply)).ok_or_else(|| {
             ApiError::Internal(format!("the reply {reply:?} does not fit the request, or its object is gone"))
         })
@@ -167,7 +167,7 @@ impl Api {
         if read.is_some_and(|read| read.stale) {
             return Ok(self.stale());
         }
-        let give_up = Instant::now() + READ_PATIENCE;
+        let give_up = Instant::now() + READ_WAIT_LIMIT;
         loop {
             let seen = self.stale();
             match self.raft.linearize().await {

@@ -35,7 +35,8 @@ impl Api {
         };
         let (failure, failing_since_unix_ms) = parts(&progress.failure);
         let (answers_failure, answers_failing_since_unix_ms) = parts(&progress.answers_failure);
-        let word = if !Roles::of(state, &Actor::User(row.owner.clone())).has_somewhere(UserRole::Viewer) {
+        let word = if !Roles::of(state, &Actor::User(row.owner.clone())).has_in_any_project(UserRole::Viewer)
+        {
             "suspended"
         } else if !(failure.is_empty() && answers_failure.is_empty()) {
             "failing"

@@ -10,7 +10,7 @@ use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::error::ApiError;
 use crate::convert;
-use crate::project_file::{Reading, is_on_hosts};
+use crate::project_file::{HostReplies, is_on_hosts};
 
 impl Api {
     /// Gives the spec its `.stratavore.yaml` from the hosts, unless the tree comes with it; the warnings.
@@ -39,8 +39,11 @@ impl Api {
         if !self.raft.read(|state| is_on_hosts(state, &spec)) {
             return Ok(Vec::new());
         }
-        let Reading { file, warnings } = match self.project_files.read(who.actor(), &project, &spec).await {
-            Err(refused) if !spec.god.is_empty() => Reading { file: None, warnings: vec![refused.message] },
+        let HostReplies { file, warnings } = match self.project_files.read(who.actor(), &project, &spec).await
+        {
+            Err(refused) if !spec.god.is_empty() => {
+                HostReplies { file: None, warnings: vec![refused.message] }
+            }
             read => read?,
         };
         let last = |state: &State| {

@@ -24,14 +24,14 @@ const PAGE_MAX: usize = 500;
 /// Found sessions of a page: each takes three reads.
 const FOUND_MAX: usize = 50;
 /// Rows are listed while the store does not answer.
-const STORE_PATIENCE: Duration = Duration::from_secs(1);
-const END_PATIENCE: Duration = Duration::from_secs(2);
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 const HITS_MAX: usize = 1000;
 const FOUND: &str = "found";
 
 fn has_just_ended(row: &SessionRecord, state: &State) -> bool {
     row.is_being_stored(state)
-        && Duration::from_millis(crate::convert::id::now().since(row.active_at)) < END_PATIENCE
+        && Duration::from_millis(crate::convert::id::now().since(row.active_at)) < END_TIMEOUT
 }
 
 impl Api {
@@ -85,10 +85,10 @@ impl Api {
     async fn await_ends(&self, is_open: impl Fn(&State) -> bool) {
         let closed = async {
             while self.raft.read(&is_open) {
-                tokio::time::sleep(END_PATIENCE / 50).await;
+                tokio::time::sleep(END_TIMEOUT / 50).await;
             }
         };
-        tokio::time::timeout(END_PATIENCE, closed).await.ok();
+        tokio::time::timeout(END_TIMEOUT, closed).await.ok();
     }
 
     /// Who may be meant, with what a search has hit; and how many found ones are left out.
@@ -107,7 +107,7 @@ impl Api {
         if request.states.iter().any(|state| state == FOUND) {
             ids = self.sessions.found_ids().await?;
         } else if request.states.is_empty()
-            && let Ok(Ok(found)) = tokio::time::timeout(STORE_PATIENCE, self.sessions.found_ids()).await
+            && let Ok(Ok(found)) = tokio::time::timeout(STORE_TIMEOUT, self.sessions.found_ids()).await
         {
             (more, ids) = if found.len() > FOUND_MAX { (found.len(), Vec::new()) } else { (0, found) };
         }

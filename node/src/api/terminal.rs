@@ -20,7 +20,7 @@ use crate::api::terminal_audit::TerminalAudit;
 use crate::api::{Answers, Api, STREAM_QUEUE};
 use crate::convert::{explain, id, runner, session};
 use crate::link::relay::{self, RelayError};
-use crate::peer::terminal::Way;
+use crate::peer::terminal::HostRoute;
 use crate::server::tasks::TaskKind;
 
 /// A client that attaches says what it wants at once.
@@ -42,7 +42,7 @@ struct Target {
     host: HostId,
     /// Of the host, when this was looked up (P14).
     connection: u64,
-    way: Way,
+    way: HostRoute,
 }
 
 impl Api {
@@ -63,7 +63,7 @@ impl Api {
             target.way.open(target.host, who.actor(), stream_header::Request::Attach(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let show = move |reply| attached(reply).inspect(|response| audit.watch(response, how));
-        let work = relay::both_ways(requests, opened, out.clone(), show);
+        let work = relay::relay_both_ways(requests, opened, out.clone(), show);
         self.serve_viewer(target.host, target.connection, of_session, out, work);
         Ok(ReceiverStream::new(stream))
     }
@@ -111,7 +111,7 @@ impl Api {
             connection,
             true,
             out.clone(),
-            relay::both_ways(typed, opened, out, attached),
+            relay::relay_both_ways(typed, opened, out, attached),
         );
         Ok(ReceiverStream::new(stream))
     }
@@ -126,7 +126,7 @@ impl Api {
         let header = v1::LogStream { runner: target.runner, epoch: Some(target.epoch), read: Some(read) };
         let opened = target.way.open(target.host, who.actor(), stream_header::Request::Logs(header)).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let work = relay::both_ways(tokio_stream::empty(), opened, out.clone(), logged);
+        let work = relay::relay_both_ways(tokio_stream::empty(), opened, out.clone(), logged);
         self.serve_viewer(target.host, target.connection, false, out, work);
         Ok(ReceiverStream::new(stream))
     }
@@ -213,7 +213,7 @@ fn bounded_input(request: &SendInputRequest) -> Result<(), Rejected> {
 }
 
 async fn ask(
-    way: &Way,
+    way: &HostRoute,
     host: HostId,
     caller: &Actor,
     request: stream_header::Request,
@@ -249,7 +249,7 @@ enum Wait {
 }
 
 /// What a look at the state says about the wait.
-enum Look {
+enum WaitState {
     Ready { runner: String, epoch: Epoch, host: HostId },
     NotYet,
 }
@@ -270,8 +270,8 @@ impl Api {
             loop {
                 applied.mark_unchanged();
                 match self.raft.read(|state| look(who.runner(state, runner)?, epoch, wait))? {
-                    Look::Ready { runner, epoch, host } => return Ok((runner, epoch, host)),
-                    Look::NotYet => {}
+                    WaitState::Ready { runner, epoch, host } => return Ok((runner, epoch, host)),
+                    WaitState::NotYet => {}
                 }
                 if applied.changed().await.is_err() {
                     return Err(ApiError::Internal("the node stops".to_owned()));
@@ -284,8 +284,8 @@ impl Api {
         Ok(Target { runner, epoch: id::epoch(epoch), host, connection, way })
     }
 
-    fn way_to(&self, host: HostId) -> Option<(Way, u64)> {
-        self.raft.read(|state| Way::to(state.host(host)?, self.node, &self.hub, &self.channels))
+    fn way_to(&self, host: HostId) -> Option<(HostRoute, u64)> {
+        self.raft.read(|state| HostRoute::to(state.host(host)?, self.node, &self.hub, &self.channels))
     }
 
     /// Serves a stream for as long as the host has the connection that it was opened on. Whoever reads it goes on over
@@ -313,7 +313,7 @@ impl Api {
             tokio::select! {
                 () = work => {}
                 () = moved => {
-                    let message = "the host is silent, or has connected anew since".to_owned();
+                    let message = "the host does not answer, or has reconnected since".to_owned();
                     told.send(Err(ApiError::HostUnavailable { message })).await.ok();
                 }
             }
@@ -338,26 +338,26 @@ impl Api {
     }
 }
 
-fn look(record: &RunnerRecord, epoch: Option<Epoch>, wait: Wait) -> Result<Look, ApiError> {
+fn look(record: &RunnerRecord, epoch: Option<Epoch>, wait: Wait) -> Result<WaitState, ApiError> {
     let id = record.id.to_string();
     let before = record.retry.as_ref().and_then(|retry| retry.last.as_ref());
     if let Some(start) = record.earlier.iter().chain(before).find(|start| Some(start.epoch) == epoch) {
-        return Ok(Look::Ready { runner: id, epoch: start.epoch, host: start.host });
+        return Ok(WaitState::Ready { runner: id, epoch: start.epoch, host: start.host });
     }
     // The stream could overtake the order to start, and the host would know no such runner.
     let is_on_its_way =
         record.state == RunnerState::Starting && record.reason.is_empty() && record.lost.is_none();
     if is_on_its_way && (epoch.is_none() || epoch == record.epoch) {
-        return Ok(Look::NotYet);
+        return Ok(WaitState::NotYet);
     }
     if let (Some(epoch), Some(host)) = (epoch, record.host)
         && record.epoch.is_some_and(|current| current >= epoch)
     {
-        return Ok(Look::Ready { runner: id, epoch, host });
+        return Ok(WaitState::Ready { runner: id, epoch, host });
     }
     // While it backs off, what there is to read is what the last start wrote.
     if let (Wait::Placed, RunnerState::Pending, Some(last)) = (wait, record.state, before) {
-        return Ok(Look::Ready { runner: id, epoch: last.epoch, host: last.host });
+        return Ok(WaitState::Ready { runner: id, epoch: last.epoch, host: last.host });
     }
     let started = match record.state {
         RunnerState::Pending => return pending(record),
@@ -365,16 +365,18 @@ fn look(record: &RunnerRecord, epoch: Option<Epoch>, wait: Wait) -> Result<Look,
         _ => true,
     };
     match (started, record.epoch, record.host) {
-        (true, Some(epoch), Some(host)) => Ok(Look::Ready { runner: record.id.to_string(), epoch, host }),
+        (true, Some(epoch), Some(host)) => {
+            Ok(WaitState::Ready { runner: record.id.to_string(), epoch, host })
+        }
         (true, ..) => Err(never_started(record).into()),
-        (false, ..) => Ok(Look::NotYet),
+        (false, ..) => Ok(WaitState::NotYet),
     }
 }
 
 /// A runner that waits for quota may wait for hours: the caller is told. One that was just launched is placed in a
 /// moment.
-fn pending(record: &RunnerRecord) -> Result<Look, ApiError> {
-    if record.reason.is_empty() { Ok(Look::NotYet) } else { Err(queued(record, &record.reason).into()) }
+fn pending(record: &RunnerRecord) -> Result<WaitState, ApiError> {
+    if record.reason.is_empty() { Ok(WaitState::NotYet) } else { Err(queued(record, &record.reason).into()) }
 }
 
 fn queued(record: &RunnerRecord, why: &str) -> Rejected {

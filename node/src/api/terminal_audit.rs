@@ -7,14 +7,14 @@ use stratavore_model::{Actor, Command, Entry, RunnerId};
 use stratavore_proto::v1::AttachResponse;
 use stratavore_proto::v1::attach_response::Message;
 
-use crate::api::{Api, MUTATION_PATIENCE};
+use crate::api::{Api, MUTATION_TIMEOUT};
 use crate::convert::id;
-use crate::leader::ahead::Ahead;
+use crate::leader::speculative::SpeculativePlacer;
 use crate::server::tasks::{TaskKind, Tasks};
 
 /// One person at one runner.
 pub(super) struct TerminalAudit {
-    ahead: Ahead,
+    placer: SpeculativePlacer,
     tasks: Tasks,
     actor: Actor,
     /// None in a cluster that is not finalized, which cannot record it (P22).
@@ -26,7 +26,7 @@ impl TerminalAudit {
     pub(super) fn new(api: &Api, actor: &Actor, runner: Option<RunnerId>) -> Self {
         let runner = runner.filter(|_| api.raft.read(|state| state.is_at(REVISED_SINCE)));
         Self {
-            ahead: api.ahead.clone(),
+            placer: api.placer.clone(),
             tasks: api.tasks.clone(),
             actor: actor.clone(),
             runner,
@@ -45,9 +45,9 @@ impl TerminalAudit {
             term: None,
             command: Command::UseTerminal(UseTerminal { runner, how: how.clone() }),
         };
-        let (ahead, actor, stop) = (self.ahead.clone(), self.actor.clone(), self.tasks.token().clone());
+        let (placer, actor, stop) = (self.placer.clone(), self.actor.clone(), self.tasks.token().clone());
         self.tasks.spawn_infallible(TaskKind::Relay, async move {
-            let proposed = stop.run_until_cancelled(Box::pin(ahead.propose(entry, MUTATION_PATIENCE))).await;
+            let proposed = stop.run_until_cancelled(Box::pin(placer.propose(entry, MUTATION_TIMEOUT))).await;
             if !matches!(proposed, Some(Ok(done)) if done.reply.rejected().is_none()) {
                 tracing::warn!(%actor, %runner, how, "this use of a terminal may be missing from the audit log");
             }

@@ -35,7 +35,7 @@ fn created(state: &State, reply: &Reply) -> Option<CreateTokenResponse> {
 }
 
 /// After a removal the cluster has another CA in a moment, and tokens from before it are void.
-const CA_PATIENCE: Duration = Duration::from_secs(10);
+const CA_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// For the other nodes to show it to whoever joins.
 const CA_SPREADS_MS: u64 = 1000;
@@ -59,7 +59,7 @@ fn too_old() -> Rejected {
 impl Api {
     /// Waits until a token that is made now will be good for its whole life.
     async fn ca_settles(&self) {
-        let give_up = Instant::now() + CA_PATIENCE;
+        let give_up = Instant::now() + CA_TIMEOUT;
         let is_changing = |state: &State| ca_is_changing(state, self.raft.stamped(id::now()));
         while self.raft.read(is_changing) && Instant::now() < give_up {
             tokio::time::sleep(LOOK).await;

@@ -15,7 +15,7 @@ pub(crate) fn now() -> Millis {
 
 /// The operating system gave no random bytes.
 #[derive(Debug, thiserror::Error)]
-#[error("the system has no randomness to give: {0}")]
+#[error("the system gave no random bytes: {0}")]
 pub(crate) struct NoRandomness(String);
 
 /// Random bytes of the operating system.
@@ -52,7 +52,7 @@ pub(crate) fn parse_optional<T: FromStr<Err = IdError>>(
 /// # Errors
 /// `bad_argument` when it is missing or not a uuid.
 pub(crate) fn request_id(text: &str) -> Result<Uuid, Rejected> {
-    let next = "send a fresh uuid v7 per wish, and the same one again when you retry it";
+    let next = "send a fresh uuid v7 per request, and the same one again when you retry it";
     if text.is_empty() {
         return Err(Rejected::bad_argument("request_id", "request_id is missing", next));
     }

@@ -16,7 +16,7 @@ use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::convert::id;
-use crate::health::notes::Notes;
+use crate::health::notes::NodeNotes;
 use crate::peer::channels::Channels;
 
 /// P4: farther than this from the voters' median a clock is off.
@@ -39,7 +39,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a voter's clock showed, and when that was by this node's monotonic clock.
 #[derive(Debug, Clone, Copy)]
-struct Heard {
+struct ClockSample {
     wall: Millis,
     at: Instant,
 }
@@ -49,7 +49,7 @@ struct Heard {
 pub struct Clocks {
     me: NodeId,
     voters: BTreeSet<NodeId>,
-    heard: BTreeMap<NodeId, Heard>,
+    heard: BTreeMap<NodeId, ClockSample>,
 }
 
 impl Clocks {
@@ -61,7 +61,7 @@ impl Clocks {
 
     /// The clock of `node` showed `wall` at `at`.
     pub fn learn(&mut self, node: NodeId, wall: Millis, at: Instant) {
-        self.heard.insert(node, Heard { wall, at });
+        self.heard.insert(node, ClockSample { wall, at });
     }
 
     /// Whose clocks count; what others said is forgotten.
@@ -174,7 +174,7 @@ impl ClockWatch {
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut leadership = self.raft.leadership();
         let mut was_off = false;
-        let mut notes = Notes::new(self.node, self.raft.clone());
+        let mut notes = NodeNotes::new(self.node, self.raft.clone());
         loop {
             leadership.mark_unchanged();
             let round = async {
@@ -223,12 +223,12 @@ impl ClockWatch {
     }
 
     /// Says what has changed, and hands leadership over while this clock is off. Whether it is.
-    async fn judge(&self, was_off: bool, notes: &mut Notes) -> bool {
+    async fn judge(&self, was_off: bool, notes: &mut NodeNotes) -> bool {
         let off = self.clock.ahead_ms().filter(|ahead| is_off(*ahead));
         match off {
             Some(ahead) if !was_off => {
                 let by = described(ahead);
-                tracing::error!(clock = %by, "this machine's clock is off the other voters': set it");
+                tracing::error!(clock = %by, "this machine's clock differs from the other voters' clocks: set it");
                 notes.add(NodeNote::ClockOff, format!("its clock is {by} the others'"));
             }
             None if was_off => tracing::info!("this machine's clock is right again"),
@@ -254,7 +254,9 @@ impl ClockWatch {
                 return;
             }
         }
-        tracing::warn!("no other voter can lead: this node stamps the voters' median");
+        tracing::warn!(
+            "no other voter can lead: this node uses the median of the voters' clocks as the cluster's time"
+        );
     }
 }
 

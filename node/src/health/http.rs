@@ -25,14 +25,14 @@ use crate::health::metrics::Metrics;
 use crate::health::quarantine::Quarantine;
 use crate::link::hub::Hub;
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
-use crate::listen::strangers::{Place, Strangers};
+use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 
 /// Below this a database may fail at any write. What the reserve file holds is not counted as free.
 const DISK_FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 /// Scrapers and probes are a handful. Each connection may hold 20 KiB and a descriptor, and the more there are, the longer a
 /// new one has before others that come can send it away.
-const PLACES: usize = 256;
+const SLOTS: usize = 256;
 
 /// A request is a few hundred bytes. A connection that is kept for the next one ends with it too; who scrapes opens another.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ pub(crate) async fn serve(
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .with_state(probes);
-    let strangers = Strangers::new(PLACES);
+    let preauth = PreauthLimiter::new(SLOTS);
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -66,7 +66,7 @@ pub(crate) async fn serve(
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((tcp, address)) => {
-                    connections.spawn(converse(tcp, strangers.enter(address.ip()), app.clone()));
+                    connections.spawn(converse(tcp, preauth.enter(address.ip()), app.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(port = "metrics", %error, "cannot accept a connection");
@@ -78,9 +78,9 @@ pub(crate) async fn serve(
 }
 
 /// Answers the requests of one connection until it ends or has to give way.
-async fn converse(tcp: TcpStream, place: Place, app: Router) {
+async fn converse(tcp: TcpStream, slot: PreauthSlot, app: Router) {
     let answer = service_fn(|request: Request<Incoming>| {
-        place.heard();
+        slot.heard();
         app.clone().oneshot(request)
     });
     let connection = http1::Builder::new()
@@ -91,7 +91,7 @@ async fn converse(tcp: TcpStream, place: Place, app: Router) {
         ended = connection => if let Err(error) = ended {
             tracing::debug!(%error, "a connection to the metrics port broke");
         },
-        () = place.gives_way().cancelled() => {}
+        () = slot.evicted().cancelled() => {}
     }
 }
 
@@ -150,7 +150,9 @@ impl Probes {
     /// P24.
     fn state(&self) -> Component {
         match self.quarantine.why() {
-            None => Component { ok: true, detail: "as the majority's, as far as compared".to_owned() },
+            None => {
+                Component { ok: true, detail: "matches the majority's at the last comparison".to_owned() }
+            }
             Some(why) => Component { ok: false, detail: format!("quarantined: {why}") },
         }
     }

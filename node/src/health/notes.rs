@@ -16,13 +16,13 @@ const PENDING_MAX: usize = 8;
 const ATTEMPT: Duration = Duration::from_secs(2);
 
 /// The notes of one loop.
-pub(crate) struct Notes {
+pub(crate) struct NodeNotes {
     node: NodeId,
     raft: Handle,
     pending: VecDeque<(NodeNote, String)>,
 }
 
-impl Notes {
+impl NodeNotes {
     pub(crate) fn new(node: NodeId, raft: Handle) -> Self {
         Self { node, raft, pending: VecDeque::new() }
     }
@@ -44,7 +44,7 @@ impl Notes {
                 Ok(Ok(applied)) => {
                     // A cluster that is not finalized takes no notes.
                     if let Some(refusal) = applied.reply.rejected() {
-                        tracing::debug!(%refusal, "a note was not taken");
+                        tracing::debug!(%refusal, "this node's status report was not committed");
                     }
                     self.pending.pop_front();
                 }

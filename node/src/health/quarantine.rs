@@ -13,7 +13,7 @@ use stratavore_raft::{DigestReport, Handle};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::health::notes::Notes;
+use crate::health::notes::NodeNotes;
 use crate::link::hub::{Cut, Hub};
 
 /// Digests are cheap to compare, and rows do not rot by the second.
@@ -75,15 +75,15 @@ impl Quarantine {
     /// A host knows of this cluster, in this incarnation, what the cluster knows no more: the directories of its nodes are
     /// copies from before. What is placed now has numbers that the host has seen, so it starts none of it (P2). Told until
     /// this process ends: only a recovery helps.
-    pub(crate) fn surpassed_by(&self, host: &str, seen: u64, ends_at: u64, voters: usize) {
+    pub(crate) fn alarm_if_behind_host(&self, host: &str, seen: u64, ends_at: u64, voters: usize) {
         let alone =
             "stop this node, run `stratavored recover --accept-loss --data-dir DIR`, and start it again";
         let several = "stop all nodes, run `stratavored recover --accept-loss --lost-quorum --data-dir DIR` on the one that \
                        got furthest, start it, and let the others join again";
         let next = if voters > 1 { several } else { alone };
         let text = format!(
-            "host {host} has seen this cluster at entry {seen}, and it ends at {ends_at}: its directory is an older copy, \
-             and what is launched hangs; {next}"
+            "host {host} has seen this cluster at entry {seen}, and it ends at {ends_at}: its data directory is an older \
+             copy, so launches will hang; {next}"
         );
         if self.surpassed.send_replace(Some(text.clone())).is_none() {
             tracing::error!("{text}");
@@ -105,7 +105,7 @@ impl Quarantine {
 
 /// What a look says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Verdict {
+enum DigestCheck {
     Sound,
     /// There was nothing to compare with yet.
     Unknown,
@@ -118,7 +118,7 @@ enum Verdict {
 }
 
 /// What one look sees.
-struct Seen {
+struct DigestSample {
     me: NodeId,
     /// All other members.
     peers: BTreeSet<NodeId>,
@@ -128,33 +128,33 @@ struct Seen {
     report: DigestReport,
 }
 
-impl Seen {
-    fn verdict(&self) -> Verdict {
+impl DigestSample {
+    fn verdict(&self) -> DigestCheck {
         let report = &self.report;
         if let Some(why) = self.damage.clone() {
             return self.damaged(why);
         }
         if report.differ.contains(&self.me) {
             let why = format!("its digest at index {} differs from the majority's", report.index);
-            return Verdict::Quarantine { why, from: self.sources().collect() };
+            return DigestCheck::Quarantine { why, from: self.sources().collect() };
         }
         if report.disputed {
-            return Verdict::Alarm(format!(
+            return DigestCheck::Alarm(format!(
                 "digests at index {} differ and no majority agrees",
                 report.index
             ));
         }
-        if report.agree.contains(&self.me) { Verdict::Sound } else { Verdict::Unknown }
+        if report.agree.contains(&self.me) { DigestCheck::Sound } else { DigestCheck::Unknown }
     }
 
     /// The rows are not those that this node wrote, whatever others have. Any peer's state is better: one whose own rows
     /// are damaged cannot give them away, because they do not have their digest.
-    fn damaged(&self, why: String) -> Verdict {
+    fn damaged(&self, why: String) -> DigestCheck {
         if self.sole_voter && self.report.differ.is_empty() {
-            return Verdict::Alarm(format!("{why}; no other node can give its state"));
+            return DigestCheck::Alarm(format!("{why}; no other node can give its state"));
         }
         let others = self.peers.iter().copied().filter(|peer| !self.report.agree.contains(peer));
-        Verdict::Quarantine { why, from: self.sources().chain(others).collect() }
+        DigestCheck::Quarantine { why, from: self.sources().chain(others).collect() }
     }
 
     /// Whose state the majority has.
@@ -163,7 +163,7 @@ impl Seen {
     }
 }
 
-fn begin(notes: &mut Notes, why: &str) {
+fn begin(notes: &mut NodeNotes, why: &str) {
     tracing::error!(%why, "quarantined: no reads, no agents, no leadership until the state is rebuilt");
     notes.add(NodeNote::Quarantined, why.to_owned());
 }
@@ -179,7 +179,7 @@ pub(crate) struct Guard {
 impl Guard {
     /// Runs until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
-        let mut notes = Notes::new(self.node, self.raft.clone());
+        let mut notes = NodeNotes::new(self.node, self.raft.clone());
         if let Some(why) = self.quarantine.why() {
             begin(&mut notes, &why);
             self.enter(&why).await;
@@ -199,17 +199,17 @@ impl Guard {
         }
     }
 
-    async fn look(&self, looks: u32, notes: &mut Notes) -> Duration {
+    async fn look(&self, looks: u32, notes: &mut NodeNotes) -> Duration {
         let pause = self.compare(looks, notes).await;
         notes.tell().await;
         pause
     }
 
-    async fn compare(&self, looks: u32, notes: &mut Notes) -> Duration {
+    async fn compare(&self, looks: u32, notes: &mut NodeNotes) -> Duration {
         if looks % SCRUB_EVERY == SCRUB_EVERY - 1
             && let Err(error) = self.raft.scrub().await
         {
-            tracing::warn!(%error, "the state could not be read through");
+            tracing::warn!(%error, "the state could not be read completely");
         }
         let view = self.raft.membership();
         let damage = self.raft.state_damage();
@@ -219,20 +219,20 @@ impl Guard {
         let sole_voter = view.voters().all(|voter| voter == self.node);
         let report = self.raft.compare_digests().await;
         let peers = view.members.iter().map(|member| member.node).filter(|node| *node != self.node).collect();
-        let seen = Seen { me: self.node, peers, sole_voter, damage, report };
+        let seen = DigestSample { me: self.node, peers, sole_voter, damage, report };
         match seen.verdict() {
-            Verdict::Sound => {
+            DigestCheck::Sound => {
                 self.quarantine.dispute.send_replace(None);
                 self.lift();
                 PERIOD
             }
-            Verdict::Unknown => RETRY,
-            Verdict::Alarm(what) => {
+            DigestCheck::Unknown => RETRY,
+            DigestCheck::Alarm(what) => {
                 tracing::error!(%what, "states differ");
                 self.quarantine.dispute.send_replace(Some(what));
                 PERIOD
             }
-            Verdict::Quarantine { why, from } => {
+            DigestCheck::Quarantine { why, from } => {
                 self.quarantine.dispute.send_replace(None);
                 if self.quarantine.why().is_none() {
                     begin(notes, &why);
@@ -256,7 +256,7 @@ impl Guard {
         }
     }
 
-    async fn rebuild(&self, from: &[NodeId], notes: &mut Notes) {
+    async fn rebuild(&self, from: &[NodeId], notes: &mut NodeNotes) {
         for peer in from {
             match self.raft.rebuild_state_from(*peer).await {
                 Ok(index) => {
@@ -295,34 +295,40 @@ mod tests {
         }
     }
 
-    fn seen(me: u64, voters: &[u64], damage: Option<&str>, report: DigestReport) -> Seen {
+    fn seen(me: u64, voters: &[u64], damage: Option<&str>, report: DigestReport) -> DigestSample {
         let peers = voters.iter().filter(|voter| **voter != me).map(|voter| NodeId(*voter)).collect();
-        Seen { me: NodeId(me), peers, sole_voter: voters == [me], damage: damage.map(str::to_owned), report }
+        DigestSample {
+            me: NodeId(me),
+            peers,
+            sole_voter: voters == [me],
+            damage: damage.map(str::to_owned),
+            report,
+        }
     }
 
     #[test]
     fn p24_only_the_minority_is_quarantined_and_rebuilds_from_the_majority() {
         let at = |me| seen(me, &[1, 2, 3], None, report(&[1, 2], &[3], false)).verdict();
-        assert_eq!(at(1), Verdict::Sound);
-        let Verdict::Quarantine { from, .. } = at(3) else { panic!("served on") };
+        assert_eq!(at(1), DigestCheck::Sound);
+        let DigestCheck::Quarantine { from, .. } = at(3) else { panic!("served on") };
         assert_eq!(from, [NodeId(1), NodeId(2)]);
     }
 
     #[test]
     fn p24_without_a_majority_there_is_an_alarm_only() {
         let verdict = seen(1, &[1, 2, 3], None, report(&[], &[], true)).verdict();
-        assert!(matches!(verdict, Verdict::Alarm(_)));
+        assert!(matches!(verdict, DigestCheck::Alarm(_)));
     }
 
     #[test]
     fn p24_silence_is_no_verdict() {
-        assert_eq!(seen(1, &[1, 2, 3], None, report(&[], &[], false)).verdict(), Verdict::Unknown);
+        assert_eq!(seen(1, &[1, 2, 3], None, report(&[], &[], false)).verdict(), DigestCheck::Unknown);
     }
 
     #[test]
     fn p24_damage_found_at_home_takes_any_peers_state_the_majoritys_first() {
         let from = |report| match seen(3, &[1, 2, 3], Some("rows differ"), report).verdict() {
-            Verdict::Quarantine { from, .. } => from,
+            DigestCheck::Quarantine { from, .. } => from,
             other => panic!("{other:?}"),
         };
         assert_eq!(from(report(&[2, 3], &[1], false)), [NodeId(2), NodeId(1)]);
@@ -333,7 +339,7 @@ mod tests {
     #[test]
     fn p24_the_only_voter_serves_on_with_an_alarm() {
         let verdict = seen(1, &[1], Some("rows differ"), report(&[1], &[], false)).verdict();
-        assert!(matches!(verdict, Verdict::Alarm(_)));
+        assert!(matches!(verdict, DigestCheck::Alarm(_)));
     }
 
     #[test]

@@ -18,11 +18,11 @@ use lapin::{
 use stratavore_model::Millis;
 
 use crate::config::messaging::Rabbitmq;
+use crate::history::crash_point::{self, CrashPoint};
 use crate::history::endpoint;
 use crate::history::envelope::{message_id, rfc3339};
-use crate::history::lanes::Message;
-use crate::history::step::{self, Step};
-use crate::history::trouble::Trouble;
+use crate::history::error::HistoryError;
+use crate::history::key_queues::Message;
 
 /// A broker on the network answers within this time or counts as away.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,12 +70,12 @@ struct Confirmed {
 #[derive(Debug)]
 pub(crate) struct Settled {
     pub(crate) message: Message,
-    pub(crate) fate: Fate,
+    pub(crate) fate: PublishOutcome,
 }
 
 /// The broker's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum PublishOutcome {
     /// Every queue that wants it has it.
     Routed,
     /// No queue wants it.
@@ -93,7 +93,7 @@ impl Broker {
         settings: &Rabbitmq,
         cluster: String,
         source: String,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, HistoryError> {
         let (connection, channel) = open(settings, true).await?;
         let exchange = settings.exchange.as_str().into();
         let (unconfirmed, returned, awaited) = (Vec::new(), BTreeSet::new(), Instant::now());
@@ -116,14 +116,14 @@ impl Broker {
     }
 
     /// Why messages do not get through although the connection stands.
-    pub(crate) fn hindrance(&self) -> Option<Trouble> {
+    pub(crate) fn blocked_reason(&self) -> Option<HistoryError> {
         if self.connection.status().blocked() {
-            return Some(Trouble::stalled(
+            return Some(HistoryError::stalled(
                 "RabbitMQ blocks publishers: it is short of memory or disk space",
                 "free what `rabbitmq-diagnostics alarms` names; messages wait until then",
             ));
         }
-        (!self.is_idle() && self.awaited.elapsed() > CONFIRM_WITHIN).then(unconfirming)
+        (!self.is_idle() && self.awaited.elapsed() > CONFIRM_WITHIN).then(no_confirms_error)
     }
 
     /// Sends a message as soon as [`Self::settled`] is waited for, which also says what became of it. Messages do not wait
@@ -140,7 +140,7 @@ impl Broker {
             let key = message.routing_key.as_str().into();
             let body = message.payload.as_bytes();
             let confirm = channel.basic_publish(exchange, key, mandatory, body, properties).await?;
-            step::reached(Step::Published);
+            crash_point::reached(CrashPoint::Published);
             Ok(Confirmed { id, message, confirmation: confirm.await? })
         }));
     }
@@ -238,9 +238,9 @@ impl Broker {
     fn judge(&mut self, id: &str, message: Message, nacked: bool) -> Settled {
         let returned = self.returned.remove(id);
         let fate = match (returned, nacked) {
-            (true, _) => Fate::Unrouted,
-            (false, true) => Fate::Refused,
-            (false, false) => Fate::Routed,
+            (true, _) => PublishOutcome::Unrouted,
+            (false, true) => PublishOutcome::Refused,
+            (false, false) => PublishOutcome::Routed,
         };
         Settled { message, fate }
     }
@@ -261,7 +261,7 @@ impl Broker {
 ///
 /// # Errors
 /// See [`explain`].
-pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connection, Channel), Trouble> {
+pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connection, Channel), HistoryError> {
     endpoint::check_host(SECTION, settings.host.as_deref().unwrap_or_default())?;
     let ca = match &settings.ca_file {
         Some(file) => Some(endpoint::read_ca(SECTION, file).await?),
@@ -289,8 +289,8 @@ fn is_absence(error: &lapin::Error) -> bool {
     matches!(error.kind(), ErrorKind::IOError(error) if error.kind() != std::io::ErrorKind::InvalidData)
 }
 
-pub(crate) fn unconfirming() -> Trouble {
-    Trouble::new(
+pub(crate) fn no_confirms_error() -> HistoryError {
+    HistoryError::new(
         "RabbitMQ takes messages and does not confirm them",
         "see the broker's log and `rabbitmqctl list_queues name state`",
     )
@@ -335,18 +335,18 @@ fn place(settings: &Rabbitmq) -> String {
     format!("{}:{}", settings.host.as_deref().unwrap_or_default(), settings.port)
 }
 
-fn away(settings: &Rabbitmq, why: &str) -> Trouble {
-    Trouble::new(
+fn away(settings: &Rabbitmq, why: &str) -> HistoryError {
+    HistoryError::new(
         format!("no RabbitMQ broker at {}: {why}", place(settings)),
         "start it, or correct messaging.rabbitmq.host, .port and .tls; messages wait until then",
     )
 }
 
 /// What an error of the driver or the broker means here.
-pub(crate) fn explain(error: &lapin::Error, settings: &Rabbitmq) -> Trouble {
+pub(crate) fn explain(error: &lapin::Error, settings: &Rabbitmq) -> HistoryError {
     let server = format!("RabbitMQ at {}", place(settings));
-    if let Some(trouble) = endpoint::bad_certificate(SECTION, &server, &error.to_string()) {
-        return trouble;
+    if let Some(problem) = endpoint::bad_certificate(SECTION, &server, &error.to_string()) {
+        return problem;
     }
     let refusal = match error.kind() {
         ErrorKind::ProtocolError(refusal) => refusal,
@@ -380,5 +380,5 @@ pub(crate) fn explain(error: &lapin::Error, settings: &Rabbitmq) -> Trouble {
             "see the broker's log; messages wait until then",
         ),
     };
-    Trouble::new(what, next)
+    HistoryError::new(what, next)
 }

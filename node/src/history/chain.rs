@@ -15,7 +15,7 @@ pub(crate) enum Break {
 
 /// What the next event may follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Before {
+enum Predecessor {
     /// Verification begins in the middle.
     Anything,
     Link(Link),
@@ -26,7 +26,7 @@ enum Before {
 /// The chain so far.
 #[derive(Debug)]
 pub(crate) struct Chain {
-    before: Before,
+    before: Predecessor,
     /// An event with a link has come, so all that follow have one.
     begun: bool,
     incarnation: u64,
@@ -46,7 +46,7 @@ impl Chain {
         known: impl IntoIterator<Item = (EventId, Option<Link>)>,
     ) -> Self {
         Self {
-            before: Before::Link(link.unwrap_or(BEGINNING)),
+            before: Predecessor::Link(link.unwrap_or(BEGINNING)),
             begun: link.is_some(),
             incarnation: u64::MAX,
             known: known.into_iter().collect(),
@@ -59,7 +59,7 @@ impl Chain {
 
     /// From somewhere in the middle.
     pub(crate) fn anywhere(known: impl IntoIterator<Item = (EventId, Option<Link>)>) -> Self {
-        Self { before: Before::Anything, ..Self::after(None, known) }
+        Self { before: Predecessor::Anything, ..Self::after(None, known) }
     }
 
     /// Whether `id` is of another incarnation than what came before it.
@@ -70,10 +70,10 @@ impl Chain {
     /// The next event goes on from one of these, or begins the chain.
     pub(crate) fn branches(&mut self, mut links: Vec<Link>) {
         // An incarnation that was over before Postgres saw it has no cursor to name its end.
-        if let Before::Link(last) = self.before {
+        if let Predecessor::Link(last) = self.before {
             links.push(last);
         }
-        self.before = Before::OneOf(links);
+        self.before = Predecessor::OneOf(links);
     }
 
     /// What stood here was lost, and the cluster said so.
@@ -82,7 +82,7 @@ impl Chain {
     /// A gap without link where the chain had begun.
     pub(crate) fn gap(&mut self, before: EventId, link: Option<Link>) -> Result<(), Break> {
         match link {
-            Some(link) => (self.before, self.begun) = (Before::Link(link), true),
+            Some(link) => (self.before, self.begun) = (Predecessor::Link(link), true),
             None if self.begun => return Err(Break::Altered(before)),
             None => {}
         }
@@ -100,13 +100,13 @@ impl Chain {
             None if self.begun => return Err(Break::Altered(event.id)),
             None => {
                 self.uncovered += 1;
-                self.before = Before::Link(BEGINNING);
+                self.before = Predecessor::Link(BEGINNING);
             }
             Some(link) => {
                 if !self.follows(event, &link) {
                     return Err(Break::Missing { after: self.last, before: event.id });
                 }
-                (self.before, self.begun) = (Before::Link(link), true);
+                (self.before, self.begun) = (Predecessor::Link(link), true);
             }
         }
         if self.known.front().is_some_and(|(id, _)| *id == event.id)
@@ -133,9 +133,9 @@ impl Chain {
 
     fn follows(&self, event: &RecordedEvent, link: &Link) -> bool {
         match &self.before {
-            Before::Anything => true,
-            Before::Link(before) => event.link_after(before) == *link,
-            Before::OneOf(links) => {
+            Predecessor::Anything => true,
+            Predecessor::Link(before) => event.link_after(before) == *link,
+            Predecessor::OneOf(links) => {
                 links.iter().chain([&BEGINNING]).any(|before| event.link_after(before) == *link)
             }
         }

@@ -8,10 +8,10 @@ use crate::config::Config;
 use crate::history::History;
 use crate::history::broker::Broker;
 use crate::history::database::{Database, Fault};
+use crate::history::error::HistoryError;
 use crate::history::projector::Projector;
 use crate::history::schema::{self, NEWEST};
 use crate::history::store;
-use crate::history::trouble::Trouble;
 use crate::program::exit::{Code, Failure};
 
 /// Somebody waits for the answer, so a lock on a table is not waited out.
@@ -23,7 +23,7 @@ pub(crate) enum Finding {
     /// Not configured.
     Off(String),
     Well(String),
-    Bad(Trouble),
+    Bad(HistoryError),
 }
 
 /// Looks at the servers that a configuration names, for `--config-check`; what was found, a line each.
@@ -34,17 +34,17 @@ pub async fn servers(config: &Config) -> Result<String, Failure> {
     let history = History::new(config).map_err(|error| Failure::generic("a metric is not valid", &error))?;
     let found =
         [("database", history.check_database().await), ("messaging", history.check_messaging().await)];
-    let (mut lines, mut troubles) = (String::new(), Vec::new());
+    let (mut lines, mut problems) = (String::new(), Vec::new());
     for (name, finding) in found {
         match finding {
             Finding::Off(_) => {}
             Finding::Well(message) => lines.push_str(&format!("{name}: {message}\n")),
-            Finding::Bad(trouble) => troubles.push((format!("{name}: {}", trouble.what), trouble.next)),
+            Finding::Bad(problem) => problems.push((format!("{name}: {}", problem.what), problem.next)),
         }
     }
-    let Some((_, next)) = troubles.first() else { return Ok(lines) };
+    let Some((_, next)) = problems.first() else { return Ok(lines) };
     let next = next.clone();
-    let what: Vec<String> = troubles.into_iter().map(|(what, _)| what).collect();
+    let what: Vec<String> = problems.into_iter().map(|(what, _)| what).collect();
     Err(Failure::saying(Code::Usage, what.join("; "), next))
 }
 
@@ -102,7 +102,7 @@ impl History {
                 broker.close().await;
                 Finding::Well(format!("connected, exchange {} is there", settings.exchange))
             }
-            Err(trouble) => Finding::Bad(trouble),
+            Err(problem) => Finding::Bad(problem),
         }
     }
 
@@ -115,10 +115,10 @@ impl History {
         raft: &Handle,
         take_over: bool,
         caught_up: impl Future<Output = bool>,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), HistoryError> {
         let settings = &self.settings.postgresql;
         if !settings.is_configured() {
-            return Err(Trouble::new(
+            return Err(HistoryError::new(
                 "history is not projected here",
                 "set database.postgresql.host on every node",
             ));
@@ -127,7 +127,7 @@ impl History {
         let attempt = Box::pin(projector.connect()).await.map_err(|fault| fault.explain(settings))?;
         // After the cursor was read: a node that lags would take its own leader's rows for another copy's.
         if !caught_up.await {
-            return Err(Trouble::new(
+            return Err(HistoryError::new(
                 "no quorum confirms this node's history",
                 "look at `stratavore cluster status`",
             ));

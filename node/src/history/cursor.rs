@@ -2,7 +2,7 @@
 
 use stratavore_model::{EventId, Link};
 
-use crate::history::trouble::Trouble;
+use crate::history::error::HistoryError;
 
 /// A projector touches its cursor every five seconds. One that has not for so long is taken to be gone.
 const GONE_AFTER_MS: u64 = 20_000;
@@ -68,7 +68,7 @@ pub(crate) enum Begin {
     /// The incarnation was raised, and the cluster of before is gone.
     TakeOver,
     /// Not now; if it is stalled, somebody has to decide.
-    Stop(Trouble),
+    Stop(HistoryError),
 }
 
 /// The row that is being written, if there is one: that of the newest incarnation.
@@ -77,9 +77,9 @@ pub(crate) fn active(rows: &[CursorRow]) -> Option<&CursorRow> {
 }
 
 /// A database belongs to one cluster.
-pub(crate) fn check_cluster(rows: &[CursorRow], cluster: &str) -> Result<(), Trouble> {
+pub(crate) fn check_cluster(rows: &[CursorRow], cluster: &str) -> Result<(), HistoryError> {
     let Some(other) = rows.iter().find(|row| row.cluster != cluster) else { return Ok(()) };
-    Err(Trouble::stalled(
+    Err(HistoryError::stalled(
         format!("the database holds the history of cluster {}", other.cluster),
         "give each cluster a database of its own: database.postgresql.database",
     ))
@@ -92,13 +92,13 @@ pub(crate) fn is_ours(row: &CursorRow, log: &LogFacts) -> bool {
 
 /// Decides from all rows of the cursor table.
 pub(crate) fn begin(rows: &[CursorRow], cluster: &str, log: &LogFacts) -> Begin {
-    if let Err(trouble) = check_cluster(rows, cluster) {
-        return Begin::Stop(trouble);
+    if let Err(problem) = check_cluster(rows, cluster) {
+        return Begin::Stop(problem);
     }
     match active(rows) {
         None if rows.is_empty() => Begin::First,
-        None => Begin::Stop(Trouble::stalled(
-            "every row of projection_cursor is abandoned, which no program does",
+        None => Begin::Stop(HistoryError::stalled(
+            "every row of projection_cursor is marked abandoned, so the table was changed by hand",
             "restore the database from its backup, or begin with an empty one",
         )),
         Some(row) if is_ours(row, log) => resume(row, log),
@@ -113,29 +113,31 @@ fn succeed(row: &CursorRow, log: &LogFacts) -> Begin {
     if row.silent_ms < log.age_ms {
         let what =
             format!("incarnation {old} of this cluster has used the database since this one was restored");
-        return Begin::Stop(Trouble::stalled(what, TAKE_OVER));
+        return Begin::Stop(HistoryError::stalled(what, TAKE_OVER));
     }
     if row.silent_ms < GONE_AFTER_MS {
         let what = format!("incarnation {old} of this cluster used the database a moment ago");
-        return Begin::Stop(Trouble::new(what, "wait: if it stays silent, this one takes over"));
+        return Begin::Stop(HistoryError::new(what, "wait: if it stays silent, this one takes over"));
     }
     Begin::TakeOver
 }
 
-fn foreign(row: &CursorRow, log: &LogFacts) -> Trouble {
+fn foreign(row: &CursorRow, log: &LogFacts) -> HistoryError {
     let CursorRow { at, incarnation, .. } = row;
     let what = if *incarnation > log.incarnation {
         format!("a restored copy of this cluster, incarnation {incarnation}, has taken the database over")
     } else if log.other_link {
-        format!("Postgres has another history up to event {at}: its link of the audit chain is not ours")
+        format!(
+            "Postgres has another history up to event {at}: its audit chain hash differs from this cluster's"
+        )
     } else if log.applied_cursor {
         format!("Postgres names event {at}, which this cluster's history does not have")
     } else {
         let next =
             format!("wait a moment; if it stays so, a copy of this cluster has written there: {TAKE_OVER}");
-        return Trouble::new("Postgres is ahead of this node", next);
+        return HistoryError::new("Postgres is ahead of this node", next);
     };
-    Trouble::stalled(what, TAKE_OVER)
+    HistoryError::stalled(what, TAKE_OVER)
 }
 
 fn resume(row: &CursorRow, log: &LogFacts) -> Begin {
@@ -147,7 +149,7 @@ fn resume(row: &CursorRow, log: &LogFacts) -> Begin {
     if log.has_cursor {
         return Begin::Resume;
     }
-    Begin::Stop(Trouble::stalled(
+    Begin::Stop(HistoryError::stalled(
         format!(
             "Postgres has the history up to event {}, and the event log begins with {}",
             row.at, log.oldest
@@ -191,9 +193,9 @@ mod tests {
     }
 
     #[track_caller]
-    fn stops(begin: Begin) -> Trouble {
+    fn stops(begin: Begin) -> HistoryError {
         match begin {
-            Begin::Stop(trouble) => trouble,
+            Begin::Stop(problem) => problem,
             other => panic!("goes on with {other:?}"),
         }
     }
@@ -209,8 +211,8 @@ mod tests {
     #[test]
     fn p27_older_than_what_is_kept_stops_and_names_the_rebuild() {
         let cut = LogFacts { oldest: id(1, 50), cut_upto: Some(id(1, 49)), has_cursor: false, ..whole() };
-        let trouble = stops(begin(&[row(1, id(1, 7))], "c", &cut));
-        assert!(trouble.stalled && trouble.next.contains("stratavore history rebuild"), "{trouble}");
+        let problem = stops(begin(&[row(1, id(1, 7))], "c", &cut));
+        assert!(problem.stalled && problem.next.contains("stratavore history rebuild"), "{error}");
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };
         assert_eq!(begin(std::slice::from_ref(&asked), "c", &cut), Begin::Rebuild { gap: true });
         assert_eq!(begin(&[asked], "c", &whole()), Begin::Rebuild { gap: false });

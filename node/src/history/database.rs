@@ -11,7 +11,7 @@ use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgDatabaseErro
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Postgres, Row, SqlSafeStr, Transaction};
 
 use crate::config::database::{Postgresql, Tls};
-use crate::history::trouble::Trouble;
+use crate::history::error::HistoryError;
 use crate::history::{endpoint, sql};
 
 const SECTION: &str = "database.postgresql";
@@ -39,18 +39,18 @@ pub(crate) struct Database {
     /// What begins each transaction.
     begin: String,
     /// Why `tls: prefer` went on without TLS although the server offers it.
-    pub(crate) without_tls: Option<Trouble>,
+    pub(crate) without_tls: Option<HistoryError>,
 }
 
 impl Database {
     /// # Errors
     /// What is wrong with the settings or the server.
-    pub(crate) async fn connect(settings: &Postgresql) -> Result<Self, Trouble> {
+    pub(crate) async fn connect(settings: &Postgresql) -> Result<Self, HistoryError> {
         let options = options(settings).await?;
         let opening = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Self::open(options, settings)));
         match opening.await.map_err(|_| silent(settings))? {
             Ok((database, true)) => Ok(database),
-            Ok((_, false)) => Err(Trouble::new(
+            Ok((_, false)) => Err(HistoryError::new(
                 format!("Postgres at {} is a read-only replica", place(settings)),
                 "set database.postgresql.host and .port to the primary",
             )),
@@ -127,7 +127,7 @@ pub(crate) async fn bounded<T>(
 #[derive(Debug)]
 pub(crate) enum Fault {
     Driver(sqlx::Error),
-    Trouble(Trouble),
+    HistoryError(HistoryError),
 }
 
 impl From<sqlx::Error> for Fault {
@@ -136,29 +136,29 @@ impl From<sqlx::Error> for Fault {
     }
 }
 
-impl From<Trouble> for Fault {
-    fn from(trouble: Trouble) -> Self {
-        Self::Trouble(trouble)
+impl From<HistoryError> for Fault {
+    fn from(problem: HistoryError) -> Self {
+        Self::HistoryError(problem)
     }
 }
 
 impl Fault {
-    pub(crate) fn explain(self, settings: &Postgresql) -> Trouble {
+    pub(crate) fn explain(self, settings: &Postgresql) -> HistoryError {
         match self {
             Self::Driver(error) => explain(&error, settings),
-            Self::Trouble(trouble) => trouble,
+            Self::HistoryError(problem) => problem,
         }
     }
 }
 
-pub(crate) fn no_right(settings: &Postgresql, why: &str) -> Trouble {
-    Trouble::stalled(
+pub(crate) fn no_right(settings: &Postgresql, why: &str) -> HistoryError {
+    HistoryError::stalled(
         format!("user {:?} may not do that in database {}: {why}", settings.user, settings.database),
         "make that user the owner of the database and of its tables",
     )
 }
 
-async fn options(settings: &Postgresql) -> Result<PgConnectOptions, Trouble> {
+async fn options(settings: &Postgresql) -> Result<PgConnectOptions, HistoryError> {
     let host = settings.host.as_deref().unwrap_or_default();
     endpoint::check_host(SECTION, host)?;
     let (mode, ca_file) = match (settings.tls, &settings.ca_file) {
@@ -202,7 +202,7 @@ fn has_code(error: &sqlx::Error, code: &str) -> bool {
     error.as_database_error().and_then(|error| error.code()).is_some_and(|found| found == code)
 }
 
-pub(crate) fn silent(settings: &Postgresql) -> Trouble {
+pub(crate) fn silent(settings: &Postgresql) -> HistoryError {
     away(settings, "it does not answer")
 }
 
@@ -210,20 +210,20 @@ fn place(settings: &Postgresql) -> String {
     format!("{}:{}", settings.host.as_deref().unwrap_or_default(), settings.port)
 }
 
-fn away(settings: &Postgresql, why: &str) -> Trouble {
-    Trouble::new(
+fn away(settings: &Postgresql, why: &str) -> HistoryError {
+    HistoryError::new(
         format!("no Postgres server at {}: {why}", place(settings)),
         "start it, or correct database.postgresql.host and .port; the cluster runs on and catches up later",
     )
 }
 
 /// What an error of the driver or the server means here.
-pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> Trouble {
+pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> HistoryError {
     match error {
         error if is_of_tls(error) => {
             let server = format!("Postgres at {}", place(settings));
             endpoint::bad_certificate(SECTION, &server, &error.to_string()).unwrap_or_else(|| {
-                Trouble::new(
+                HistoryError::new(
                     format!("no TLS with {server}: {error}"),
                     "correct database.postgresql.tls and .ca_file",
                 )
@@ -232,14 +232,14 @@ pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> Trouble {
         sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut => silent(settings),
         sqlx::Error::Io(error) => away(settings, &error.to_string()),
         sqlx::Error::Database(error) => explain_refusal(error.downcast_ref::<PgDatabaseError>(), settings),
-        error => Trouble::new(
+        error => HistoryError::new(
             format!("Postgres at {} cannot be used: {error}", place(settings)),
             "see the server's log; the cluster runs on and catches up later",
         ),
     }
 }
 
-fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> Trouble {
+fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryError {
     let (user, database) = (&settings.user, &settings.database);
     let (what, next) = match error.code() {
         "28P01" => (
@@ -278,5 +278,5 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> Trouble {
             "see the server's log; the cluster runs on and catches up later",
         ),
     };
-    Trouble::new(what, next)
+    HistoryError::new(what, next)
 }

@@ -3,25 +3,25 @@
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-use crate::history::trouble::Trouble;
+use crate::history::error::HistoryError;
 
 /// Refuses a URL or a connection string without repeating it: it may hold a password.
-pub(crate) fn check_host(section: &str, host: &str) -> Result<(), Trouble> {
+pub(crate) fn check_host(section: &str, host: &str) -> Result<(), HistoryError> {
     let is_socket = host.starts_with('/');
     let has_port = host.matches(':').count() == 1;
     if is_socket || !(has_port || host.contains(['@', '/', '=', ' '])) {
         return Ok(());
     }
-    Err(Trouble::stalled(
+    Err(HistoryError::stalled(
         format!("{section}.host holds more than a host name or an address"),
         format!("write the host alone there, and the rest into {section}.port, .user and .password"),
     ))
 }
 
 /// The certificates of a CA as PEM. Read for each connection, so a new file needs no restart.
-pub(crate) async fn read_ca(section: &str, file: &str) -> Result<String, Trouble> {
+pub(crate) async fn read_ca(section: &str, file: &str) -> Result<String, HistoryError> {
     let unusable = |why: String| {
-        Trouble::new(
+        HistoryError::new(
             format!("{section}.ca_file cannot be used: {file}: {why}"),
             "name a PEM file with the certificate of the CA, which the node's user can read",
         )
@@ -35,7 +35,7 @@ pub(crate) async fn read_ca(section: &str, file: &str) -> Result<String, Trouble
 
 /// Why the certificate of `server` was refused, if that is the error. Both drivers wrap the error of rustls several times, so
 /// its text is what can be relied on.
-pub(crate) fn bad_certificate(section: &str, server: &str, error: &str) -> Option<Trouble> {
+pub(crate) fn bad_certificate(section: &str, server: &str, error: &str) -> Option<HistoryError> {
     let (_, cause) = error.split_once("invalid peer certificate: ")?;
     let (why, next) = if cause.contains("UnsupportedCertVersion") {
         (
@@ -53,7 +53,7 @@ pub(crate) fn bad_certificate(section: &str, server: &str, error: &str) -> Optio
     } else {
         (cause, format!("give it a current certificate whose subjectAltName has the value of {section}.host"))
     };
-    Some(Trouble::new(format!("no TLS with {server}: {why}"), next))
+    Some(HistoryError::new(format!("no TLS with {server}: {why}"), next))
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::config::messaging::Rabbitmq;
 use crate::convert::id;
 use crate::history::envelope::rfc3339;
+use crate::history::error::HistoryError;
 use crate::history::progress::Pause;
-use crate::history::trouble::Trouble;
 use crate::history::{History, broker};
 use crate::link::hub::Hub;
 
@@ -68,7 +68,7 @@ async fn publish(
     raft: &Handle,
     hub: &Hub,
     pause: &mut Pause,
-) -> Result<std::convert::Infallible, Trouble> {
+) -> Result<std::convert::Infallible, HistoryError> {
     // The connection lives as long as it is held.
     let (_connection, channel) = broker::open(settings, false).await?;
     loop {

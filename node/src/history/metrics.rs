@@ -11,8 +11,8 @@ use stratavore_raft::Handle;
 use crate::convert::id;
 use crate::health::family::{labels, one, total};
 use crate::history::History;
-use crate::history::lanes::Message;
-use crate::history::notes::Wanted;
+use crate::history::key_queues::Message;
+use crate::history::progress_notes::Destination;
 
 /// Seconds from the event to the broker's confirm: milliseconds while everything is up, hours after an outage.
 const CONFIRM_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0, 3600.0];
@@ -67,7 +67,7 @@ impl History {
     /// The families of one scrape.
     pub(crate) fn families(&self, raft: &Handle) -> Vec<MetricFamily> {
         let now = self.shared.now();
-        if !now.leads || self.wanted() == Wanted::Nowhere {
+        if !now.leads || self.wanted() == Destination::Nowhere {
             return Vec::new();
         }
         let backlog = raft.read(stratavore_model::State::backlog);

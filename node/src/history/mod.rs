@@ -5,20 +5,22 @@
 mod broker;
 mod chain;
 pub mod check;
+mod crash_point;
 mod cursor;
 mod database;
 mod endpoint;
 mod envelope;
+pub(crate) mod error;
 mod fork;
 mod heartbeat;
-mod lanes;
+mod key_queues;
 pub(crate) mod metrics;
 mod months;
-pub(crate) mod notes;
 mod outbox;
 mod outbox_table;
 pub(crate) mod pattern;
 mod progress;
+pub(crate) mod progress_notes;
 mod projector;
 pub(crate) mod query;
 mod quotas;
@@ -26,17 +28,15 @@ mod reader;
 mod relay;
 mod replay;
 pub(crate) mod retention;
+mod row_hmac;
 mod rows;
 #[cfg(test)]
 pub(crate) mod sample;
 mod schema;
-mod seal;
 mod search;
 mod sessions;
 mod sql;
-mod step;
 mod store;
-pub(crate) mod trouble;
 pub(crate) mod verify;
 
 use std::sync::Arc;
@@ -49,8 +49,8 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::config::database::Postgresql;
 use crate::config::messaging::Rabbitmq;
-use crate::history::notes::Wanted;
 use crate::history::progress::Shared;
+use crate::history::progress_notes::Destination;
 use crate::history::projector::Projector;
 use crate::history::relay::Relay;
 use crate::history::retention::KeepWindow;
@@ -109,14 +109,14 @@ impl History {
     }
 
     /// Where events are wanted outside of the cluster, and how far they have come.
-    pub(crate) fn wanted(&self) -> Wanted {
+    pub(crate) fn wanted(&self) -> Destination {
         let now = self.shared.now();
         if self.is_projected() {
-            Wanted::InPostgres(now.projected)
+            Destination::InPostgres(now.projected)
         } else if self.settings.rabbitmq.is_configured() {
-            Wanted::AtBroker(now.relayed.map(|reached| (reached.tried, reached.cursor)))
+            Destination::AtBroker(now.relayed.map(|reached| (reached.tried, reached.cursor)))
         } else {
-            Wanted::Nowhere
+            Destination::Nowhere
         }
     }
 

@@ -7,9 +7,9 @@ use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
 use crate::config::database::Postgresql;
 use crate::history::History;
 use crate::history::database::{self, Database};
-use crate::history::lanes::{Depth, Failed, Lanes, Message, REFILL_ROWS};
+use crate::history::error::HistoryError;
+use crate::history::key_queues::{Depth, Failed, KeyQueues, Message, REFILL_ROWS};
 use crate::history::outbox_table::{self, Done};
-use crate::history::trouble::Trouble;
 
 /// Rows of one read.
 const PAGE: usize = 1_000;
@@ -33,17 +33,17 @@ impl Outbox {
     ///
     /// # Errors
     /// What is wrong with the settings or the server.
-    pub(crate) async fn in_postgres(settings: &Postgresql) -> Result<Self, Trouble> {
+    pub(crate) async fn in_postgres(settings: &Postgresql) -> Result<Self, HistoryError> {
         // A mark that is forgotten repeats a message, which P28 allows.
         let connection = Box::new(Database::connect(settings).await?.without_sync());
         Ok(Self::Postgres { connection, settings: settings.clone() })
     }
 
     /// What the relay shall remember from before.
-    pub(crate) fn lanes(&self) -> Lanes {
+    pub(crate) fn key_queues(&self) -> KeyQueues {
         match self {
-            Self::Postgres { .. } => Lanes::default(),
-            Self::Log { cursor, .. } => Lanes::behind(cursor),
+            Self::Postgres { .. } => KeyQueues::default(),
+            Self::Log { cursor, .. } => KeyQueues::behind(cursor),
         }
     }
 
@@ -51,7 +51,7 @@ impl Outbox {
     ///
     /// # Errors
     /// The place cannot be read.
-    pub(crate) async fn page(&mut self, after: Option<EventId>) -> Result<Page, Trouble> {
+    pub(crate) async fn page(&mut self, after: Option<EventId>) -> Result<Page, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
                 let messages = ask(settings, outbox_table::page(connection, after, PAGE)).await?;
@@ -77,7 +77,7 @@ impl Outbox {
         key: &str,
         through: EventId,
         upto: EventId,
-    ) -> Result<Vec<Message>, Trouble> {
+    ) -> Result<Vec<Message>, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
                 ask(settings, outbox_table::of_key(connection, key, upto)).await
@@ -90,7 +90,7 @@ impl Outbox {
     ///
     /// # Errors
     /// The place cannot be written: the messages go out once more.
-    pub(crate) async fn mark(&mut self, confirmed: &[Done], failed: &[Failed]) -> Result<(), Trouble> {
+    pub(crate) async fn mark(&mut self, confirmed: &[Done], failed: &[Failed]) -> Result<(), HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(()) };
         if !confirmed.is_empty() {
             ask(settings, connection.rows(outbox_table::mark_delivered(confirmed))).await?;
@@ -105,29 +105,29 @@ impl Outbox {
     ///
     /// # Errors
     /// The place cannot be asked.
-    pub(crate) async fn depth(&mut self, lanes: &Lanes) -> Result<Depth, Trouble> {
+    pub(crate) async fn depth(&mut self, key_queues: &KeyQueues) -> Result<Depth, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => ask(settings, outbox_table::depth(connection)).await,
-            Self::Log { .. } => Ok(lanes.depth(crate::convert::id::now().0)),
+            Self::Log { .. } => Ok(key_queues.depth(crate::convert::id::now().0)),
         }
     }
 
     /// Whether an undelivered row up to `read_upto` is in no lane: somebody has set it back.
-    pub(crate) async fn has_passed_over(
+    pub(crate) async fn has_skipped_rows(
         &mut self,
         read_upto: Option<EventId>,
-        lanes: &Lanes,
-    ) -> Result<bool, Trouble> {
+        key_queues: &KeyQueues,
+    ) -> Result<bool, HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(false) };
         let oldest = ask(settings, outbox_table::page(connection, None, 1)).await?.pop();
-        Ok(oldest.is_some_and(|oldest| Some(oldest.id) <= read_upto && !lanes.has(&oldest.order_key)))
+        Ok(oldest.is_some_and(|oldest| Some(oldest.id) <= read_upto && !key_queues.has(&oldest.order_key)))
     }
 
     /// Forgets some of what was delivered long ago; whether there may be more.
     ///
     /// # Errors
     /// The place cannot be written.
-    pub(crate) async fn prune(&mut self) -> Result<bool, Trouble> {
+    pub(crate) async fn prune(&mut self) -> Result<bool, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => ask(settings, outbox_table::prune(connection)).await,
             Self::Log { .. } => Ok(false),
@@ -138,7 +138,7 @@ impl Outbox {
 async fn ask<T>(
     settings: &Postgresql,
     asking: impl Future<Output = Result<T, sqlx::Error>>,
-) -> Result<T, Trouble> {
+) -> Result<T, HistoryError> {
     asking.await.map_err(|error| database::explain(&error, settings))
 }
 
@@ -183,13 +183,13 @@ fn is_wanted(cursor: &RelayCursor, message: &Message) -> bool {
 }
 
 /// Events behind `after`. What was cut before it was delivered was given up by a person.
-fn read(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, Trouble> {
+fn read(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
     let events = match raft.events_after(after, PAGE) {
         Err(EventError::Trimmed { .. }) => raft.events_after(None, PAGE),
         read => read,
     };
     events.map_err(|error| {
-        Trouble::new(format!("the event log cannot be read: {error}"), "see this node's log")
+        HistoryError::new(format!("the event log cannot be read: {error}"), "see this node's log")
     })
 }
 
@@ -198,7 +198,7 @@ async fn of_key_in_log(
     key: &str,
     through: EventId,
     upto: EventId,
-) -> Result<Vec<Message>, Trouble> {
+) -> Result<Vec<Message>, HistoryError> {
     let is_missing =
         |message: &Message| message.order_key == key && message.id > through && message.id <= upto;
     if let Some(found) = of_runner(raft, key, through) {

@@ -5,7 +5,7 @@ use sqlx::postgres::PgRow;
 use stratavore_model::{EventId, RecordedEvent};
 
 use crate::history::database::{Database, Statement, statement};
-use crate::history::lanes::{Depth, Failed, Message, REFILL_ROWS};
+use crate::history::key_queues::{Depth, Failed, Message, REFILL_ROWS};
 use crate::history::store::{self, event_id, inserting, number, unsigned};
 use crate::history::{sql, verify};
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use stratavore_model::{EventId, Millis};
 use tokio::sync::watch;
 
-use crate::history::lanes::{Depth, Reached};
+use crate::history::error::HistoryError;
+use crate::history::key_queues::{Depth, Reached};
 use crate::history::metrics::Counted;
 use crate::history::retention::Projected;
-use crate::history::trouble::Trouble;
 
 const PROJECTION: &str = "projection into Postgres";
 
@@ -32,11 +32,11 @@ pub(crate) struct Progress {
     /// This node leads, so what stands here is about it.
     pub(crate) leads: bool,
     pub(crate) projected: Option<Projected>,
-    pub(crate) projector: Option<Trouble>,
-    pub(crate) relay: Option<Trouble>,
+    pub(crate) projector: Option<HistoryError>,
+    pub(crate) relay: Option<HistoryError>,
     pub(crate) outbox: Depth,
     /// What will stop the projector when the month ends.
-    pub(crate) next_month: Option<Trouble>,
+    pub(crate) next_month: Option<HistoryError>,
     /// Messages that were given up for a queue that is still full.
     pub(crate) parked: u64,
     /// How many messages of this term no queue wanted, and the last one's routing key.
@@ -46,22 +46,22 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn full_queue(&self) -> Option<Trouble> {
-        (self.parked > 0).then(|| Trouble::new(
+    pub(crate) fn full_queue(&self) -> Option<HistoryError> {
+        (self.parked > 0).then(|| HistoryError::new(
  format!("{} messages are parked: a queue refuses them, most likely a full one; the other queues have them", self.parked),
  "find it with `rabbitmqctl list_queues`, make room, then `stratavore history replay --queue NAME --since TIME`"))
     }
 
     /// What does not end by waiting (P27), and what the broker keeps refusing (P28).
     pub(crate) fn alarms(&self) -> Vec<String> {
-        let stalled = |what: &str, trouble: &Option<Trouble>| {
-            trouble
+        let stalled = |what: &str, problem: &Option<HistoryError>| {
+            problem
                 .as_ref()
-                .filter(|trouble| trouble.stalled)
-                .map(|trouble| format!("{what} has stopped: {trouble}"))
+                .filter(|problem| problem.stalled)
+                .map(|problem| format!("{what} has stopped: {error}"))
         };
-        let parked = self.full_queue().map(|trouble| trouble.to_string());
-        let month = self.next_month.as_ref().map(|trouble| format!("{PROJECTION} will stop: {trouble}"));
+        let parked = self.full_queue().map(|problem| problem.to_string());
+        let month = self.next_month.as_ref().map(|problem| format!("{PROJECTION} will stop: {error}"));
         [stalled(PROJECTION, &self.projector), stalled(RELAY, &self.relay), parked, month]
             .into_iter()
             .flatten()
@@ -111,20 +111,20 @@ impl Shared {
     }
 
     /// Notes what stands in the projector's way, and says it once.
-    pub(crate) fn projector_is_held(&self, trouble: Trouble) {
+    pub(crate) fn projector_is_held(&self, problem: HistoryError) {
         let mut now = self.lock();
-        if now.projector.as_ref() != Some(&trouble) {
-            say(PROJECTION, &trouble);
-            now.projector = Some(trouble);
+        if now.projector.as_ref() != Some(&problem) {
+            say(PROJECTION, &problem);
+            now.projector = Some(problem);
         }
     }
 
     /// The same of the relay.
-    pub(crate) fn relay_is_held(&self, trouble: Trouble) {
+    pub(crate) fn relay_is_held(&self, problem: HistoryError) {
         let mut now = self.lock();
-        if now.relay.as_ref() != Some(&trouble) {
-            say(RELAY, &trouble);
-            now.relay = Some(trouble);
+        if now.relay.as_ref() != Some(&problem) {
+            say(RELAY, &problem);
+            now.relay = Some(problem);
         }
     }
 
@@ -132,20 +132,20 @@ impl Shared {
         self.lock().projector = None;
     }
 
-    pub(crate) fn next_month(&self, trouble: Option<Trouble>) {
+    pub(crate) fn next_month(&self, problem: Option<HistoryError>) {
         let mut now = self.lock();
-        if let (None, Some(trouble)) = (&now.next_month, &trouble) {
-            tracing::warn!("{PROJECTION} will stop: {trouble}");
+        if let (None, Some(problem)) = (&now.next_month, &problem) {
+            tracing::warn!("{PROJECTION} will stop: {error}");
         }
-        now.next_month = trouble;
+        now.next_month = problem;
     }
 
     pub(crate) fn parked(&self, count: u64) {
         let mut now = self.lock();
         if std::mem::replace(&mut now.parked, count) == 0
-            && let Some(trouble) = now.full_queue()
+            && let Some(problem) = now.full_queue()
         {
-            tracing::error!("{trouble}");
+            tracing::error!("{error}");
         }
     }
 
@@ -169,11 +169,11 @@ impl Shared {
     }
 }
 
-fn say(what: &str, trouble: &Trouble) {
-    if trouble.stalled {
-        tracing::error!("{what} has stopped: {trouble}");
+fn say(what: &str, problem: &HistoryError) {
+    if problem.stalled {
+        tracing::error!("{what} has stopped: {error}");
     } else {
-        tracing::warn!("{what} waits: {trouble}");
+        tracing::warn!("{what} waits: {error}");
     }
 }
 

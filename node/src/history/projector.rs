@@ -14,15 +14,15 @@ use crate::config::database::Postgresql;
 use crate::convert::id;
 use crate::history::cursor::{self, Begin, CursorRow, LogFacts};
 use crate::history::database::{Database, Fault, bounded, statement};
+use crate::history::error::HistoryError;
 use crate::history::fork::{self, Fork};
 use crate::history::months::Month;
 use crate::history::progress::{Pause, Shared};
 use crate::history::quotas::QuotaRows;
 use crate::history::reader::Reader;
+use crate::history::row_hmac::{Gap, RowHmac};
 use crate::history::rows::Batch;
-use crate::history::seal::{Gap, Seal};
 use crate::history::store::{self, CursorMove, Write};
-use crate::history::trouble::Trouble;
 use crate::history::{History, outbox, outbox_table, schema, sql};
 
 /// The cursor row is touched this often although nothing happens.
@@ -118,7 +118,7 @@ impl Projector {
         let mut database = Database::connect(&self.settings).await?;
         let (cluster, incarnation, seal, is_revised) = self.raft.read(|state| {
             let id = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-            (id, state.incarnation(), Seal::of(state), state.is_at(REVISED_SINCE))
+            (id, state.incarnation(), RowHmac::of(state), state.is_at(REVISED_SINCE))
         });
         let wanted = if is_revised { schema::NEWEST } else { schema::OF_FIRST_RELEASE };
         Box::pin(schema::migrate(&mut database, &self.settings, wanted)).await?;
@@ -148,7 +148,7 @@ impl Projector {
     async fn begin(&self, attempt: &mut Attempt) -> Result<(), Fault> {
         let facts = self.facts(attempt)?;
         let opening = match cursor::begin(&attempt.cursors, &attempt.cluster, &facts) {
-            Begin::Stop(trouble) => return Err(trouble.into()),
+            Begin::Stop(problem) => return Err(problem.into()),
             Begin::TakeOver => {
                 let fork = Fork::find(&mut attempt.database, &self.raft, &attempt.cursors).await?;
                 return self.take_over(attempt, fork, &facts).await;
@@ -174,7 +174,7 @@ impl Projector {
         cursor::check_cluster(&attempt.cursors, &attempt.cluster)?;
         let facts = self.facts(&attempt)?;
         let row = cursor::active(&attempt.cursors).ok_or_else(|| {
-            Trouble::new("Postgres has no history of this cluster yet", "wait for the first projection")
+            HistoryError::new("Postgres has no history of this cluster yet", "wait for the first projection")
         })?;
         if cursor::is_ours(row, &facts) {
             attempt
@@ -185,7 +185,7 @@ impl Projector {
         }
         let fork = Fork::find(&mut attempt.database, &self.raft, &attempt.cursors).await?;
         if !take_over && (fork.displaces || row.incarnation != attempt.incarnation) {
-            return Err(Trouble::stalled(
+            return Err(HistoryError::stalled(
                 "the database is held by another copy of this cluster",
                 cursor::TAKE_OVER,
             )
@@ -252,7 +252,7 @@ impl Projector {
     async fn forward(&self, attempt: &mut Attempt, batch: Batch) -> Result<Option<Batch>, Fault> {
         let Some((upto, at)) = batch.events.last().map(|last| (last.id, last.at)) else { return Ok(None) };
         if upto.incarnation > attempt.incarnation {
-            return Err(Trouble::new("the incarnation was raised", "the history follows").into());
+            return Err(HistoryError::new("the incarnation was raised", "the history follows").into());
         }
         let write = attempt.transaction(CursorMove::Forward { from: attempt.at, rebuilt: false }, batch);
         let reader = attempt.reader.clone();
@@ -267,9 +267,9 @@ impl Projector {
             self.make_month(attempt, month).await?;
         }
         if !bounded(Box::pin(store::write(&mut attempt.database, write))).await? {
-            return Err(Trouble::new(
+            return Err(HistoryError::new(
                 "another node has moved the cursor",
-                "nothing was written here; the place is looked up again",
+                "nothing was written here; the cursor is read again",
             )
             .into());
         }
@@ -303,7 +303,7 @@ impl Projector {
             .bind(at.2)
             .bind(attempt.link);
         if attempt.database.rows(touch).await?.is_empty() {
-            return Err(Trouble::new("the cursor was changed", "the place is looked up again").into());
+            return Err(HistoryError::new("the cursor was changed", "the cursor is read again").into());
         }
         let (quotas, index) = self.raft.read_with_index(|state, index| (QuotaRows::of(state), index));
         if attempt.quotas.as_ref() != Some(&quotas) {
@@ -312,9 +312,9 @@ impl Projector {
         }
         match self.make_month(attempt, Month::of(id::now()).next()).await {
             Ok(()) => self.shared.next_month(None),
-            Err(Fault::Trouble(trouble)) => self.shared.next_month(Some(trouble)),
+            Err(Fault::HistoryError(problem)) => self.shared.next_month(Some(problem)),
             Err(Fault::Driver(sqlx::Error::Database(error))) => {
-                tracing::debug!(%error, "the next month has to wait")
+                tracing::debug!(%error, "next month's partition cannot be created yet")
             }
             Err(fault) => return Err(fault),
         }

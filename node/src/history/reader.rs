@@ -3,9 +3,9 @@
 use stratavore_model::{EventId, RecordedEvent};
 use stratavore_raft::{EventError, Handle};
 
+use crate::history::error::HistoryError;
+use crate::history::row_hmac::RowHmac;
 use crate::history::rows::Batch;
-use crate::history::seal::Seal;
-use crate::history::trouble::Trouble;
 
 /// Events of one transaction: above it a transaction gains nothing and takes longer.
 const BATCH: usize = 1_000;
@@ -16,7 +16,7 @@ pub(crate) struct Reader {
     pub(crate) raft: Handle,
     /// Later events have a message; none without a broker.
     pub(crate) messages_after: Option<EventId>,
-    pub(crate) seal: Seal,
+    pub(crate) seal: RowHmac,
 }
 
 impl Reader {
@@ -25,7 +25,7 @@ impl Reader {
     ///
     /// # Errors
     /// The log begins later, or cannot be read.
-    pub(crate) async fn next(&self, after: EventId) -> Result<Option<Batch>, Trouble> {
+    pub(crate) async fn next(&self, after: EventId) -> Result<Option<Batch>, HistoryError> {
         let reader = self.clone();
         let reading = tokio::task::spawn_blocking(move || {
             let events = reader.page(Some(after))?;
@@ -38,12 +38,12 @@ impl Reader {
     ///
     /// # Errors
     /// The log begins later, or cannot be read.
-    pub(crate) fn page(&self, after: Option<EventId>) -> Result<Vec<RecordedEvent>, Trouble> {
+    pub(crate) fn page(&self, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
         match self.raft.events_after(after, BATCH) {
             Ok(events) => Ok(events),
-            Err(EventError::Trimmed { oldest }) => Err(Trouble::new(
+            Err(EventError::Trimmed { oldest }) => Err(HistoryError::new(
                 format!("the event log begins with {oldest}"),
-                "the place is looked up again",
+                "the cursor is read again",
             )),
             Err(error) => Err(unreadable(&error)),
         }
@@ -58,6 +58,6 @@ impl Reader {
     }
 }
 
-pub(crate) fn unreadable(error: &dyn std::error::Error) -> Trouble {
-    Trouble::new(format!("the event log cannot be read: {error}"), "see this node's log")
+pub(crate) fn unreadable(error: &dyn std::error::Error) -> HistoryError {
+    HistoryError::new(format!("the event log cannot be read: {error}"), "see this node's log")
 }

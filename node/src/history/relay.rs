@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 use crate::config::database::Postgresql;
 use crate::config::messaging::Rabbitmq;
-use crate::history::broker::{self, Broker, Fate, Settled};
-use crate::history::lanes::{Failed, Lanes};
+use crate::history::broker::{self, Broker, PublishOutcome, Settled};
+use crate::history::crash_point::{self, CrashPoint};
+use crate::history::error::HistoryError;
+use crate::history::key_queues::{Failed, KeyQueues};
 use crate::history::outbox::Outbox;
 use crate::history::outbox_table::Done;
 use crate::history::progress::{Pause, Shared};
-use crate::history::step::{self, Step};
-use crate::history::trouble::Trouble;
 use crate::history::{History, cursor, envelope};
 
 /// Rows marked at once at most …
@@ -48,7 +48,7 @@ pub(crate) struct Relay {
 struct Attempt {
     outbox: Outbox,
     broker: Broker,
-    lanes: Lanes,
+    key_queues: KeyQueues,
     /// The newest row read so far.
     read_upto: Option<EventId>,
     /// Whether there may be rows behind it.
@@ -84,18 +84,18 @@ impl Relay {
         loop {
             match Box::pin(self.attempt(&mut pause)).await {
                 Ok(never) => match never {},
-                Err(trouble) => self.shared.relay_is_held(trouble),
+                Err(problem) => self.shared.relay_is_held(problem),
             }
             pause.wait().await;
         }
     }
 
-    async fn attempt(&self, pause: &mut Pause) -> Result<std::convert::Infallible, Trouble> {
+    async fn attempt(&self, pause: &mut Pause) -> Result<std::convert::Infallible, HistoryError> {
         let (mut outbox, mut news) = self.open().await?;
         // The backlog is worth a look however long the broker is away.
-        self.shared.outbox(outbox.depth(&Lanes::default()).await?);
+        self.shared.outbox(outbox.depth(&KeyQueues::default()).await?);
         let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
-        let cluster = cluster.ok_or_else(|| Trouble::new("there is no cluster here yet", "run init"))?;
+        let cluster = cluster.ok_or_else(|| HistoryError::new("there is no cluster here yet", "run init"))?;
         let broker = Broker::connect(&self.rabbitmq, cluster.to_string(), envelope::source(cluster)).await?;
 
         let mut attempt = Attempt::new(outbox, broker);
@@ -112,7 +112,7 @@ impl Relay {
     }
 
     /// The outbox, and what says that there is more in it.
-    async fn open(&self) -> Result<(Outbox, watch::Receiver<u64>), Trouble> {
+    async fn open(&self) -> Result<(Outbox, watch::Receiver<u64>), HistoryError> {
         if !self.postgresql.is_configured() {
             let known = self.shared.now().relayed.map(|reached| reached.cursor);
             let cursor = known.unwrap_or_else(|| self.history.relay_cursor(&self.raft));
@@ -132,26 +132,26 @@ impl Relay {
         &self,
         attempt: &mut Attempt,
         news: &mut watch::Receiver<u64>,
-    ) -> Result<std::convert::Infallible, Trouble> {
+    ) -> Result<std::convert::Infallible, HistoryError> {
         loop {
             // The outbox is the other copy's then, whose broker may be another.
             if let Some(lost) =
-                self.shared.now().projector.filter(|trouble| trouble.next == cursor::TAKE_OVER)
+                self.shared.now().projector.filter(|problem| problem.next == cursor::TAKE_OVER)
             {
                 return Err(lost);
             }
             self.upkeep(attempt).await?;
             self.read(attempt).await?;
-            while let Some(message) = attempt.lanes.next() {
+            while let Some(message) = attempt.key_queues.next() {
                 attempt.broker.publish(message);
             }
-            attempt.works |= attempt.lanes.is_empty() && attempt.confirmed.is_empty();
-            match attempt.broker.hindrance() {
-                Some(trouble) => self.shared.relay_is_held(trouble),
+            attempt.works |= attempt.key_queues.is_empty() && attempt.confirmed.is_empty();
+            match attempt.broker.blocked_reason() {
+                Some(problem) => self.shared.relay_is_held(problem),
                 None if attempt.works => self.shared.relay_is_free(),
                 None => {}
             }
-            self.shared.parked(attempt.lanes.parked(attempt.began.elapsed()));
+            self.shared.parked(attempt.key_queues.parked(attempt.began.elapsed()));
             let due = attempt.next_due();
             let busy = !attempt.broker.is_idle();
             tokio::select! {
@@ -169,7 +169,7 @@ impl Relay {
     }
 
     /// Marks, counts, forgets, and wakes what has waited long enough.
-    async fn upkeep(&self, attempt: &mut Attempt) -> Result<(), Trouble> {
+    async fn upkeep(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
         let now = Instant::now();
         if attempt.marks_are_due(now) {
             self.mark(attempt).await?;
@@ -181,36 +181,37 @@ impl Relay {
         if now >= attempt.counted + COUNT {
             attempt.counted = now;
             self.mark(attempt).await?;
-            attempt.rewinds |= attempt.outbox.has_passed_over(attempt.read_upto, &attempt.lanes).await?;
-            self.shared.outbox(attempt.outbox.depth(&attempt.lanes).await?);
+            attempt.rewinds |=
+                attempt.outbox.has_skipped_rows(attempt.read_upto, &attempt.key_queues).await?;
+            self.shared.outbox(attempt.outbox.depth(&attempt.key_queues).await?);
             self.say_reached(attempt);
         }
         if now >= attempt.pruned + PRUNE {
             let more = attempt.outbox.prune().await?;
             attempt.pruned = if more { now + POLL - PRUNE } else { now };
         }
-        attempt.lanes.wake(now - attempt.began);
+        attempt.key_queues.wake(now - attempt.began);
         Ok(())
     }
 
     /// Fills the lanes from the outbox. Marks go first, so that what was just confirmed is not read again.
-    async fn read(&self, attempt: &mut Attempt) -> Result<(), Trouble> {
-        while let Some((key, through)) = attempt.lanes.wants_refill() {
+    async fn read(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
+        while let Some((key, through)) = attempt.key_queues.wants_refill() {
             self.mark(attempt).await?;
             let Some(upto) = attempt.read_upto else { break };
             let rows = attempt.outbox.of_key(&key, through, upto).await?;
-            attempt.lanes.refill(&key, rows);
+            attempt.key_queues.refill(&key, rows);
         }
-        if attempt.rewinds && attempt.lanes.is_empty() {
+        if attempt.rewinds && attempt.key_queues.is_empty() {
             (attempt.read_upto, attempt.more, attempt.rewinds) = (None, true, false);
         }
-        while attempt.more && !attempt.rewinds && attempt.lanes.has_room() {
+        while attempt.more && !attempt.rewinds && attempt.key_queues.has_room() {
             self.mark(attempt).await?;
             let page = attempt.outbox.page(attempt.read_upto).await?;
             attempt.more = page.more;
             let Some(upto) = page.upto else { break };
             attempt.read_upto = Some(upto);
-            attempt.lanes.take_in(page.messages);
+            attempt.key_queues.add_page(page.messages);
         }
         Ok(())
     }
@@ -219,18 +220,18 @@ impl Relay {
         let now = Instant::now();
         for Settled { message, fate } in settled {
             attempt.unmarked_since.get_or_insert(now);
-            if fate == Fate::Refused {
+            if fate == PublishOutcome::Refused {
                 self.shared.counted().refused();
-                match attempt.lanes.failed(&message.order_key, now - attempt.began) {
+                match attempt.key_queues.failed(&message.order_key, now - attempt.began) {
                     Some(failed) => attempt.failed.push(failed),
                     None => attempt.confirmed.push((message.id, Some("refused"))),
                 }
                 continue;
             }
-            step::reached(Step::Confirmed);
-            attempt.lanes.confirmed(&message.order_key);
-            attempt.confirmed.push((message.id, (fate == Fate::Unrouted).then_some("unrouted")));
-            if fate == Fate::Unrouted {
+            crash_point::reached(CrashPoint::Confirmed);
+            attempt.key_queues.confirmed(&message.order_key);
+            attempt.confirmed.push((message.id, (fate == PublishOutcome::Unrouted).then_some("unrouted")));
+            if fate == PublishOutcome::Unrouted {
                 self.shared.unrouted(message.routing_key);
             } else {
                 self.shared.counted().delivered(&message);
@@ -238,14 +239,14 @@ impl Relay {
         }
     }
 
-    async fn mark(&self, attempt: &mut Attempt) -> Result<(), Trouble> {
+    async fn mark(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
         attempt.unmarked_since = None;
         let confirmed = std::mem::take(&mut attempt.confirmed);
         let failed = std::mem::take(&mut attempt.failed);
         attempt.outbox.mark(&confirmed, &failed).await?;
         attempt.works |= !confirmed.is_empty();
         if !confirmed.is_empty() && self.postgresql.is_configured() {
-            step::reached(Step::Marked);
+            crash_point::reached(CrashPoint::Marked);
         }
         Ok(())
     }
@@ -256,7 +257,7 @@ impl Relay {
         if let (Outbox::Log { cursor, .. }, Some(upto)) = (&attempt.outbox, attempt.read_upto)
             && upto >= cursor.upto
         {
-            self.shared.relayed(attempt.lanes.reached(upto));
+            self.shared.relayed(attempt.key_queues.reached(upto));
         }
     }
 }
@@ -265,7 +266,7 @@ impl Attempt {
     fn new(outbox: Outbox, broker: Broker) -> Self {
         let now = Instant::now();
         Self {
-            lanes: outbox.lanes(),
+            key_queues: outbox.key_queues(),
             outbox,
             broker,
             read_upto: None,
@@ -290,7 +291,7 @@ impl Attempt {
     /// When something has to be done although nothing happens.
     fn next_due(&self) -> Instant {
         let marks = self.unmarked_since.map(|since| since + MARK_LINGER);
-        let wake = self.lanes.next_wake().map(|after| self.began + after);
+        let wake = self.key_queues.next_wake().map(|after| self.began + after);
         [marks, wake].into_iter().flatten().fold(self.polled + POLL, Instant::min)
     }
 }

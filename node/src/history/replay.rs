@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use stratavore_model::ClusterId;
 
-use crate::history::broker::{self, Broker, Fate};
-use crate::history::lanes::Message;
+use crate::history::broker::{self, Broker, PublishOutcome};
+use crate::history::error::HistoryError;
+use crate::history::key_queues::Message;
 use crate::history::query::Found;
-use crate::history::trouble::Trouble;
 use crate::history::{History, envelope};
 
 /// Somebody waits for the answer.
@@ -23,10 +23,10 @@ impl History {
         cluster: ClusterId,
         queue: &str,
         events: &[Found],
-    ) -> Result<u32, Trouble> {
+    ) -> Result<u32, HistoryError> {
         let settings = &self.settings.rabbitmq;
         if !settings.is_configured() {
-            return Err(Trouble::new(
+            return Err(HistoryError::new(
                 "events are not published here",
                 "set messaging.rabbitmq.host on every node",
             ));
@@ -38,20 +38,21 @@ impl History {
             let (Some(event), false) = (&found.recorded, found.shown.abandoned) else { continue };
             broker.publish(Message::of(event));
             let settled = tokio::time::timeout(CONFIRM_WITHIN, broker.settled()).await;
-            let settled = settled.map_err(|_| broker.hindrance().unwrap_or_else(broker::unconfirming))?;
+            let settled =
+                settled.map_err(|_| broker.blocked_reason().unwrap_or_else(broker::no_confirms_error))?;
             for one in settled.map_err(|error| broker::explain(&error, settings))? {
                 let (what, next) = match one.fate {
-                    Fate::Routed => continue,
-                    Fate::Unrouted => (
+                    PublishOutcome::Routed => continue,
+                    PublishOutcome::Unrouted => (
                         format!("there is no queue {queue:?} in vhost {}", settings.vhost),
                         "declare it first; `rabbitmqctl list_queues` names those that exist".to_owned(),
                     ),
-                    Fate::Refused => (
+                    PublishOutcome::Refused => (
                         format!("queue {queue:?} refuses event {}, most likely because it is full", event.id),
                         format!("make room, then go on with --after {}", event.id.previous()),
                     ),
                 };
-                return Err(Trouble::new(what, next));
+                return Err(HistoryError::new(what, next));
             }
             sent += 1;
         }

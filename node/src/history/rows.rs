@@ -7,8 +7,8 @@ use stratavore_model::{
     EventId, EventKind, ProjectName, ProjectRecord, RecordedEvent, RunnerId, RunnerRecord, State,
 };
 
-use crate::history::lanes::Message;
-use crate::history::seal::Seal;
+use crate::history::key_queues::Message;
+use crate::history::row_hmac::RowHmac;
 use crate::history::sessions::SessionRows;
 
 /// Everything that one transaction writes.
@@ -94,7 +94,7 @@ impl Batch {
     pub(crate) fn with(
         self,
         events: Vec<RecordedEvent>,
-        seal: &Seal,
+        seal: &RowHmac,
         messages_after: Option<EventId>,
     ) -> Self {
         let wanted = events.iter().filter(|event| messages_after.is_some_and(|after| event.id > after));
@@ -203,7 +203,7 @@ mod tests {
         let touched = [touched.clone(), touched];
         let batch = Batch::of(&state, 12, &touched).with(
             touched.to_vec(),
-            &Seal::of(&state),
+            &RowHmac::of(&state),
             Some(EventId::default()),
         );
         assert_eq!(batch.projects.len(), 1);
@@ -224,7 +224,7 @@ mod tests {
             RecordedEvent { runner: Some(id), project, ..event(index, kind) }
         };
         let events = vec![of(1, EventKind::RunnerStarted), of(2, EventKind::RunnerFailed)];
-        let batch = Batch::of(&state, 9, &events).with(events, &Seal::of(&state), None);
+        let batch = Batch::of(&state, 9, &events).with(events, &RowHmac::of(&state), None);
         assert_eq!(batch.runners.len(), 1);
         let row = &batch.runners[0];
         assert_eq!((row.state.as_str(), row.ended_at_ms, row.name.clone()), ("failed", Some(2), None));

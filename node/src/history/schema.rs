@@ -8,8 +8,8 @@ use sqlx::{Executor, PgConnection, Row};
 
 use crate::config::database::Postgresql;
 use crate::history::database::{self, Database, Fault, bounded, statement};
+use crate::history::error::HistoryError;
 use crate::history::sql;
-use crate::history::trouble::Trouble;
 
 /// The schema, in order. Append-only: a released file never changes.
 const MIGRATIONS: [(i64, &str, &str); 4] = [
@@ -52,7 +52,7 @@ pub(crate) async fn version(database: &mut Database, settings: &Postgresql) -> R
     let encoding: String = database.row(statement(sql::ENCODING)).await?.try_get(0)?;
     // SQL_ASCII stores bytes as they come.
     if !matches!(encoding.as_str(), "UTF8" | "SQL_ASCII") {
-        return Err(Trouble::stalled(
+        return Err(HistoryError::stalled(
             format!(
                 "database {} has the encoding {encoding}, which cannot hold every text",
                 settings.database
@@ -72,14 +72,14 @@ fn applied(rows: &[PgRow]) -> Result<i64, Fault> {
     for row in rows {
         version = row.try_get(0)?;
         let Some((.., text)) = MIGRATIONS.iter().find(|(known, ..)| *known == version) else {
-            return Err(Trouble::stalled(
+            return Err(HistoryError::stalled(
                 format!("the database has schema version {version}, this program knows up to {NEWEST}"),
                 "run the newer release on every node",
             )
             .into());
         };
         if row.try_get::<Vec<u8>, _>(1)? != Sha384::digest(text).to_vec() {
-            return Err(Trouble::stalled(
+            return Err(HistoryError::stalled(
                 format!("migration {version} in the database is not the one of this program"),
                 "use the database that this cluster made, or an empty one",
             )
@@ -94,7 +94,7 @@ pub(crate) async fn may_change(database: &mut Database, settings: &Postgresql) -
     let rights = database.row(statement(sql::RIGHTS)).await?;
     if let Some(owner) = rights.try_get::<Option<String>, _>(1)? {
         let user = &settings.user;
-        return Err(Trouble::stalled(
+        return Err(HistoryError::stalled(
             format!("role {owner:?} owns the table events, so user {user:?} cannot add the next month to it"),
             format!("give the tables, the view and the function to that user: ALTER TABLE events OWNER TO {user:?}, and so on"),
         ).into());

@@ -10,9 +10,9 @@ use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
 
 use crate::convert::id;
 use crate::history::database::{Database, Fault, statement};
+use crate::history::error::HistoryError;
 use crate::history::query::{Found, Page, Query, fitting};
 use crate::history::reader::unreadable;
-use crate::history::trouble::Trouble;
 use crate::history::{History, cursor, fork, schema, sql, store, verify};
 
 /// The log is searched so long for one page, well within a caller's timeout. Then the answer says where to go on.
@@ -31,7 +31,7 @@ impl History {
         raft: &Handle,
         query: &Query,
         is_current: bool,
-    ) -> Result<Page, Trouble> {
+    ) -> Result<Page, HistoryError> {
         let (mut sources, mut rest) = (Vec::new(), query.clone());
         if self.is_projected() {
             let settings = &self.settings.postgresql;
@@ -48,7 +48,7 @@ impl History {
     }
 
     /// Ids of runners that Postgres knows by this name or prefix; two when it is ambiguous.
-    pub(crate) async fn find_runner(&self, text: &str) -> Result<Vec<String>, Trouble> {
+    pub(crate) async fn find_runner(&self, text: &str) -> Result<Vec<String>, HistoryError> {
         if !self.is_projected() {
             return Ok(Vec::new());
         }

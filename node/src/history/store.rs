@@ -4,13 +4,13 @@ use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Executor, Row, SqlSafeStr, SqlStr};
 use stratavore_model::{AuditRecord, EventId, Link, RecordedEvent};
 
+use crate::history::crash_point::{self, CrashPoint};
 use crate::history::cursor::CursorRow;
 use crate::history::database::{Database, statement};
 use crate::history::fork::Fork;
 use crate::history::months::Month;
+use crate::history::row_hmac::Gap;
 use crate::history::rows::Batch;
-use crate::history::seal::Gap;
-use crate::history::step::{self, Step};
 use crate::history::{outbox_table, sql};
 
 /// How the cursor changes in a transaction.
@@ -54,7 +54,7 @@ pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool
         tx.rollback().await?;
         return Ok(false);
     }
-    step::reached(Step::CursorMoved);
+    crash_point::reached(CrashPoint::CursorMoved);
     if let Some((gap, hmac)) = &write.gap {
         statement(sql::INSERT_GAP)
             .bind(ms(gap.at.0))
@@ -74,9 +74,9 @@ pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool
     if !write.batch.messages.is_empty() {
         outbox_table::insert(&write.batch.messages, write.overlaps).execute(&mut *tx).await?;
     }
-    step::reached(Step::Projected);
+    crash_point::reached(CrashPoint::Projected);
     tx.commit().await?;
-    step::reached(Step::Committed);
+    crash_point::reached(CrashPoint::Committed);
     Ok(true)
 }
 

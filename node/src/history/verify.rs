@@ -15,25 +15,25 @@ use crate::convert::id;
 use crate::history::chain::{Break, Chain};
 use crate::history::cursor::{self, CursorRow};
 use crate::history::database::{self, Database, statement};
-use crate::history::seal::{Gap, Seal};
-use crate::history::trouble::Trouble;
+use crate::history::error::HistoryError;
+use crate::history::row_hmac::{Gap, RowHmac};
 use crate::history::{History, schema, sql, store};
 
 /// Events looked at between two words about how far it is.
 const PAGE: usize = 1_000;
 
-pub(crate) type Said = Result<v1::VerifyAuditResponse, ApiError>;
+pub(crate) type VerifyResult = Result<v1::VerifyAuditResponse, ApiError>;
 
 /// One run.
 pub(crate) struct Verification {
     pub(crate) history: History,
     pub(crate) raft: Handle,
     pub(crate) since_ms: u64,
-    pub(crate) out: mpsc::Sender<Said>,
+    pub(crate) out: mpsc::Sender<VerifyResult>,
 }
 
 /// How far one source is.
-struct Course {
+struct SourceProgress {
     source: &'static str,
     chain: Chain,
     gaps: Vec<v1::AuditGap>,
@@ -44,13 +44,13 @@ struct Course {
 enum Stop {
     /// Whoever asked is not there any more.
     Gone,
-    Trouble(Trouble),
+    HistoryError(HistoryError),
     Postgres(sqlx::Error),
 }
 
-impl From<Trouble> for Stop {
-    fn from(trouble: Trouble) -> Self {
-        Self::Trouble(trouble)
+impl From<HistoryError> for Stop {
+    fn from(problem: HistoryError) -> Self {
+        Self::HistoryError(problem)
     }
 }
 
@@ -71,8 +71,8 @@ impl Verification {
     }
 
     /// The last word about a source.
-    async fn finish(&self, result: Result<Course, Stop>) -> Result<(), Stop> {
-        let trouble = match result {
+    async fn finish(&self, result: Result<SourceProgress, Stop>) -> Result<(), Stop> {
+        let problem = match result {
             Ok(course) => {
                 let broken = course.broken.as_ref().map(|found| self.named(found));
                 return self
@@ -80,20 +80,20 @@ impl Verification {
                     .await;
             }
             Err(Stop::Gone) => return Err(Stop::Gone),
-            Err(Stop::Trouble(trouble)) => trouble,
+            Err(Stop::HistoryError(problem)) => problem,
             Err(Stop::Postgres(error)) => database::explain(&error, &self.history.settings.postgresql),
         };
-        let Trouble { what, next, .. } = trouble;
+        let HistoryError { what, next, .. } = problem;
         self.say(Err(ApiError::HistoryUnavailable { message: what, next })).await?;
         Err(Stop::Gone)
     }
 
-    async fn say(&self, said: Said) -> Result<(), Stop> {
+    async fn say(&self, said: VerifyResult) -> Result<(), Stop> {
         self.out.send(said).await.map_err(|_| Stop::Gone)
     }
 
     /// The log against the links in its events and those in the replicated state.
-    async fn event_log(&self) -> Result<Course, Stop> {
+    async fn event_log(&self) -> Result<SourceProgress, Stop> {
         loop {
             let segments = self.segments().await;
             let old = segments.iter().take_while(|segment| segment.newest.0 < self.since_ms).count();
@@ -114,22 +114,22 @@ impl Verification {
         segments
     }
 
-    async fn follow_log(&self, segments: &[SegmentRecord], skipped: usize) -> Result<Course, Stop> {
+    async fn follow_log(&self, segments: &[SegmentRecord], skipped: usize) -> Result<SourceProgress, Stop> {
         let (before, segments) = segments.split_at(skipped);
         let known = segments.iter().map(|segment| (segment.last, segment.chain.map(|chain| chain.head)));
         let link = segments.first().and_then(|segment| segment.chain).map(|chain| chain.before);
-        let mut course = Course::new("event_log", Chain::after(link, known));
+        let mut course = SourceProgress::new("event_log", Chain::after(link, known));
         let mut after = before.last().map(|segment| segment.last);
         let upto = segments.last().map(|segment| segment.last);
         while after < upto {
             let events = self.raft.events_after(after, PAGE).map_err(|error| {
-                Trouble::new(format!("the event log cannot be read: {error}"), "see this node's log")
+                HistoryError::new(format!("the event log cannot be read: {error}"), "see this node's log")
             })?;
             let Some(last) = events.last() else { break };
             after = Some(last.id);
             for event in events.iter().filter(|event| Some(event.id) <= upto) {
                 if let Err(found) = course.chain.event(event) {
-                    return Ok(Course { broken: Some(found), ..course });
+                    return Ok(SourceProgress { broken: Some(found), ..course });
                 }
             }
             self.say(Ok(course.said())).await?;
@@ -138,18 +138,18 @@ impl Verification {
     }
 
     /// The rows against their seals, the chain, and the cursor.
-    async fn postgres(&self) -> Result<Course, Stop> {
+    async fn postgres(&self) -> Result<SourceProgress, Stop> {
         let mut connection = Database::connect(&self.history.settings.postgresql).await?;
         let cursors = store::cursors(&mut connection).await?;
         let (Some(active), Some(mut after)) = (cursor::active(&cursors), self.begin(&mut connection).await?)
         else {
-            return Ok(Course::new("postgres", Chain::after(None, None)));
+            return Ok(SourceProgress::new("postgres", Chain::after(None, None)));
         };
-        let (upto, seal) = (active.at, self.raft.read(Seal::of));
+        let (upto, seal) = (active.at, self.raft.read(RowHmac::of));
         let known: BTreeMap<_, _> = cursors.iter().map(|row| (row.at, row.link)).collect();
         let known = known.into_iter().filter(|(at, _)| store::id(*at) > after && *at <= upto && at.index > 0);
         let chain = if self.since_ms == 0 { Chain::after(None, known) } else { Chain::anywhere(known) };
-        let mut course = Course::new("postgres", chain);
+        let mut course = SourceProgress::new("postgres", chain);
         loop {
             let rows = page(&mut connection, after, upto).await?;
             let Some(last) = rows.last() else {
@@ -166,7 +166,7 @@ impl Verification {
                     course.chain.branches(links_before(&mut connection, &cursors, row.id).await?);
                 }
                 if let Err(found) = course.take(&row, &seal) {
-                    return Ok(Course { broken: Some(found), ..course });
+                    return Ok(SourceProgress { broken: Some(found), ..course });
                 }
             }
             self.say(Ok(course.said())).await?;
@@ -174,7 +174,11 @@ impl Verification {
     }
 
     /// Displaced events are listed too, so each must bear its seal. They form no single chain.
-    async fn displaced(&self, connection: &mut Database, seal: &Seal) -> Result<Option<Break>, sqlx::Error> {
+    async fn displaced(
+        &self,
+        connection: &mut Database,
+        seal: &RowHmac,
+    ) -> Result<Option<Break>, sqlx::Error> {
         if !schema::has_table(connection, "displaced_events").await? {
             return Ok(None);
         }
@@ -232,7 +236,7 @@ impl Verification {
     }
 }
 
-impl Course {
+impl SourceProgress {
     const fn new(source: &'static str, chain: Chain) -> Self {
         Self { source, chain, gaps: Vec::new(), broken: None }
     }
@@ -255,7 +259,7 @@ impl Course {
         }
     }
 
-    fn take(&mut self, row: &Stored, seal: &Seal) -> Result<(), Break> {
+    fn take(&mut self, row: &Stored, seal: &RowHmac) -> Result<(), Break> {
         let hmac = row.hmac.as_deref().unwrap_or_default();
         match &row.content {
             Content::Gap(gap) => {

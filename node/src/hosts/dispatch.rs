@@ -17,7 +17,7 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::hosts::desk::{Arrival, Desk, Touched};
+use crate::hosts::sent_state::{Arrival, SentState, Touched};
 use crate::hosts::welcome::Periods;
 use crate::link::hub::LinkHandle;
 
@@ -73,7 +73,7 @@ pub(crate) struct Dispatch {
     raft: Handle,
     periods: Periods,
     requests: mpsc::Receiver<Request>,
-    desk: Desk,
+    sent_state: SentState,
     links: BTreeMap<HostId, LinkHandle>,
     /// P17: something was not pushed because what is applied here may be old; all of it is due.
     stale: bool,
@@ -85,8 +85,8 @@ impl Dispatch {
     /// No agents yet.
     pub(crate) fn new(raft: Handle, periods: Periods) -> (Self, DispatchHandle) {
         let (sender, requests) = mpsc::channel(REQUEST_QUEUE);
-        let (desk, links) = (Desk::default(), BTreeMap::new());
-        let dispatch = Self { raft, periods, requests, desk, links, stale: false, part: 0 };
+        let (sent_state, links) = (SentState::default(), BTreeMap::new());
+        let dispatch = Self { raft, periods, requests, sent_state, links, stale: false, part: 0 };
         (dispatch, DispatchHandle { requests: sender })
     }
 
@@ -117,7 +117,7 @@ impl Dispatch {
                 welcomed.send(()).ok();
             }
             Request::Disconnected { host, serial } => {
-                if self.desk.leave(host, serial) {
+                if self.sent_state.leave(host, serial) {
                     self.links.remove(&host);
                 }
             }
@@ -129,8 +129,9 @@ impl Dispatch {
         let Connected { link, host_epoch, known, acknowledged } = connected;
         let (host, serial) = (link.host(), link.serial());
         let arrival = Arrival { host, serial, host_epoch, known, acknowledged };
-        let (desk, periods) = (&mut self.desk, self.periods);
-        let messages = self.raft.read_with_index(|state, index| desk.welcome(state, index, arrival, periods));
+        let (sent_state, periods) = (&mut self.sent_state, self.periods);
+        let messages =
+            self.raft.read_with_index(|state, index| sent_state.welcome(state, index, arrival, periods));
         messages.into_iter().for_each(|message| link.send(message));
         self.links.insert(host, link);
     }
@@ -155,8 +156,8 @@ impl Dispatch {
 
     /// Sends each host what changed for it.
     fn delta(&mut self, touched: &Touched) {
-        let desk = &mut self.desk;
-        for (host, frames) in self.raft.read(|state| desk.delta(state, touched)) {
+        let sent_state = &mut self.sent_state;
+        for (host, frames) in self.raft.read(|state| sent_state.delta(state, touched)) {
             self.send_all(host, frames);
         }
     }
@@ -183,9 +184,13 @@ impl Dispatch {
         let due = self.links.iter().filter(|(_, link)| everybody || due(link));
         let hosts: Vec<HostId> = due.map(|(host, _)| *host).collect();
         for host in hosts {
-            let desk = &mut self.desk;
+            let sent_state = &mut self.sent_state;
             let frames = self.raft.read_with_index(|state, index| {
-                if everybody { desk.full(state, index, host) } else { desk.periodic(state, index, host) }
+                if everybody {
+                    sent_state.full(state, index, host)
+                } else {
+                    sent_state.periodic(state, index, host)
+                }
             });
             self.send_all(host, frames);
         }

@@ -59,7 +59,7 @@ pub(crate) async fn run(
 }
 
 /// Waits for somebody, and has him noted, again where that fails: what he may run waits only for a while for his next knock
-/// (`leader/outlook.rs`).
+/// (`leader/planning_input.rs`).
 async fn tell(forgotten: &Forgotten, raft: &Handle, node: NodeId) {
     forgotten.some.notified().await;
     for (host, spki) in forgotten.take() {
@@ -76,12 +76,12 @@ async fn note(raft: &Handle, node: NodeId, host: HostId, spki: SpkiHash) -> bool
     match raft.propose(entry).await {
         Ok(applied) => {
             if matches!(applied.reply, Reply::Host(_)) {
-                tracing::warn!(%host, "this host joined in history that is lost: it is refused, and what it may run waits for it");
+                tracing::warn!(%host, "this host joined after the state that was restored: it is refused, and runners that may be on it are not placed elsewhere");
             }
             true
         }
         Err(error) => {
-            tracing::info!(%host, %error, "a host that joined in history that is lost is not noted yet");
+            tracing::info!(%host, %error, "a host that joined after the restored state could not be recorded yet");
             false
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use rustls_pki_types::CertificateDer;
-use stratavore_certs::tls::{Admission, Verdict};
+use stratavore_certs::tls::{Admission, KeyStatus};
 use stratavore_certs::{Identity, SpkiHash};
 use stratavore_model::{Actor, NodeId, REVISED_SINCE, State, query};
 use stratavore_proto::v1;
@@ -82,12 +82,12 @@ impl Registry {
         self.raft().and_then(|raft| raft.read(address))
     }
 
-    fn verdict(&self, actor: &Actor, spki: &[u8; 32]) -> Verdict {
-        let Some(raft) = self.raft() else { return Verdict::Unknown };
+    fn verdict(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
+        let Some(raft) = self.raft() else { return KeyStatus::Unknown };
         match raft.read(|state| query::admission(state, spki, actor)) {
-            query::Admission::Admitted => Verdict::Admit,
-            query::Admission::Removed => Verdict::Revoked,
-            query::Admission::Unknown => Verdict::Unknown,
+            query::Admission::Admitted => KeyStatus::Admit,
+            query::Admission::Removed => KeyStatus::Revoked,
+            query::Admission::Unknown => KeyStatus::Unknown,
         }
     }
 
@@ -113,8 +113,8 @@ impl Registry {
     /// Whether a node may speak raft with this one. Wider than the registry in two ways: a node that this one cannot
     /// know yet, because it lags, must be able to bring it up to date, when a registered one vouches for it; and a removed
     /// one stays until it has left the configuration, or its last acknowledgements would be missing.
-    pub(crate) fn judge_node(&self, actor: &Actor, spki: &[u8; 32]) -> Verdict {
-        let Actor::Node(node) = actor else { return Verdict::Unknown };
+    pub(crate) fn judge_node(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
+        let Actor::Node(node) = actor else { return KeyStatus::Unknown };
         let Some(raft) = self.raft() else { return self.judge_by_trust(*node, spki) };
         let (known, next, all_vouch) = raft.read(|state| {
             let next = state.cluster().map(|cluster| cluster.next_node);
@@ -122,26 +122,26 @@ impl Registry {
         });
         match known {
             _ if next.is_none() => self.judge_by_trust(*node, spki),
-            query::Admission::Admitted => Verdict::Admit,
-            query::Admission::Removed if is_member(&raft, *node) => Verdict::Admit,
-            query::Admission::Removed => Verdict::Revoked,
-            query::Admission::Unknown if self.is_vouched_for(*node, spki) => Verdict::Admit,
+            query::Admission::Admitted => KeyStatus::Admit,
+            query::Admission::Removed if is_member(&raft, *node) => KeyStatus::Admit,
+            query::Admission::Removed => KeyStatus::Revoked,
+            query::Admission::Unknown if self.is_vouched_for(*node, spki) => KeyStatus::Admit,
             // Nodes of the first release vouch for nobody. Ids count up, so this one was registered after what is applied
             // here; or it holds the CA's key, as every removed node does.
             query::Admission::Unknown if !all_vouch && next.is_some_and(|next| *node >= next) => {
-                Verdict::Admit
+                KeyStatus::Admit
             }
-            query::Admission::Unknown => Verdict::Unknown,
+            query::Admission::Unknown => KeyStatus::Unknown,
         }
     }
 
-    fn judge_by_trust(&self, node: NodeId, spki: &[u8; 32]) -> Verdict {
+    fn judge_by_trust(&self, node: NodeId, spki: &[u8; 32]) -> KeyStatus {
         let newer = node.0 > self.trust.highest();
-        if newer || self.trust.holds(node.0, spki) { Verdict::Admit } else { Verdict::Unknown }
+        if newer || self.trust.holds(node.0, spki) { KeyStatus::Admit } else { KeyStatus::Unknown }
     }
 
     /// For open connections: nodes are judged as on the raft port, since both of their ports end together.
-    fn judge_open(&self, peer: &Peer) -> Verdict {
+    fn judge_open(&self, peer: &Peer) -> KeyStatus {
         match peer.actor {
             Actor::Node(_) => self.judge_node(&peer.actor, &peer.spki),
             _ => self.verdict(&peer.actor, &peer.spki),
@@ -157,17 +157,17 @@ fn is_member(raft: &Handle, node: NodeId) -> bool {
 pub(crate) struct NodeRegistry(pub(crate) Arc<Registry>);
 
 impl Admission for NodeRegistry {
-    fn admit(&self, identity: &Identity, spki: &SpkiHash) -> Verdict {
+    fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus {
         convert::identity::actor(identity)
-            .map_or(Verdict::Unknown, |actor| self.0.judge_node(&actor, &spki.0))
+            .map_or(KeyStatus::Unknown, |actor| self.0.judge_node(&actor, &spki.0))
     }
 }
 
 impl Admission for Registry {
-    fn admit(&self, identity: &Identity, spki: &SpkiHash) -> Verdict {
-        let Some(actor) = convert::identity::actor(identity) else { return Verdict::Unknown };
+    fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus {
+        let Some(actor) = convert::identity::actor(identity) else { return KeyStatus::Unknown };
         let verdict = self.verdict(&actor, &spki.0);
-        if let (Verdict::Unknown, Actor::Host(host), Some(raft)) = (verdict, &actor, self.raft()) {
+        if let (KeyStatus::Unknown, Actor::Host(host), Some(raft)) = (verdict, &actor, self.raft()) {
             self.forgotten.refused(&raft, *host, spki.0);
         }
         verdict
@@ -240,11 +240,11 @@ impl Connections {
         for connection in open.values() {
             let Some(peer) = &connection.peer else { continue };
             if connection.token.is_cancelled()
-                || (registry.judge_open(peer) == Verdict::Admit && !is_demoted(&peer.actor))
+                || (registry.judge_open(peer) == KeyStatus::Admit && !is_demoted(&peer.actor))
             {
                 continue;
             }
-            tracing::info!(peer = %peer.actor, "no longer admitted as before, its connection is closed");
+            tracing::info!(peer = %peer.actor, "its key or roles have changed; its connection is closed");
             let token = connection.token.clone();
             if matches!(peer.actor, Actor::User(_)) {
                 tokio::spawn(tokio::time::sleep(LAST_ANSWER).map(move |()| token.cancel()));

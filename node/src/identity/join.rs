@@ -64,7 +64,7 @@ impl Join {
         self.check_cluster(&request.cluster_id)?;
         self.check_program(&request)?;
         let key = PublicKey::from_csr(&request.csr_der).map_err(|error| {
-            Rejected::bad_argument("csr_der", error.to_string(), "join with an agent or CLI of ours")
+            Rejected::bad_argument("csr_der", error.to_string(), "join with stratavore-agent or stratavore")
         })?;
         // A secret of another length cannot be right: its hash is that of nothing.
         let secret_sha256 = Secret::from_bytes(&request.secret).map_or([0; 32], |secret| secret.hash());

@@ -11,14 +11,14 @@ use tokio::sync::watch;
 
 /// How long a node without a quorum waits for one although it was told that it is out: longer than the other members need
 /// to start again, all at once.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Between two looks while somebody says so.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// How this node learnt that it is out.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Out {
+pub(crate) enum RemovalSource {
     /// For good.
     Removed(String),
     /// These say so, no quorum is to be had, and the rest of the members is silent: it may be that they went on without it,
@@ -48,7 +48,7 @@ impl Removal {
     }
 
     /// Resolves when this node is out.
-    pub(crate) async fn happened(&self, raft: Handle) -> Out {
+    pub(crate) async fn happened(&self, raft: Handle) -> RemovalSource {
         let mut left = raft.removed();
         let left = async {
             // An error means that raft has ended, which is told otherwise.
@@ -58,11 +58,11 @@ impl Removal {
         };
         tokio::select! {
             out = self.proven(&raft) => out,
-            () = left => Out::Removed("the cluster's configuration is without it".to_owned()),
+            () = left => RemovalSource::Removed("it is no longer in the raft membership".to_owned()),
         }
     }
 
-    async fn proven(&self, raft: &Handle) -> Out {
+    async fn proven(&self, raft: &Handle) -> RemovalSource {
         let mut told = self.told.subscribe();
         let mut ignored = BTreeSet::new();
         let (mut with_quorum_since, mut alone_since) = (None, None);
@@ -73,7 +73,7 @@ impl Removal {
             if raft.is_fresh() {
                 alone_since = None;
                 // A node that is on its way out still hears the leader for a moment.
-                if with_quorum_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
+                if with_quorum_since.get_or_insert_with(Instant::now).elapsed() >= TIMEOUT {
                     with_quorum_since = None;
                     self.told.send_replace(BTreeSet::new());
                     by.into_iter().filter(|node| ignored.insert(*node)).for_each(refuted);
@@ -82,10 +82,10 @@ impl Removal {
                 with_quorum_since = None;
                 let voters = raft.membership().voters().collect();
                 if no_quorum_is_left(&voters, &by) {
-                    return Out::Removed(format!("{} say so", names(&by)));
+                    return RemovalSource::Removed(format!("{} say so", names(&by)));
                 }
-                if alone_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
-                    return Out::LeftBehind(by);
+                if alone_since.get_or_insert_with(Instant::now).elapsed() >= TIMEOUT {
+                    return RemovalSource::LeftBehind(by);
                 }
             }
             tokio::time::sleep(LOOK).await;
@@ -96,8 +96,8 @@ impl Removal {
 fn refuted(node: NodeId) {
     tracing::warn!(
         %node,
-        "that node says that this one was removed, but this one has its quorum and stays: the other went on alone, in an \
-         incarnation of its own; stop it, and let it join again with an empty directory"
+        "that node reports this one as removed, but this one has a quorum and keeps running: the other was recovered \
+         alone into a new incarnation; stop it, and let it join again with an empty directory"
     );
 }
 

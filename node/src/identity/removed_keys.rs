@@ -70,7 +70,7 @@ impl RemovedKeys {
                 let appended = tokio::task::spawn_blocking(move || append(&path, &text));
                 match appended.await.map_err(io::Error::other).flatten() {
                     Ok(()) => self.written.extend(new.into_iter().map(|(spki, _)| spki)),
-                    Err(error) => tracing::warn!(%error, "a removed key was not written down; tried again"),
+                    Err(error) => tracing::warn!(%error, "a removed key could not be recorded; retrying"),
                 }
             }
             // What is removed in between, before all disks are lost, is the residue.

@@ -31,7 +31,7 @@ pub(super) async fn run(term: Term, stop: CancellationToken) {
         });
         for command in due {
             if let Err(error) = term.propose(command).await {
-                tracing::info!(%error, "the upkeep of budgets was not committed");
+                tracing::info!(%error, "the renewal or trimming of budgets was not committed");
             }
         }
     }

@@ -53,7 +53,7 @@ async fn change(term: &Term, lost_at: u64) {
             Err(refused) => tracing::info!(%refused, "the cluster's CA stays for now"),
         },
         Err(error) => {
-            tracing::info!(%error, "the change of the cluster's CA was not committed as far as is known")
+            tracing::info!(%error, "the change of the cluster's CA may not have been committed")
         }
     }
 }

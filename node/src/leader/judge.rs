@@ -8,22 +8,22 @@ use stratavore_proto::v1;
 
 use crate::convert::id;
 use crate::leader::idle;
-use crate::leader::lease::{Answer, HostView, Leases, Moment, Renewal, World};
+use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, World};
 
 /// What the agent is told.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Word {
+pub enum RenewalReply {
     Grant(v1::Grant),
     Refused(v1::Refused),
 }
 
 /// What follows from one renewal.
 #[derive(Debug, Default)]
-pub struct Verdict {
+pub struct RenewalDecision {
     /// To be proposed before the answer goes out: the host was shown as unreachable.
     pub reachable: Option<Command>,
     /// None: neither yes nor no may be said (P7).
-    pub word: Option<Word>,
+    pub word: Option<RenewalReply>,
     /// To be proposed after the answer.
     pub due: Option<Command>,
 }
@@ -38,19 +38,22 @@ pub fn judge(
     renewal: v1::Renewal,
     received: Moment,
     idle_per_second: u32,
-) -> Verdict {
+) -> RenewalDecision {
     let Some(named) = renewal.host_epoch.map(id::epoch_of) else {
-        return Verdict { word: Some(Word::Refused(fenced(state, host))), ..Verdict::default() };
+        return RenewalDecision {
+            word: Some(RenewalReply::Refused(fenced(state, host))),
+            ..RenewalDecision::default()
+        };
     };
     let (terms, unreachable) = terms_of(state, host, &renewal);
     let bounded_phase = renewal.bounded_phase;
     let judged = Renewal { host, host_epoch: named, bounded_phase, at, received, terms };
     let (answer, due) = leases.on_renewal(&judged);
     match answer {
-        Answer::Grant { unbounded, phase, widen_ms } => Verdict {
+        RenewalAnswer::Grant { unbounded, phase, widen_ms } => RenewalDecision {
             reachable: unreachable
                 .then_some(Command::HostReachable(HostReachable { host, host_epoch: named })),
-            word: Some(Word::Grant(v1::Grant {
+            word: Some(RenewalReply::Grant(v1::Grant {
                 renewal: Some(renewal),
                 unbounded,
                 bounding: phase != 0,
@@ -60,10 +63,12 @@ pub fn judge(
             })),
             due,
         },
-        Answer::Fenced => {
-            Verdict { word: Some(Word::Refused(fenced(state, host))), due, ..Verdict::default() }
-        }
-        Answer::Silence => Verdict { due, ..Verdict::default() },
+        RenewalAnswer::Fenced => RenewalDecision {
+            word: Some(RenewalReply::Refused(fenced(state, host))),
+            due,
+            ..RenewalDecision::default()
+        },
+        RenewalAnswer::Silence => RenewalDecision { due, ..RenewalDecision::default() },
     }
 }
 

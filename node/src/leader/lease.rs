@@ -74,7 +74,7 @@ pub struct Renewal {
 
 /// What a renewal is answered with.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum RenewalAnswer {
     Grant {
         unbounded: bool,
         /// The phase of a bounding grant; 0: it is none.
@@ -122,13 +122,13 @@ impl Leases {
     }
 
     /// Judges one renewal; with what has to be proposed because of it.
-    pub fn on_renewal(&mut self, renewal: &Renewal) -> (Answer, Option<Command>) {
+    pub fn on_renewal(&mut self, renewal: &Renewal) -> (RenewalAnswer, Option<Command>) {
         let key = (renewal.host, renewal.host_epoch);
         let Some(terms) = renewal.terms.filter(|terms| terms.host_epoch == renewal.host_epoch) else {
-            return (Answer::Fenced, None);
+            return (RenewalAnswer::Fenced, None);
         };
         if self.in_flight.contains(&key) {
-            return (Answer::Silence, None);
+            return (RenewalAnswer::Silence, None);
         }
         let clock = self.clocks.entry(key).or_insert(self.began);
         *clock = (*clock).max(renewal.received);
@@ -142,7 +142,7 @@ impl Leases {
             })
         });
         let unbounded = terms.bound == LeaseBound::Unbounded;
-        (Answer::Grant { unbounded, phase, widen_ms: terms.widen_ms }, due)
+        (RenewalAnswer::Grant { unbounded, phase, widen_ms: terms.widen_ms }, due)
     }
 
     /// Of a host epoch that is being bounded; 0 for any other. Wider grants end it, because they come from here too.
@@ -190,7 +190,7 @@ impl Leases {
 
     /// Restarts the clocks that this leader was not there to run.
     fn restart(&mut self, now: Moment, gap: Duration, hosts: &[HostView]) {
-        tracing::warn!(gap_ms = gap.as_millis(), "this leader was away, its lease clocks start again");
+        tracing::warn!(gap_ms = gap.as_millis(), "this leader was stalled; its lease timers restart");
         for view in hosts.iter().filter(|view| was_away(gap, view.ttl_ms)) {
             self.clocks.extend(view.epochs().map(|epoch| ((view.host, epoch), now)));
         }

@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
-use crate::leader::judge::{Verdict, Word, judge};
+use crate::leader::judge::{RenewalDecision, RenewalReply, judge};
 use crate::leader::lease::{Leases, Moment};
 use crate::pace::Pace;
 use crate::peer::reply_to::ReplyTo;
@@ -157,7 +157,7 @@ impl Liveness {
         let (mut returned, mut judged, mut later) = (Vec::new(), Vec::new(), Vec::new());
         for Request { host, renewal, received, reply } in batch.drain(..) {
             let received = received.saturating_duration_since(self.clocks.origin);
-            let Verdict { reachable, word, due } = self.term.raft.read_with_index(|state, at| {
+            let RenewalDecision { reachable, word, due } = self.term.raft.read_with_index(|state, at| {
                 judge(&mut self.leases(), state, at, host, renewal, received, self.idle_per_second)
             });
             returned.extend(reachable);
@@ -167,8 +167,8 @@ impl Liveness {
         self.propose(returned).await;
         for (reply, word) in judged {
             match word {
-                Some(Word::Grant(grant)) => reply.grant(grant),
-                Some(Word::Refused(refused)) => reply.refuse(refused),
+                Some(RenewalReply::Grant(grant)) => reply.grant(grant),
+                Some(RenewalReply::Refused(refused)) => reply.refuse(refused),
                 None => {}
             }
         }
@@ -202,7 +202,7 @@ impl Liveness {
             }
             // P7: unknown, not no.
             Err(error) => {
-                tracing::info!(commands = commands.len(), %error, "not committed as far as is known");
+                tracing::info!(commands = commands.len(), %error, "the proposal may not have been committed");
             }
         }
     }
@@ -212,11 +212,11 @@ fn announce(due: &Command) {
     match due {
         Command::HostReachable(at) => tracing::info!(host = %at.host, "host renews again"),
         Command::HostUnreachable(at) => {
-            tracing::warn!(host = %at.host, "no renewal for 1.01 leases: unreachable");
+            tracing::warn!(host = %at.host, "its lease expired without a renewal: the host is unreachable");
         }
         Command::FenceHost(fence) => {
             let (runners, waited_ms) = (fence.runners.len(), fence.waited_ms);
-            tracing::warn!(host = %fence.host, runners, waited_ms, "holds have passed: the host is fenced");
+            tracing::warn!(host = %fence.host, runners, waited_ms, "its runners' hold times have expired: the host is fenced");
         }
         _ => tracing::info!(command = due.name(), "due"),
     }

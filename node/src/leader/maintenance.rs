@@ -33,7 +33,7 @@ pub(crate) async fn run(term: Term, stop: CancellationToken) {
         match term.propose(Command::SetMaintenance(SetMaintenance { for_ms: 0 })).await {
             Ok(applied) => tracing::info!(reply = ?applied.reply.into_result(), "automatic maintenance ends"),
             Err(error) => {
-                tracing::info!(%error, "the end of maintenance was not committed as far as is known")
+                tracing::info!(%error, "the end of maintenance may not have been committed")
             }
         }
     }

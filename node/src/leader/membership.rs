@@ -34,7 +34,7 @@ pub struct Members {
 
 /// The next change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum MembershipChange {
     /// As a learner, or a learner's new address.
     Learner {
         node: NodeId,
@@ -61,33 +61,33 @@ impl Members {
 
     /// The first change that is due.
     #[must_use]
-    pub fn next(&self) -> Option<Step> {
+    pub fn next(&self) -> Option<MembershipChange> {
         if self.joint {
             return None;
         }
         let leaving = self.address_of(self.me).is_none();
         if leaving && self.voters().iter().any(|voter| self.address_of(*voter).is_some()) {
-            return Some(Step::HandOver);
+            return Some(MembershipChange::HandOver);
         }
         self.newcomer().or_else(|| self.moved()).or_else(|| self.vote()).or_else(|| self.gone())
     }
 
-    fn newcomer(&self) -> Option<Step> {
+    fn newcomer(&self) -> Option<MembershipChange> {
         let missing = |(node, _): &&(NodeId, String)| !self.members.iter().any(|member| member.node == *node);
         let (node, address) = self.registered.iter().find(missing)?.clone();
-        Some(Step::Learner { node, address })
+        Some(MembershipChange::Learner { node, address })
     }
 
-    fn moved(&self) -> Option<Step> {
+    fn moved(&self) -> Option<MembershipChange> {
         self.members.iter().find_map(|member| {
             let address = self.address_of(member.node).filter(|address| **address != member.raft_address)?;
-            Some(Step::Address { node: member.node, address: address.clone() })
+            Some(MembershipChange::Address { node: member.node, address: address.clone() })
         })
     }
 
     /// The voters that there should be: an odd number, this node first, then those that vote now, then learners that
     /// have caught up. A vote is only taken from a node that leaves, or to keep the number odd.
-    fn vote(&self) -> Option<Step> {
+    fn vote(&self) -> Option<MembershipChange> {
         let voters = self.voters();
         let staying = voters.iter().filter(|voter| self.address_of(**voter).is_some()).copied();
         let learners =
@@ -100,12 +100,12 @@ impl Members {
         let target: BTreeSet<NodeId> = able.into_iter().collect();
         let loses = voters.iter().any(|voter| self.address_of(*voter).is_none());
         let due = !target.is_empty() && target != voters && (loses || target.len() > voters.len());
-        due.then_some(Step::Voters(target))
+        due.then_some(MembershipChange::Voters(target))
     }
 
-    fn gone(&self) -> Option<Step> {
+    fn gone(&self) -> Option<MembershipChange> {
         let gone = |member: &&MemberInfo| !member.voter && self.address_of(member.node).is_none();
-        self.members.iter().find(gone).map(|member| Step::Drop(member.node))
+        self.members.iter().find(gone).map(|member| MembershipChange::Drop(member.node))
     }
 }
 
@@ -160,18 +160,18 @@ impl Membership {
         };
         tracing::info!(?step, "membership changes");
         let done = match step {
-            Step::Learner { node, address } => raft.add_learner(&view, node, address).await,
-            Step::Address { node, address } => raft.set_address(&view, node, address).await,
-            Step::Voters(voters) => raft.set_votes(&view, voters).await,
-            Step::Drop(node) => raft.remove_learner(&view, node).await,
-            Step::HandOver => raft
+            MembershipChange::Learner { node, address } => raft.add_learner(&view, node, address).await,
+            MembershipChange::Address { node, address } => raft.set_address(&view, node, address).await,
+            MembershipChange::Voters(voters) => raft.set_votes(&view, voters).await,
+            MembershipChange::Drop(node) => raft.remove_learner(&view, node).await,
+            MembershipChange::HandOver => raft
                 .transfer_leadership(None)
                 .await
                 .map(drop)
                 .map_err(|error| MembershipError::Failed(error.to_string())),
         };
         if let Err(error) = done {
-            tracing::info!(%error, "the membership is looked at again");
+            tracing::info!(%error, "the membership change failed; retrying");
         }
         TICK
     }
@@ -199,14 +199,17 @@ mod tests {
         }
     }
 
-    fn voters(ids: &[u64]) -> Option<Step> {
-        Some(Step::Voters(ids.iter().map(|id| NodeId(*id)).collect()))
+    fn voters(ids: &[u64]) -> Option<MembershipChange> {
+        Some(MembershipChange::Voters(ids.iter().map(|id| NodeId(*id)).collect()))
     }
 
     #[test]
     fn p21_a_registered_node_becomes_a_learner_first() {
         let step = seen(&[1], &[], &[1, 2], &[]).next();
-        assert_eq!(step, Some(Step::Learner { node: NodeId(2), address: "10.0.0.2:50053".into() }));
+        assert_eq!(
+            step,
+            Some(MembershipChange::Learner { node: NodeId(2), address: "10.0.0.2:50053".into() })
+        );
     }
 
     #[test]
@@ -244,8 +247,8 @@ mod tests {
 
     #[test]
     fn a_removed_learner_is_dropped_and_a_removed_leader_hands_over_first() {
-        assert_eq!(seen(&[1], &[2], &[1], &[2]).next(), Some(Step::Drop(NodeId(2))));
-        assert_eq!(seen(&[1, 2, 3], &[], &[2, 3], &[]).next(), Some(Step::HandOver));
+        assert_eq!(seen(&[1], &[2], &[1], &[2]).next(), Some(MembershipChange::Drop(NodeId(2))));
+        assert_eq!(seen(&[1, 2, 3], &[], &[2, 3], &[]).next(), Some(MembershipChange::HandOver));
     }
 
     #[test]
@@ -253,6 +256,6 @@ mod tests {
         let mut seen = seen(&[1, 2, 3], &[], &[1, 2, 3], &[]);
         seen.registered[1].1 = "10.0.9.9:7".into();
         let step = seen.next();
-        assert_eq!(step, Some(Step::Address { node: NodeId(2), address: "10.0.9.9:7".into() }));
+        assert_eq!(step, Some(MembershipChange::Address { node: NodeId(2), address: "10.0.9.9:7".into() }));
     }
 }

@@ -1,7 +1,6 @@
 //! What only a leader does: place runners, judge whether hosts are alive, keep state bounded and the voters right. A group of loops is born
 //! when this node begins to lead a term and dies with it; each proposal carries the term (P7).
 
-pub(crate) mod ahead;
 mod budgets;
 mod ca;
 mod idle;
@@ -10,11 +9,12 @@ pub(crate) mod lease;
 pub(crate) mod liveness;
 mod maintenance;
 pub(crate) mod membership;
-pub(crate) mod outlook;
 pub(crate) mod placement;
+pub(crate) mod planning_input;
 mod preemption;
 mod quotas;
 pub(crate) mod schedules;
+pub(crate) mod speculative;
 pub(crate) mod timers;
 pub(crate) mod trimming;
 

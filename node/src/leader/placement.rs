@@ -13,7 +13,7 @@ use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
-use crate::leader::outlook::{Outlook, StateClock, outlook};
+use crate::leader::planning_input::{PlanningInput, StateClock, planning_input};
 
 /// Behind the wake-ups, in case one is ever missed.
 const TICK: Duration = Duration::from_secs(5);
@@ -210,7 +210,8 @@ impl Placement {
     fn plan(&mut self) -> Option<Planned> {
         let (started, wall, moment) = (Instant::now(), self.term.now(), self.origin.elapsed());
         let clock = &mut self.clock;
-        let Outlook { plan, due, at } = self.term.raft.read(|state| outlook(clock, state, wall, moment))?;
+        let PlanningInput { plan, due, at } =
+            self.term.raft.read(|state| planning_input(clock, state, wall, moment))?;
         let took = started.elapsed();
         self.counters.round(took);
         Some(Planned { plan, took, due, at })

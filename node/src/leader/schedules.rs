@@ -53,7 +53,7 @@ async fn with_file(files: &ProjectFiles, mut command: Command) -> Command {
         match files.read(&row.created_by, &row.project, &row.spec).await {
             Ok(read) => fire.file = read.file.map(Box::new),
             Err(error) => {
-                tracing::warn!(schedule = row.id, %error, "it fires with the file as it was when it was made")
+                tracing::warn!(schedule = row.id, %error, "the schedule fires with the project file as it was when the schedule was created")
             }
         }
     }

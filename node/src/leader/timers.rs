@@ -8,7 +8,7 @@ use stratavore_model::command::Trim;
 use tokio_util::sync::CancellationToken;
 
 use crate::history::History;
-use crate::history::notes::Notes;
+use crate::history::progress_notes::ProgressNotes;
 use crate::leader::Term;
 use crate::leader::trimming::Trimming;
 
@@ -18,13 +18,13 @@ pub(crate) struct Timers {
     history: History,
     began: Instant,
     trimming: Trimming,
-    notes: Notes,
+    notes: ProgressNotes,
 }
 
 impl Timers {
     pub(crate) fn new(term: Term, history: History) -> Self {
         let (began, trimming) = (Instant::now(), Trimming::default());
-        Self { term, history, began, trimming, notes: Notes::default() }
+        Self { term, history, began, trimming, notes: ProgressNotes::default() }
     }
 
     /// Runs until the term ends.

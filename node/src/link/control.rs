@@ -16,7 +16,7 @@ use crate::identity::admission::{ConnectionPlace, Peer};
 use crate::link::certificate::Issuer;
 use crate::link::hub::{Cut, Frame, Hub, LinkHandle};
 use crate::link::ingest::IngestHandle;
-use crate::link::{FAREWELL_TIMEOUT, close};
+use crate::link::{CLOSE_TIMEOUT, close};
 use crate::peer::renewals::RenewalHandle;
 
 /// Control frames overtake terminal bytes on the same connection.
@@ -37,7 +37,7 @@ pub(crate) struct Greeted {
 }
 
 /// Where an agent's messages go.
-pub(crate) struct Up {
+pub(crate) struct Upstream {
     pub(crate) ingest: IngestHandle,
     pub(crate) renewals: RenewalHandle,
     pub(crate) issuer: Issuer,
@@ -73,7 +73,7 @@ enum End {
 
 impl AgentLink {
     /// Serves the agent until either side ends it.
-    pub(crate) async fn run(self, dispatch: &DispatchHandle, up: Up, stop: &CancellationToken) {
+    pub(crate) async fn run(self, dispatch: &DispatchHandle, up: Upstream, stop: &CancellationToken) {
         let Self { quic, send, mut reader, greeted, place, hub } = self;
         let (handle, queue) = hub.link(greeted.host, greeted.connection, quic.clone());
         if !hub.enter(&handle) {
@@ -110,7 +110,7 @@ async fn read_loop(
     reader: &mut FrameReader<quinn::RecvStream>,
     handle: &LinkHandle,
     agent: &Agent,
-    up: &Up,
+    up: &Upstream,
 ) -> End {
     loop {
         let message = match reader.next::<AgentMessage>().await {
@@ -211,7 +211,7 @@ async fn farewell(quic: &quinn::Connection, writer: &mut Writer, end: End, host:
         End::Cut(cut) => last_words(cut),
     };
     tracing::info!(%host, code, "agent's connection is closed from this side");
-    tokio::time::timeout(FAREWELL_TIMEOUT, writer.finish(last)).await.ok();
+    tokio::time::timeout(CLOSE_TIMEOUT, writer.finish(last)).await.ok();
     quic.close(code.into(), b"");
 }
 

@@ -79,7 +79,7 @@ mod tests {
     use crate::link::reset;
 
     /// Far above what an answer takes; a test that reaches it has failed.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn the_socket_is_served_while_every_worker_is_busy() {
@@ -90,7 +90,7 @@ mod tests {
         // A packet of a connection that nobody knows is answered with a reset. This runtime has one thread, and it is
         // kept here until the answer has come.
         let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-        stranger.set_read_timeout(Some(PATIENCE)).unwrap();
+        stranger.set_read_timeout(Some(TIMEOUT)).unwrap();
         stranger.send_to(&[0x40; 100], at).unwrap();
         assert!(stranger.recv(&mut [0; 100]).unwrap() < 100);
         drop(endpoint);

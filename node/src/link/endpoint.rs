@@ -11,7 +11,7 @@ use stratavore_proto::window;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::link::driver::OwnThread;
-use crate::link::handshake::Greeter;
+use crate::link::handshake::Handshaker;
 use crate::link::reset;
 use crate::listen::bounds::HANDSHAKE_TIMEOUT;
 use crate::program::exit::{Code, Failure};
@@ -47,7 +47,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Where agents connect.
 pub(crate) struct Link {
     endpoint: Endpoint,
-    greeter: Arc<Greeter>,
+    handshaker: Arc<Handshaker>,
     tasks: Tasks,
 }
 
@@ -59,7 +59,7 @@ impl Link {
     pub(crate) fn new(
         socket: UdpSocket,
         tls: &watch::Receiver<Arc<rustls::ServerConfig>>,
-        greeter: Greeter,
+        handshaker: Handshaker,
         secret: &[u8],
         tasks: Tasks,
     ) -> Result<Self, Failure> {
@@ -69,7 +69,7 @@ impl Link {
         let endpoint = OwnThread::new()
             .and_then(open)
             .map_err(|error| Failure::generic("cannot open the QUIC endpoint", &error))?;
-        Ok(Self { endpoint, greeter: Arc::new(greeter), tasks })
+        Ok(Self { endpoint, handshaker: Arc::new(handshaker), tasks })
     }
 
     /// Starts accepting agents; a new certificate reaches new connections as soon as `tls` changes.
@@ -80,7 +80,7 @@ impl Link {
 
     async fn run(self, mut tls: watch::Receiver<Arc<rustls::ServerConfig>>) -> Result<(), Infallible> {
         let stop = self.tasks.token().clone();
-        let places = Places {
+        let places = HandshakeLimits {
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
         };
@@ -106,7 +106,7 @@ impl Link {
         }
     }
 
-    fn admit(&self, incoming: Incoming, places: &Places) {
+    fn admit(&self, incoming: Incoming, places: &HandshakeLimits) {
         let address = incoming.remote_address();
         let crowded = places.handshakes.available_permits() < HANDSHAKES_MAX - HANDSHAKES_UNVALIDATED_MAX;
         if crowded && !incoming.remote_address_validated() {
@@ -119,39 +119,39 @@ impl Link {
             incoming.refuse();
             return;
         };
-        let (greeter, handshakes) = (self.greeter.clone(), places.handshakes.clone());
+        let (handshaker, handshakes) = (self.handshaker.clone(), places.handshakes.clone());
         self.tasks.spawn_infallible(TaskKind::AgentLink, async move {
             let Ok(Ok(place)) = tokio::time::timeout(TURN_TIMEOUT, handshakes.acquire_owned()).await else {
-                tracing::debug!(%address, "no turn for a handshake in time, agent refused for now");
+                tracing::debug!(%address, "the handshake queue timed out, agent refused for now");
                 incoming.refuse();
                 return;
             };
             let connected = connect(incoming, address, place).await;
             drop(waiting);
             if let Some(quic) = connected {
-                greeter.greet(quic).await;
+                handshaker.greet(quic).await;
             }
         });
     }
 
     /// The endpoint, to wait for the last close frames at the end.
-    pub(crate) fn farewell(&self) -> Farewell {
-        Farewell { endpoint: self.endpoint.clone() }
+    pub(crate) fn farewell(&self) -> CloseWaiter {
+        CloseWaiter { endpoint: self.endpoint.clone() }
     }
 }
 
 /// Bounds of what newcomers may hold.
-struct Places {
+struct HandshakeLimits {
     handshakes: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
 }
 
 /// Waits until agents have been told.
-pub(crate) struct Farewell {
+pub(crate) struct CloseWaiter {
     endpoint: Endpoint,
 }
 
-impl Farewell {
+impl CloseWaiter {
     /// Closes what is left and gives the close frames a moment.
     pub(crate) async fn wait(&self) {
         self.endpoint.close(VarInt::from_u32(super::close::STOPPING), b"node stopping");

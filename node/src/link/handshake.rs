@@ -12,8 +12,8 @@ use crate::health::quarantine::Quarantine;
 use crate::hosts::dispatch::DispatchHandle;
 use crate::identity::admission::{Connections, Peer};
 use crate::link::certificate::Issuer;
-use crate::link::control::{AgentLink, Greeted, Up};
-use crate::link::greeting::{Refusal, check_cluster, hello_entry, known, outcome};
+use crate::link::control::{AgentLink, Greeted, Upstream};
+use crate::link::hello::{Refusal, check_cluster, hello_entry, known, outcome};
 use crate::link::hub::Hub;
 use crate::link::ingest::IngestHandle;
 use crate::link::{HELLO_TIMEOUT, LINKS_MAX, close};
@@ -24,7 +24,7 @@ use crate::server::tasks::{TaskKind, Tasks};
 const TEXT_BYTES_MAX: usize = 128;
 
 /// Everything a new connection needs to become a link.
-pub(crate) struct Greeter {
+pub(crate) struct Handshaker {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
     pub(crate) hub: Hub,
@@ -39,7 +39,7 @@ pub(crate) struct Greeter {
     pub(crate) quarantine: Quarantine,
 }
 
-impl Greeter {
+impl Handshaker {
     /// From a QUIC connection to a link, until the link ends.
     pub(crate) async fn greet(&self, quic: quinn::Connection) {
         let address = quic.remote_address();
@@ -60,7 +60,7 @@ impl Greeter {
         // On the heap, and gone when it is done: the link's task is as large as its largest step, for as long as it lives.
         match Box::pin(self.welcome(&peer, &quic, &mut reader)).await {
             Ok(greeted) => {
-                let up = Up {
+                let up = Upstream {
                     ingest: self.ingest.clone(),
                     renewals: self.renewals.clone(),
                     issuer: self.issuer.clone(),
@@ -133,7 +133,7 @@ impl Greeter {
             });
             if seen.incarnation == incarnation {
                 let voters = self.raft.membership().voters().count();
-                self.quarantine.surpassed_by(&name, seen.index, applied.index, voters);
+                self.quarantine.alarm_if_behind_host(&name, seen.index, applied.index, voters);
             }
         }
         self.raft.read(|state| outcome(state, host, applied.reply))
@@ -193,7 +193,7 @@ async fn say(send: &mut quinn::SendStream, quic: &quinn::Connection, refusal: Re
             send.stopped().await.ok();
         }
     };
-    tokio::time::timeout(super::FAREWELL_TIMEOUT, told).await.ok();
+    tokio::time::timeout(super::CLOSE_TIMEOUT, told).await.ok();
     quic.close(code.into(), b"refused");
 }
 
@@ -205,13 +205,13 @@ mod tests {
     const TASK_BYTES_MAX: usize = 3072;
 
     /// Of what the call would return.
-    fn size_of_future<'a, F: Future>(_: impl FnOnce(&'a Greeter, quinn::Connection) -> F) -> usize {
+    fn size_of_future<'a, F: Future>(_: impl FnOnce(&'a Handshaker, quinn::Connection) -> F) -> usize {
         size_of::<F>()
     }
 
     #[test]
     fn a_connected_agent_has_a_small_task() {
-        let bytes = size_of_future(Greeter::greet);
+        let bytes = size_of_future(Handshaker::greet);
         assert!(bytes <= TASK_BYTES_MAX, "{bytes} bytes: box what is rare");
     }
 }

@@ -26,7 +26,7 @@ const BATCH_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 384 * 1024;
 
 /// Longer than any election: who waits longer than this for a quorum is told in the log.
-const ELECTION_PATIENCE: Duration = Duration::from_secs(10);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one link reported in one frame, or a part of it.
 struct Item {
@@ -154,7 +154,7 @@ impl Ingest {
     async fn once_committed(&self, proposal: Entry) -> Result<Applied, ProposeError> {
         let mut told = false;
         loop {
-            match until_committed(&self.raft, proposal.clone(), ELECTION_PATIENCE).await {
+            match until_committed(&self.raft, proposal.clone(), ELECTION_TIMEOUT).await {
                 Err(error) if may_pass(&error) => {
                     if !std::mem::replace(&mut told, true) {
                         tracing::warn!(%error, "reports of agents wait until the cluster has a quorum again");

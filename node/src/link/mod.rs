@@ -11,8 +11,8 @@ pub(crate) mod certificate;
 pub(crate) mod control;
 mod driver;
 pub(crate) mod endpoint;
-pub(crate) mod greeting;
 pub(crate) mod handshake;
+pub(crate) mod hello;
 pub(crate) mod hub;
 pub(crate) mod ingest;
 pub(crate) mod relay;
@@ -29,7 +29,7 @@ pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long an agent gets to read its farewell (removed, replaced, stopping) before the connection is closed: P18
 /// wants it cut within two seconds.
-pub(crate) const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An agent that is there opens a stream within a round trip; this is for one that is not.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(5);

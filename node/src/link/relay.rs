@@ -138,7 +138,7 @@ pub(crate) async fn open(
 
 /// Passes what the viewer types to the host and what the host says to the viewer, until the host ends the stream or the
 /// viewer is gone. `show` makes the viewer's message of a reply; after an error of its own nothing follows.
-pub(crate) async fn both_ways<T, E>(
+pub(crate) async fn relay_both_ways<T, E>(
     mut typed: impl Stream<Item = v1::AttachRequest> + Unpin,
     (mut up, mut down): (Requests, Replies),
     out: mpsc::Sender<Result<T, E>>,

@@ -14,8 +14,8 @@ use tokio_rustls::server::TlsStream;
 
 use crate::identity::admission::{Connections, Peer};
 use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES, JoinGate};
-use crate::listen::strangers::{Place, Strangers};
-use crate::listen::stream::{Accepted, ConnectionInfo, Stranger};
+use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
+use crate::listen::stream::{Accepted, ConnectionInfo, Unauthenticated};
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::web::Web;
 
@@ -27,13 +27,13 @@ pub(crate) const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// Who may connect.
 #[derive(Debug, Clone)]
-pub(crate) enum Admittance {
+pub(crate) enum AdmissionPolicy {
     /// Only peers whose certificate was verified in the handshake.
     Certified,
     /// The same for gRPC. Whoever has no certificate or no HTTP/2 is handed to the HTTP server, which has no gRPC.
     CertifiedOrWeb(Web),
     /// Anybody, at a limited rate and for a limited time: the join port.
-    Stranger { lifetime: Duration, gate: Arc<Mutex<JoinGate>> },
+    Unauthenticated { lifetime: Duration, gate: Arc<Mutex<JoinGate>> },
 }
 
 /// One TLS port.
@@ -41,9 +41,9 @@ pub(crate) struct Acceptor {
     name: &'static str,
     listener: TcpListener,
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-    admittance: Admittance,
+    admission_policy: AdmissionPolicy,
     connections: Connections,
-    strangers: Strangers,
+    preauth: PreauthLimiter,
     tasks: Tasks,
 }
 
@@ -56,11 +56,19 @@ impl Acceptor {
         name: &'static str,
         listener: TcpListener,
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-        admittance: Admittance,
+        admission_policy: AdmissionPolicy,
         connections: Connections,
         tasks: Tasks,
     ) -> Self {
-        Self { name, listener, tls, admittance, connections, strangers: Strangers::new(HANDSHAKES), tasks }
+        Self {
+            name,
+            listener,
+            tls,
+            admission_policy,
+            connections,
+            preauth: PreauthLimiter::new(HANDSHAKES),
+            tasks,
+        }
     }
 
     /// Starts accepting.
@@ -94,13 +102,13 @@ impl Acceptor {
 
     /// Starts the handshake. Another may have to give way for it.
     fn admit(&self, tcp: TcpStream, address: SocketAddr, out: &mpsc::Sender<io::Result<Accepted>>) {
-        let place = self.strangers.enter(address.ip());
+        let slot = self.preauth.enter(address.ip());
         tcp.set_nodelay(true).ok();
         let handshake = Handshake {
             name: self.name,
             address,
             tls: self.tls.borrow().clone(),
-            admittance: self.admittance.clone(),
+            admission_policy: self.admission_policy.clone(),
             connections: self.connections.clone(),
             out: out.clone(),
         };
@@ -108,7 +116,7 @@ impl Acceptor {
         self.tasks.spawn_infallible(TaskKind::Handshake, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = handshake.run(tcp, place) => {}
+                () = handshake.run(tcp, slot) => {}
             }
         });
     }
@@ -119,26 +127,26 @@ struct Handshake {
     name: &'static str,
     address: SocketAddr,
     tls: Arc<rustls::ServerConfig>,
-    admittance: Admittance,
+    admission_policy: AdmissionPolicy,
     connections: Connections,
     out: mpsc::Sender<io::Result<Accepted>>,
 }
 
 impl Handshake {
-    async fn run(self, tcp: TcpStream, place: Place) {
+    async fn run(self, tcp: TcpStream, slot: PreauthSlot) {
         let (name, address) = (self.name, self.address);
-        let gives_way = place.gives_way().clone();
-        let shaken = tokio::select! {
-            shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.shake(tcp, &place)) => shaken,
-            () = gives_way.cancelled() => {
-                tracing::debug!(port = name, %address, "a silent connection gave way to another");
+        let evicted = slot.evicted().clone();
+        let handshaken = tokio::select! {
+            handshaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.shake(tcp, &slot)) => handshaken,
+            () = evicted.cancelled() => {
+                tracing::debug!(port = name, %address, "an idle unauthenticated connection was closed to make room for another");
                 return;
             }
         };
-        match shaken {
+        match handshaken {
             Err(_) => tracing::debug!(port = name, %address, "handshake timed out"),
             Ok(Err(error)) => tracing::debug!(port = name, %address, %error, "handshake failed"),
-            Ok(Ok(stream)) => match self.accepted(stream, place) {
+            Ok(Ok(stream)) => match self.accepted(stream, slot) {
                 Some(accepted) => {
                     self.out.send(Ok(accepted)).await.ok();
                 }
@@ -148,37 +156,37 @@ impl Handshake {
     }
 
     /// In two steps, so that it shows who has said anything at all.
-    async fn shake(&self, tcp: TcpStream, place: &Place) -> io::Result<TlsStream<TcpStream>> {
+    async fn shake(&self, tcp: TcpStream, slot: &PreauthSlot) -> io::Result<TlsStream<TcpStream>> {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
-        place.heard();
+        slot.heard();
         hello.into_stream(self.tls.clone()).await
     }
 
-    fn accepted(&self, stream: TlsStream<TcpStream>, place: Place) -> Option<Accepted> {
+    fn accepted(&self, stream: TlsStream<TcpStream>, slot: PreauthSlot) -> Option<Accepted> {
         let tls = stream.get_ref().1;
         let (chain, is_http2) = (tls.peer_certificates(), tls.alpn_protocol() == Some(ALPN_HTTP2));
-        let (peer, stranger) = match &self.admittance {
-            Admittance::CertifiedOrWeb(web) if chain.is_none() || !is_http2 => {
+        let (peer, unauthenticated) = match &self.admission_policy {
+            AdmissionPolicy::CertifiedOrWeb(web) if chain.is_none() || !is_http2 => {
                 let peer = chain.and_then(Peer::of_chain);
-                web.serve(stream, peer, place);
+                web.serve(stream, peer, slot);
                 return None;
             }
-            Admittance::Certified | Admittance::CertifiedOrWeb(_) => {
+            AdmissionPolicy::Certified | AdmissionPolicy::CertifiedOrWeb(_) => {
                 let peer = Peer::of_chain(chain?)?;
-                place.proved();
+                slot.proved();
                 (Some(peer), None)
             }
-            Admittance::Stranger { lifetime, gate } => {
+            AdmissionPolicy::Unauthenticated { lifetime, gate } => {
                 // Here, so that who only connects uses up nobody's turn.
                 let mut gate = gate.lock().unwrap_or_else(PoisonError::into_inner);
                 if !gate.pass(self.address.ip(), Instant::now()) {
                     return None;
                 }
-                (None, Some(Stranger::new(*lifetime, place)))
+                (None, Some(Unauthenticated::new(*lifetime, slot)))
             }
         };
-        let place = self.connections.enter(peer.as_ref())?;
+        let slot = self.connections.enter(peer.as_ref())?;
         let info = ConnectionInfo { peer, address: self.address };
-        Some(Accepted::new(stream, info, place, stranger))
+        Some(Accepted::new(stream, info, slot, unauthenticated))
     }
 }

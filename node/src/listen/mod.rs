@@ -2,8 +2,8 @@
 
 pub(crate) mod accept;
 pub(crate) mod bounds;
+pub(crate) mod preauth;
 pub(crate) mod sockets;
-pub(crate) mod strangers;
 pub(crate) mod stream;
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -22,7 +22,7 @@ const UDP_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
 /// How long a start waits for its address. DNS, DHCP and VPNs may be there later than this service, since no target of
 /// systemd promises them.
-const ADDRESS_PATIENCE: Duration = Duration::from_secs(60);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const ADDRESS_LOOK_PAUSE: Duration = Duration::from_millis(250);
 
 /// One port of the node: how people name it and where they change it.
@@ -104,11 +104,11 @@ fn refused(port: Port, protocol: &str, at: SocketAddr, error: &std::io::Error) -
 /// # Errors
 /// [`Code::Generic`] when it does not come within a minute: another start may find it.
 pub(crate) async fn own_address(host: &str) -> Result<IpAddr, Failure> {
-    own_address_within(host, ADDRESS_PATIENCE).await
+    own_address_within(host, ADDRESS_TIMEOUT).await
 }
 
-async fn own_address_within(host: &str, patience: Duration) -> Result<IpAddr, Failure> {
-    let give_up = Instant::now() + patience;
+async fn own_address_within(host: &str, max_wait: Duration) -> Result<IpAddr, Failure> {
+    let give_up = Instant::now() + max_wait;
     let mut told = false;
     loop {
         let failure = match look_for(host).await {

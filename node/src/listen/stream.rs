@@ -15,7 +15,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::Connected;
 
 use crate::identity::admission::{ConnectionPlace, Peer};
-use crate::listen::strangers::Place;
+use crate::listen::preauth::PreauthSlot;
 
 /// What a request can know about its connection.
 #[derive(Debug, Clone)]
@@ -33,26 +33,26 @@ pub(crate) struct Accepted {
     /// Fires when the identity is removed or the node stops.
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
     /// On the join port.
-    stranger: Option<Stranger>,
-    _place: ConnectionPlace,
+    unauthenticated: Option<Unauthenticated>,
+    _slot: ConnectionPlace,
 }
 
 /// On the join port nobody proves who he is, so a connection keeps its handshake's place, and ends.
-pub(crate) struct Stranger {
+pub(crate) struct Unauthenticated {
     lifetime: Pin<Box<Sleep>>,
-    gives_way: Pin<Box<WaitForCancellationFutureOwned>>,
-    place: Place,
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
+    slot: PreauthSlot,
 }
 
-impl Stranger {
+impl Unauthenticated {
     /// `lifetime`: how long the whole connection may last.
-    pub(crate) fn new(lifetime: Duration, place: Place) -> Self {
-        let gives_way = Box::pin(place.gives_way().clone().cancelled_owned());
-        Self { lifetime: Box::pin(tokio::time::sleep(lifetime)), gives_way, place }
+    pub(crate) fn new(lifetime: Duration, slot: PreauthSlot) -> Self {
+        let evicted = Box::pin(slot.evicted().clone().cancelled_owned());
+        Self { lifetime: Box::pin(tokio::time::sleep(lifetime)), evicted, slot }
     }
 
     fn must_leave(&mut self, cx: &mut Context<'_>) -> bool {
-        self.lifetime.as_mut().poll(cx).is_ready() || self.gives_way.as_mut().poll(cx).is_ready()
+        self.lifetime.as_mut().poll(cx).is_ready() || self.evicted.as_mut().poll(cx).is_ready()
     }
 }
 
@@ -60,11 +60,11 @@ impl Accepted {
     pub(crate) fn new(
         tls: TlsStream<TcpStream>,
         info: ConnectionInfo,
-        place: ConnectionPlace,
-        stranger: Option<Stranger>,
+        slot: ConnectionPlace,
+        unauthenticated: Option<Unauthenticated>,
     ) -> Self {
-        let closed = Box::pin(place.token().clone().cancelled_owned());
-        Self { tls: Gather::new(tls), info, closed, stranger, _place: place }
+        let closed = Box::pin(slot.token().clone().cancelled_owned());
+        Self { tls: Gather::new(tls), info, closed, unauthenticated, _slot: slot }
     }
 
     /// Whether the connection must end now, and why.
@@ -75,7 +75,7 @@ impl Accepted {
                 "identity removed or node stopping",
             ));
         }
-        self.stranger.as_mut()?.must_leave(cx).then(|| io::Error::from(io::ErrorKind::TimedOut))
+        self.unauthenticated.as_mut()?.must_leave(cx).then(|| io::Error::from(io::ErrorKind::TimedOut))
     }
 }
 
@@ -104,8 +104,8 @@ impl AsyncRead for Accepted {
         }
         let filled = buf.filled().len();
         let read = Pin::new(&mut self.tls).poll_read(cx, buf);
-        if let Some(stranger) = self.stranger.as_ref().filter(|_| buf.filled().len() > filled) {
-            stranger.place.heard();
+        if let Some(unauthenticated) = self.unauthenticated.as_ref().filter(|_| buf.filled().len() > filled) {
+            unauthenticated.slot.heard();
         }
         read
     }

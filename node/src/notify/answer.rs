@@ -16,7 +16,7 @@ use crate::convert::id;
 use crate::propose;
 
 /// Several elections.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const EXPIRED: &str = "this message is too old; `stratavore inbox` has what is still open";
 
 /// What became of an answer. It says nothing of the question, so any channel may have it.
@@ -109,7 +109,7 @@ impl Pass {
                 term: None,
                 command,
             };
-            match Box::pin(propose::until_committed(raft, entry, PATIENCE)).await {
+            match Box::pin(propose::until_committed(raft, entry, TIMEOUT)).await {
                 Ok(applied) => match applied.reply.into_result() {
                     Ok(_) => {
                         Outcome::Answered(if choice.is_empty() { "with your text" } else { choice }.into())

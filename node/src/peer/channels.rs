@@ -26,7 +26,7 @@ pub(crate) enum PeerError {
 }
 
 /// One channel and the address it leads to.
-struct Way {
+struct AddressedChannel {
     address: String,
     channel: Channel,
     /// Further connections for the streams of viewers. Each stream holds a reference.
@@ -38,7 +38,7 @@ struct Way {
 pub(crate) struct Channels {
     raft: Handle,
     dialer: Dialer,
-    ways: Arc<Mutex<BTreeMap<NodeId, Way>>>,
+    ways: Arc<Mutex<BTreeMap<NodeId, AddressedChannel>>>,
 }
 
 impl Channels {
@@ -69,7 +69,7 @@ impl Channels {
             return Ok(way.channel.clone());
         }
         let channel = self.connect(node, address.clone());
-        ways.insert(node, Way { address, channel: channel.clone(), viewers: Vec::new() });
+        ways.insert(node, AddressedChannel { address, channel: channel.clone(), viewers: Vec::new() });
         Ok(channel)
     }
 

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::select_ok;
 use hyper_util::rt::TokioIo;
 use stratavore_certs::Credentials;
-use stratavore_certs::tls::{self, Refusal, Verdict};
+use stratavore_certs::tls::{self, KeyStatus, Refusal};
 use stratavore_model::{Actor, NodeId};
 use stratavore_raft::{Connector, Peer, Transport};
 use stratavore_settings::chain;
@@ -39,14 +39,14 @@ const HEAD_START: Duration = Duration::from_millis(200);
 pub(crate) struct Dialer {
     own: watch::Receiver<Arc<Credentials>>,
     registry: Arc<Registry>,
-    complaints: Arc<Complaints>,
-    whereabouts: Arc<Mutex<Whereabouts>>,
+    dial_errors: Arc<DialErrors>,
+    dial_results: Arc<Mutex<DialResults>>,
     removal: Removal,
 }
 
 /// What dialling for raft has shown.
 #[derive(Default)]
-struct Whereabouts {
+struct DialResults {
     /// Not reached since they were last dialled.
     lost: BTreeSet<NodeId>,
     /// Found where the cluster does not say that they are.
@@ -60,7 +60,7 @@ impl Dialer {
         registry: Arc<Registry>,
         removal: Removal,
     ) -> Self {
-        Self { own, registry, complaints: Arc::default(), whereabouts: Arc::default(), removal }
+        Self { own, registry, dial_errors: Arc::default(), dial_results: Arc::default(), removal }
     }
 
     /// A connection to `node`, which must be the one that answers at `address`.
@@ -72,7 +72,7 @@ impl Dialer {
             Ok(dialled) => dialled,
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")),
         };
-        self.complaints.note(node, address, dialled.as_ref().err());
+        self.dial_errors.note(node, address, dialled.as_ref().err());
         let stream = dialled.inspect_err(|error| look_at(error, &self.removal, node))?;
         Ok(Watched { stream, removal: self.removal.clone(), peer: node })
     }
@@ -81,9 +81,9 @@ impl Dialer {
         let config = tls::raft_client(&self.own.borrow(), node.0).map_err(io::Error::other)?;
         let (stream, peer) = secured(config, address).await?;
         match self.registry.judge_node(&Actor::Node(node), &peer.spki) {
-            Verdict::Admit => Ok(stream),
-            Verdict::Revoked => Err(refused(node, "was removed from the cluster")),
-            Verdict::Unknown => Err(refused(node, "shows a key that is not registered for it")),
+            KeyStatus::Admit => Ok(stream),
+            KeyStatus::Revoked => Err(refused(node, "was removed from the cluster")),
+            KeyStatus::Unknown => Err(refused(node, "shows a key that is not registered for it")),
         }
     }
 
@@ -91,10 +91,10 @@ impl Dialer {
     /// began to lead.
     async fn reach(&self, node: NodeId, address: &str) -> io::Result<Watched> {
         let found = {
-            let mut whereabouts = self.whereabouts();
+            let mut dial_results = self.dial_results();
             // Until it answers: whoever dials may give up first.
-            whereabouts.lost.insert(node);
-            whereabouts.found.get(&node).cloned()
+            dial_results.lost.insert(node);
+            dial_results.found.get(&node).cloned()
         };
         let places = places(found, self.registry.raft_address(node), address);
         let dials = places.iter().zip(0..).map(|(place, earlier)| {
@@ -107,22 +107,22 @@ impl Dialer {
             .boxed()
         });
         let (stream, _) = select_ok(dials).await?;
-        self.whereabouts().lost.remove(&node);
+        self.dial_results().lost.remove(&node);
         Ok(stream)
     }
 
-    fn whereabouts(&self) -> MutexGuard<'_, Whereabouts> {
-        self.whereabouts.lock().unwrap_or_else(PoisonError::into_inner)
+    fn dial_results(&self) -> MutexGuard<'_, DialResults> {
+        self.dial_results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// From now on `node` is tried at `address` too, for raft.
     pub(crate) fn set_found(&self, node: NodeId, address: String) {
-        self.whereabouts().found.insert(node, address);
+        self.dial_results().found.insert(node, address);
     }
 
     /// The nodes that raft has not reached since it last dialled them.
     pub(crate) fn unreached(&self) -> BTreeSet<NodeId> {
-        self.whereabouts().lost.clone()
+        self.dial_results().lost.clone()
     }
 
     /// Which node of this cluster answers at `address`.
@@ -131,7 +131,7 @@ impl Dialer {
         let answered = tokio::time::timeout(DIAL_TIMEOUT, secured(config, address)).await.ok()?;
         let admission::Peer { actor, spki } = answered.ok()?.1;
         match actor {
-            Actor::Node(node) if self.registry.judge_node(&actor, &spki) == Verdict::Admit => Some(node),
+            Actor::Node(node) if self.registry.judge_node(&actor, &spki) == KeyStatus::Admit => Some(node),
             _ => None,
         }
     }
@@ -201,11 +201,11 @@ fn refused(node: NodeId, what: &str) -> io::Error {
 
 /// Raft dials again and again; each new reason at an address is worth one line.
 #[derive(Default)]
-struct Complaints {
+struct DialErrors {
     last: Mutex<BTreeMap<(NodeId, String), String>>,
 }
 
-impl Complaints {
+impl DialErrors {
     fn note(&self, node: NodeId, address: &str, error: Option<&io::Error>) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let way = (node, address.to_owned());

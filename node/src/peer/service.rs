@@ -117,7 +117,7 @@ impl PeerService for Peers {
         };
         let opened = self.open(open).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        self.serve(relay::both_ways(requests.map_while(typed), opened, out, passed_on));
+        self.serve(relay::relay_both_ways(requests.map_while(typed), opened, out, passed_on));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }

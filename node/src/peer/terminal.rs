@@ -19,14 +19,14 @@ const UP_QUEUE: usize = 16;
 
 /// Where a host is reached.
 #[derive(Clone)]
-pub(crate) enum Way {
+pub(crate) enum HostRoute {
     /// It is connected to this node.
     Here(LinkHandle),
     /// It is connected to another one.
     There { gateway: NodeId, channels: Channels },
 }
 
-impl Way {
+impl HostRoute {
     /// From node `me` over the node that took the host's last hello, and the number of that connection. A link here that is
     /// older may be one whose agent has died: it looks alive for as long as a silent connection is kept.
     pub(crate) fn to(host: &HostRecord, me: NodeId, hub: &Hub, channels: &Channels) -> Option<(Self, u64)> {

@@ -105,26 +105,26 @@ pub enum Command {
         /// Directory that `init`, `join` or `restore` made
         #[arg(long, value_name = "D")]
         data_dir: PathBuf,
-        /// Another address than before; the cluster is told, and later starts know it
+        /// A new address for this node; it is announced to the cluster and saved for later starts
         #[arg(long, value_name = "HOST[:PORT]")]
         advertise: Option<Advertise>,
-        /// Where to find other nodes, by their raft ports, when most have other addresses than before
+        /// Raft addresses of other nodes, for when most of them have moved
         #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
         peers: Vec<Advertise>,
     },
-    /// Go on with what a damaged log still has, or with one node of a lost quorum
+    /// Recover a node with a damaged log, or one survivor of a lost quorum
     Recover {
-        /// Directory of the stopped node that goes on
+        /// Directory of the stopped node to recover
         #[arg(long, value_name = "D")]
         data_dir: PathBuf,
         /// Acknowledged changes may be lost; the incarnation is raised
         #[arg(long, required = true)]
         accept_loss: bool,
-        /// Most voters are gone for good: this node goes on alone, and the others are removed
+        /// Most voters are gone for good: this node continues alone, and the others are removed
         #[arg(long)]
         lost_quorum: bool,
     },
-    /// Make one node of a backup, in the next incarnation; the old nodes are out of it
+    /// Create a one-node cluster from a backup; the old nodes are not members of it
     Restore {
         /// Directory for the restored node: a new one, or an empty one
         #[arg(long, value_name = "D")]
@@ -138,7 +138,7 @@ pub enum Command {
         /// The file `removed-keys` of a node of the old cluster: what was removed after the backup stays removed
         #[arg(long, value_name = "FILE")]
         removed_keys: Option<PathBuf>,
-        /// The new incarnation is at least this, where the old cluster is known to have gone further than the backup
+        /// Lowest incarnation to use, if the old cluster was recovered or restored again after the backup
         #[arg(long, value_name = "N", default_value_t = 0)]
         incarnation: u64,
     },

@@ -11,7 +11,7 @@ use stratavore_certs::Credentials;
 use stratavore_model::{ClusterId, NodeId};
 use stratavore_settings::chain;
 
-use crate::identity::removal::{Out, names};
+use crate::identity::removal::{RemovalSource, names};
 use crate::program::exit::{Code, Failure};
 
 /// Format of `node.json` that this program writes and the newest it reads.
@@ -70,21 +70,21 @@ impl NodeFile {
 
 /// What an operator reads when the node is out of the cluster. One that was removed is told so at once when it is started
 /// again.
-pub(crate) fn out(node: NodeId, out: &Out, dir: &DataDir) -> Failure {
+pub(crate) fn out(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
     match out {
-        Out::Removed(how) => {
+        RemovalSource::Removed(how) => {
             DataDir::mark_removed(dir.path(), how);
             removed(node.0, how)
         }
-        Out::LeftBehind(by) => Failure::saying(
+        RemovalSource::LeftBehind(by) => Failure::saying(
             Code::Removed,
             format!(
-                "node {node} has no quorum: {} went on without it and say that it was removed, and no other member answers",
+                "node {node} has no quorum: {} were recovered without it and report it as removed, and no other member answers",
                 names(by)
             ),
             format!(
-                "where that is the cluster to keep, join again with a new token and an empty --data-dir. This one may hold \
-                 what the other does not: keep it, start the other members of before, or go on with it alone by \
+                "if that is the cluster to keep, join again with a new token and an empty --data-dir. This directory may \
+                 hold data that the other cluster lacks: keep it, start the former members, or recover it alone with \
                  `stratavored recover --accept-loss --lost-quorum --data-dir {}`",
                 dir.path().display()
             ),

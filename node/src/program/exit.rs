@@ -38,7 +38,7 @@ impl failure::Code for Code {
             Self::Usage => "the arguments or the configuration do not fit",
             Self::Conflict => "a port and a data directory serve one process, one node and one cluster",
             Self::Corrupt => "stored data is not what was written",
-            Self::BelowHighWaterMark => "the log lost what this node had acknowledged",
+            Self::BelowHighWaterMark => "the log has lost entries that this node had acknowledged",
             Self::Fatal => "storage or a vital task failed",
             Self::Permission => "the cluster admits by tokens and registered keys",
             Self::Unreachable => "no server of the list answered",

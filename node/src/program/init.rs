@@ -28,7 +28,7 @@ pub(crate) const ADMIN_FILE: &str = "admin.yaml";
 
 /// What was made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Made {
+pub struct Initialized {
     pub cluster_id: String,
     pub admin_file: PathBuf,
     pub addresses: NodeAddresses,
@@ -38,40 +38,44 @@ pub struct Made {
 ///
 /// # Errors
 /// The directory is in use or not empty, or the disk refuses.
-pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Result<Made, Failure> {
+pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Result<Initialized, Failure> {
     let ports = address::ports(config, advertise.port, None);
     refuse_zero(ports)?;
     let dir = DataDir::create(data_dir)?;
-    let birth = Birth::new(&advertise.host, ports)?;
-    dir.save_credentials(&birth.node)?;
+    let key_material = KeyMaterial::new(&advertise.host, ports)?;
+    dir.save_credentials(&key_material.node)?;
     let first = Entry {
         actor: Actor::System,
         request_id: None,
         at: id::now(),
         term: None,
-        command: Command::InitCluster(Box::new(birth.command(config)?)),
+        command: Command::InitCluster(Box::new(key_material.command(config)?)),
     };
     let params = BootstrapParams {
         node_id: FIRST_NODE,
-        cluster_id: birth.cluster,
-        raft_address: birth.addresses.raft.clone(),
+        cluster_id: key_material.cluster,
+        raft_address: key_material.addresses.raft.clone(),
         first,
     };
     stratavore_raft::bootstrap(dir.path(), params).await.map_err(|error| storage::failure(&error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
-    birth.save_admin(&admin_file)?;
+    key_material.save_admin(&admin_file)?;
     dir.write_node_file(&NodeFile::new(
-        birth.cluster,
+        key_material.cluster,
         FIRST_NODE,
-        &birth.nonce,
+        &key_material.nonce,
         advertise.host.clone(),
         ports,
     ))?;
-    Ok(Made { cluster_id: birth.cluster.to_string(), admin_file, addresses: birth.addresses })
+    Ok(Initialized {
+        cluster_id: key_material.cluster.to_string(),
+        admin_file,
+        addresses: key_material.addresses,
+    })
 }
 
 /// Everything that is random or signed.
-struct Birth {
+struct KeyMaterial {
     cluster: ClusterId,
     nonce: [u8; 16],
     ca: Ca,
@@ -80,7 +84,7 @@ struct Birth {
     addresses: NodeAddresses,
 }
 
-impl Birth {
+impl KeyMaterial {
     fn new(host: &str, ports: Ports) -> Result<Self, Failure> {
         let random = |error: id::NoRandomness| Failure::generic("cannot make a cluster", &error);
         let cluster = ClusterId::from_random(id::random().map_err(random)?);

@@ -77,7 +77,7 @@ impl fmt::Display for Restored {
         writeln!(f, "nodes: never start the old ones again with their old directories; let new ones join")?;
         writeln!(
             f,
-            "hosts: nothing that the backup has waiting is placed before all of its {hosts} have said what they run"
+            "hosts: runners that were pending in the backup are not placed until all of its {hosts} have reported their runners"
         )?;
         writeln!(
             f,
@@ -105,35 +105,37 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
     let unused = crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await;
     let incarnation_min = incarnation_min.max(unused);
-    let plan = Plan { config: config.clone(), advertise, nonce, incarnation_min, removed: removed.clone() };
-    let (restored, birth) = stratavore_raft::restore_from_file(&file, dir.path(), move |header, state| {
-        plan.decide(header, state)
-    })
-    .await
-    .map_err(|error| refused(&error))?;
-    dir.save_credentials(&birth.node)?;
+    let plan =
+        RestorePlan { config: config.clone(), advertise, nonce, incarnation_min, removed: removed.clone() };
+    let (restored, key_material) =
+        stratavore_raft::restore_from_file(&file, dir.path(), move |header, state| {
+            plan.decide(header, state)
+        })
+        .await
+        .map_err(|error| refused(&error))?;
+    dir.save_credentials(&key_material.node)?;
     removed_keys::begin(dir.path(), &removed)
         .map_err(|error| Failure::generic("cannot keep the list of removed keys", &error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
-    birth.save_admin(&admin_file)?;
-    let Place { host, ports, addresses } = birth.place;
-    dir.write_node_file(&NodeFile::new(birth.cluster, birth.id, &nonce, host, ports))?;
+    key_material.save_admin(&admin_file)?;
+    let Location { host, ports, addresses } = key_material.place;
+    dir.write_node_file(&NodeFile::new(key_material.cluster, key_material.id, &nonce, host, ports))?;
     Ok(Restored {
-        cluster_id: birth.cluster.to_string(),
+        cluster_id: key_material.cluster.to_string(),
         data_dir: data_dir.to_owned(),
-        node_id: birth.id.0,
+        node_id: key_material.id.0,
         incarnation: restored.incarnation,
         index: restored.backup.index,
         known_to_agents: restored.backup.reserved.is_some(),
-        hosts: birth.hosts,
-        admin: birth.admin_name.to_string(),
+        hosts: key_material.hosts,
+        admin: key_material.admin_name.to_string(),
         admin_file,
         addresses,
     })
 }
 
 /// What is known before the backup is read.
-struct Plan {
+struct RestorePlan {
     config: Config,
     advertise: Option<Advertise>,
     nonce: [u8; 16],
@@ -142,36 +144,36 @@ struct Plan {
 }
 
 /// Everything that is random or signed.
-struct Birth {
+struct KeyMaterial {
     cluster: ClusterId,
     id: NodeId,
-    place: Place,
+    place: Location,
     node: Credentials,
     admin_name: UserName,
     admin: Credentials,
     hosts: usize,
 }
 
-impl Plan {
+impl RestorePlan {
     /// Who the restored cluster begins with: a node under the id and key that were reserved for it, or else the next id
     /// and a new key; and a user of its own, since nobody may have kept the context of another.
-    fn decide(self, header: &BackupHeader, state: &State) -> Result<(RestoreParams, Birth), String> {
-        let birth = self.birth(header, state).map_err(|error| chain(&*error))?;
+    fn decide(self, header: &BackupHeader, state: &State) -> Result<(RestoreParams, KeyMaterial), String> {
+        let key_material = self.key_material(header, state).map_err(|error| chain(&*error))?;
         let params = RestoreParams {
-            node_id: birth.id,
-            cluster_id: Some(birth.cluster),
-            raft_address: birth.place.addresses.raft.clone(),
+            node_id: key_material.id,
+            cluster_id: Some(key_material.cluster),
+            raft_address: key_material.place.addresses.raft.clone(),
             nonce: self.nonce,
             incarnation_min: self.incarnation_min,
             at: id::now(),
-            then: self.entries(state, &birth).map_err(|error| chain(&*error))?,
+            then: self.entries(state, &key_material).map_err(|error| chain(&*error))?,
         };
-        Ok((params, birth))
+        Ok((params, key_material))
     }
 
     /// Agents look for nodes where they know them, so an old node's host keeps its ports, and without any word the new
     /// node stands where the one was that made the backup.
-    fn place(&self, header: &BackupHeader, state: &State) -> Result<Place, AnyError> {
+    fn place(&self, header: &BackupHeader, state: &State) -> Result<Location, AnyError> {
         let mut old: Vec<_> = state.nodes().filter(|node| !node.removed).collect();
         old.sort_by_key(|node| node.id != header.node_id);
         let mut old = old.into_iter().filter_map(|node| recorded(&node.addresses));
@@ -186,10 +188,10 @@ impl Plan {
         let ports = address::ports(&self.config, grpc, known.map(|(_, ports)| ports));
         refuse_zero(ports)?;
         let addresses = address::advertised(&host, ports);
-        Ok(Place { host, ports, addresses })
+        Ok(Location { host, ports, addresses })
     }
 
-    fn birth(&self, header: &BackupHeader, state: &State) -> Result<Birth, AnyError> {
+    fn key_material(&self, header: &BackupHeader, state: &State) -> Result<KeyMaterial, AnyError> {
         let cluster = state.cluster().ok_or("the backup holds no cluster")?;
         let ca = Ca::from_parts(&cluster.ca_cert_der, cluster.ca_key_der.reveal())?;
         let now_s = id::now().0 / 1000;
@@ -207,12 +209,12 @@ impl Plan {
         let identity = Identity::User { cluster: cluster.id.to_string(), name: admin_name.to_string() };
         let admin = certified(&ca, &identity, &[], now_s)?;
         let hosts = state.hosts().filter(|host| host.state != HostState::Removed).count();
-        Ok(Birth { cluster: cluster.id, id, place, node, admin_name, admin, hosts })
+        Ok(KeyMaterial { cluster: cluster.id, id, place, node, admin_name, admin, hosts })
     }
 
     /// What follows the raised incarnation. The last of the old nodes goes when the new one is there, and moves to its
     /// address before: members that could not dial each other are refused (P21).
-    fn entries(&self, state: &State, birth: &Birth) -> Result<Vec<Entry>, AnyError> {
+    fn entries(&self, state: &State, key_material: &KeyMaterial) -> Result<Vec<Entry>, AnyError> {
         let mut commands: Vec<Command> = self
             .removed
             .chunks(CUT_KEYS_MAX)
@@ -223,7 +225,7 @@ impl Plan {
         let remove = |node| Command::RemoveNode(RemoveNode { node });
         commands.extend(old.into_iter().map(remove));
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let (addresses, max_version) = (birth.place.addresses.clone(), COMMAND_VERSION);
+        let (addresses, max_version) = (key_material.place.addresses.clone(), COMMAND_VERSION);
         commands.push(Command::SetNodeAddress(SetNodeAddress {
             node: last,
             addresses: addresses.clone(),
@@ -231,10 +233,10 @@ impl Plan {
             max_version,
         }));
         let node = Joiner::Node { addresses, version, max_version };
-        commands.extend(admit(Role::Node, birth.node.spki().0, node)?);
+        commands.extend(admit(Role::Node, key_material.node.spki().0, node)?);
         commands.push(remove(last));
-        let user = Joiner::User { name: Some(birth.admin_name.clone()) };
-        commands.extend(admit(Role::User, birth.admin.spki().0, user)?);
+        let user = Joiner::User { name: Some(key_material.admin_name.clone()) };
+        commands.extend(admit(Role::User, key_material.admin.spki().0, user)?);
         let at = id::now();
         let entry = |command| Entry { actor: Actor::System, request_id: None, at, term: None, command };
         Ok(commands.into_iter().map(entry).collect())
@@ -242,7 +244,7 @@ impl Plan {
 }
 
 /// Where the node is reached.
-struct Place {
+struct Location {
     host: String,
     ports: Ports,
     addresses: NodeAddresses,
@@ -286,7 +288,7 @@ fn free_name(state: &State, incarnation: u64) -> Result<UserName, AnyError> {
     Err(format!("every name like {first} is taken").into())
 }
 
-impl Birth {
+impl KeyMaterial {
     fn save_admin(&self, path: &Path) -> Result<(), Failure> {
         let context = Context {
             cluster_id: self.cluster.to_string(),

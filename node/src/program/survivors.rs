@@ -23,7 +23,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
 /// What another node says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Said {
+enum PeerStatus {
     /// It serves, with a quorum.
     Quorum,
     /// It lives.
@@ -34,7 +34,7 @@ enum Said {
 
 /// What all of them say together.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Verdict {
+enum QuorumCheck {
     /// As far as anybody can tell from here.
     Lost,
     Serving(BTreeSet<NodeId>),
@@ -43,21 +43,21 @@ enum Verdict {
     Removed(BTreeSet<NodeId>),
 }
 
-fn judge(me: NodeId, voters: &BTreeSet<NodeId>, said: &BTreeMap<NodeId, Said>) -> Verdict {
-    let who = |wanted: Said| -> BTreeSet<NodeId> {
+fn judge(me: NodeId, voters: &BTreeSet<NodeId>, said: &BTreeMap<NodeId, PeerStatus>) -> QuorumCheck {
+    let who = |wanted: PeerStatus| -> BTreeSet<NodeId> {
         said.iter().filter(|(_, said)| **said == wanted).map(|(node, _)| *node).collect()
     };
-    let serving = who(Said::Quorum);
+    let serving = who(PeerStatus::Quorum);
     if !serving.is_empty() {
-        return Verdict::Serving(serving);
+        return QuorumCheck::Serving(serving);
     }
-    let removed = who(Said::Removed);
+    let removed = who(PeerStatus::Removed);
     if !removed.is_empty() && no_quorum_is_left(voters, &removed) {
-        return Verdict::Removed(removed);
+        return QuorumCheck::Removed(removed);
     }
-    let living: BTreeSet<NodeId> = who(Said::Nothing).intersection(voters).copied().collect();
+    let living: BTreeSet<NodeId> = who(PeerStatus::Nothing).intersection(voters).copied().collect();
     let enough = living.len() + usize::from(voters.contains(&me)) > voters.len() / 2;
-    if enough && !living.is_empty() { Verdict::Living(living) } else { Verdict::Lost }
+    if enough && !living.is_empty() { QuorumCheck::Living(living) } else { QuorumCheck::Lost }
 }
 
 /// Asks every other node that this one knows.
@@ -68,7 +68,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     let (state, members) = match stratavore_raft::known(dir.path()) {
         Ok(known) => known,
         Err(error) => {
-            tracing::warn!(%error, "the other members are not known, so none is asked whether it serves");
+            tracing::warn!(%error, "the other members are unknown, so their quorum cannot be checked");
             return Ok(());
         }
     };
@@ -87,35 +87,38 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     let again = format!("run `stratavore cluster remove {me}` and let it join again with an empty directory");
     let run = format!("start this node with `stratavored run --data-dir {}`", dir.path().display());
     match verdict {
-        Verdict::Lost => Ok(()),
-        Verdict::Removed(by) => Err(data_dir::removed(me.0, &format!("{} say so", names(&by)))),
-        Verdict::Serving(by) => Err(Failure::saying(
+        QuorumCheck::Lost => Ok(()),
+        QuorumCheck::Removed(by) => Err(data_dir::removed(me.0, &format!("{} say so", names(&by)))),
+        QuorumCheck::Serving(by) => Err(Failure::saying(
             Code::Conflict,
-            format!("the quorum is not lost: {} answers and serves with one", names(&by)),
+            format!("the quorum is not lost: {} answers and has a quorum", names(&by)),
             if stratavore_raft::is_half_recovered(dir.path()) {
                 format!("this directory is half recovered: {again}")
             } else {
                 format!("{run}: it catches up by itself. If it cannot start, {again}")
             },
         )),
-        Verdict::Living(by) => Err(Failure::saying(
+        QuorumCheck::Living(by) => Err(Failure::saying(
             Code::Conflict,
-            format!("the quorum is not lost: {} lives, and with this node that is one", names(&by)),
             format!(
-                "{run}. If its directory is damaged, what the other has is whole: stop that one and recover it instead"
+                "the quorum is not lost: {} is up, and together with this node forms a quorum",
+                names(&by)
+            ),
+            format!(
+                "{run}. If its directory is damaged, the other's data is complete: stop that one and recover it instead"
             ),
         )),
     }
 }
 
 /// None when nobody is there, or only somebody else.
-async fn ask(own: &Credentials, node: NodeId, address: &str) -> Option<Said> {
+async fn ask(own: &Credentials, node: NodeId, address: &str) -> Option<PeerStatus> {
     let removal = Removal::new();
     let asking = async {
         let channel = dial::channel(own, node, address, &removal).await.ok()?;
         let status = ClusterServiceClient::new(channel).get_status(GetStatusRequest::default()).await;
-        Some(status.map_or(Said::Nothing, |status| {
-            if status.into_inner().quorum { Said::Quorum } else { Said::Nothing }
+        Some(status.map_or(PeerStatus::Nothing, |status| {
+            if status.into_inner().quorum { PeerStatus::Quorum } else { PeerStatus::Nothing }
         }))
     };
     let said = match tokio::time::timeout(ANSWER_WITHIN, asking).await {
@@ -123,7 +126,7 @@ async fn ask(own: &Credentials, node: NodeId, address: &str) -> Option<Said> {
         // Not even a connection, or a node that is busy with looking for a leader: neither serves.
         Err(_) => return None,
     };
-    Some(if removal.is_told() { Said::Removed } else { said })
+    Some(if removal.is_told() { PeerStatus::Removed } else { said })
 }
 
 #[cfg(test)]
@@ -134,20 +137,20 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    fn judged(voters: &[u64], said: &[(u64, Said)]) -> Verdict {
+    fn judged(voters: &[u64], said: &[(u64, PeerStatus)]) -> QuorumCheck {
         judge(NodeId(2), &set(voters), &said.iter().map(|(node, said)| (NodeId(*node), *said)).collect())
     }
 
     #[test]
     fn p1_nobody_goes_on_alone_while_a_quorum_is_to_be_had() {
-        use Said::{Nothing, Quorum, Removed};
-        assert_eq!(judged(&[1, 2, 3], &[]), Verdict::Lost);
-        assert_eq!(judged(&[1, 2, 3], &[(1, Quorum), (3, Nothing)]), Verdict::Serving(set(&[1])));
-        assert_eq!(judged(&[1, 2, 3], &[(3, Nothing)]), Verdict::Living(set(&[3])));
-        assert_eq!(judged(&[1, 2, 3, 4, 5], &[(3, Nothing)]), Verdict::Lost);
-        assert_eq!(judged(&[1, 2, 3], &[(7, Nothing)]), Verdict::Lost, "it has no vote");
-        assert_eq!(judged(&[1, 2, 3], &[(1, Removed), (3, Removed)]), Verdict::Removed(set(&[1, 3])));
-        assert_eq!(judged(&[1, 2, 3], &[(1, Removed)]), Verdict::Lost, "it went on alone itself");
-        assert_eq!(judged(&[2], &[]), Verdict::Lost);
+        use PeerStatus::{Nothing, Quorum, Removed};
+        assert_eq!(judged(&[1, 2, 3], &[]), QuorumCheck::Lost);
+        assert_eq!(judged(&[1, 2, 3], &[(1, Quorum), (3, Nothing)]), QuorumCheck::Serving(set(&[1])));
+        assert_eq!(judged(&[1, 2, 3], &[(3, Nothing)]), QuorumCheck::Living(set(&[3])));
+        assert_eq!(judged(&[1, 2, 3, 4, 5], &[(3, Nothing)]), QuorumCheck::Lost);
+        assert_eq!(judged(&[1, 2, 3], &[(7, Nothing)]), QuorumCheck::Lost, "it has no vote");
+        assert_eq!(judged(&[1, 2, 3], &[(1, Removed), (3, Removed)]), QuorumCheck::Removed(set(&[1, 3])));
+        assert_eq!(judged(&[1, 2, 3], &[(1, Removed)]), QuorumCheck::Lost, "it went on alone itself");
+        assert_eq!(judged(&[2], &[]), QuorumCheck::Lost);
     }
 }

@@ -13,7 +13,7 @@ use stratavore_model::NodeId;
 use stratavore_raft::Handle;
 use tokio::sync::mpsc;
 
-use self::parts::{Groups, Parts};
+use self::parts::{Groups, NodeParts};
 use crate::address::{self, Advertise};
 use crate::config::Config;
 use crate::health::clock::Clock;
@@ -24,7 +24,7 @@ use crate::identity::first_nodes::Trust;
 use crate::identity::own_certificate::{OwnCertificate, TlsPorts};
 use crate::identity::removal::Removal;
 use crate::identity::removed_keys;
-use crate::link::endpoint::Farewell;
+use crate::link::endpoint::CloseWaiter;
 use crate::listen::sockets::Sockets;
 use crate::peer::dial::Dialer;
 use crate::program::data_dir::{self, DataDir};
@@ -55,7 +55,7 @@ pub struct Server {
     addresses: Addresses,
     raft: Handle,
     groups: Groups,
-    farewell: Farewell,
+    farewell: CloseWaiter,
     announced: mpsc::Receiver<String>,
     root: Tasks,
     registry: Arc<Registry>,
@@ -115,7 +115,7 @@ impl Server {
         let notifier = crate::notify::Notifier::new(options.config.web.origin());
         let made = (clock, history, notifier, (&options.config.sessions, data_dir.path()));
         let known = (dialer, registry.clone());
-        let parts = Parts::new(&node, raft.clone(), tls, known, made, &root, started)?;
+        let parts = NodeParts::new(&node, raft.clone(), tls, known, made, &root, started)?;
         let secret = credentials.key().pkcs8_der();
         let farewell = parts.start_link(&groups, sockets.quic, secret, periods(&options.config))?;
         parts.start_leader(&groups, options.config.daemon.idle_renewals_per_second, &options.config.quotas);
@@ -123,7 +123,7 @@ impl Server {
         parts.start_raft(&groups, sockets.raft, raft_server);
         parts.start_join(&groups, sockets.join);
         parts.start_http(&groups, sockets.metrics, data_dir.path());
-        parts.start_whereabouts(&groups, address::advertised(&node.advertise, ports), &options.peers);
+        parts.start_discovery(&groups, address::advertised(&node.advertise, ports), &options.peers);
         removed_keys::start(&groups.loops, raft.clone(), data_dir.path())?;
         groups.loops.spawn(TaskKind::Certificate, own.run(groups.loops.token().clone()));
         tracing::info!(cluster = %node.cluster_id, node = node.node_id, grpc = %addresses.grpc, "node started");

@@ -26,23 +26,23 @@ use crate::identity::admission::{Connections, Registry};
 use crate::identity::join::{self, Join};
 use crate::identity::own_certificate::TlsPorts;
 use crate::leader::Leader;
-use crate::leader::ahead::Ahead;
 use crate::leader::liveness::Renewals;
 use crate::leader::placement::PlacementCounters;
+use crate::leader::speculative::SpeculativePlacer;
 use crate::link::bundle::TrustUpdates;
 use crate::link::certificate::Issuer;
-use crate::link::endpoint::{Farewell, Link};
-use crate::link::handshake::Greeter;
+use crate::link::endpoint::{CloseWaiter, Link};
+use crate::link::handshake::Handshaker;
 use crate::link::hub::Hub;
 use crate::link::ingest::Ingest;
-use crate::listen::accept::{Acceptor, Admittance};
+use crate::listen::accept::{Acceptor, AdmissionPolicy};
 use crate::listen::bounds::JoinGate;
 use crate::notify::Notifier;
 use crate::peer::channels::Channels;
 use crate::peer::contact::Contact;
 use crate::peer::dial::Dialer;
+use crate::peer::discovery::Discovery;
 use crate::peer::renewals::RenewalRelay;
-use crate::peer::search::Search;
 use crate::peer::service::Peers;
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::Failure;
@@ -87,7 +87,7 @@ impl Groups {
 }
 
 /// What the parts are built from.
-pub(super) struct Parts {
+pub(super) struct NodeParts {
     node: NodeId,
     raft: Handle,
     hub: Hub,
@@ -108,7 +108,7 @@ pub(super) struct Parts {
     started: Instant,
 }
 
-impl Parts {
+impl NodeParts {
     pub(super) fn new(
         node: &NodeFile,
         raft: Handle,
@@ -153,7 +153,7 @@ impl Parts {
         socket: std::net::UdpSocket,
         secret: &[u8],
         periods: Periods,
-    ) -> Result<Farewell, Failure> {
+    ) -> Result<CloseWaiter, Failure> {
         let (dispatch, dispatch_handle) = Dispatch::new(self.raft.clone(), periods);
         let (ingest, ingest_handle) = Ingest::new(self.raft.clone());
         let (relay, renewals) = RenewalRelay::new(&self.raft, self.renewals.clone(), self.channels.clone());
@@ -187,7 +187,7 @@ impl Parts {
         let beats = self.history.clone().heartbeats(self.raft.clone(), self.hub.clone(), stop.clone());
         groups.loops.spawn_infallible(TaskKind::History, beats);
         groups.loops.spawn_infallible(TaskKind::Sessions, self.sessions.clone().run(stop.clone()));
-        let greeter = Greeter {
+        let handshaker = Handshaker {
             sessions: self.sessions.clone(),
             node: self.node,
             raft: self.raft.clone(),
@@ -201,16 +201,16 @@ impl Parts {
             tasks: groups.link.clone(),
             quarantine: self.quarantine.clone(),
         };
-        let link = Link::new(socket, &self.tls.quic(), greeter, secret, groups.link.clone())?;
+        let link = Link::new(socket, &self.tls.quic(), handshaker, secret, groups.link.clone())?;
         let farewell = link.farewell();
         link.start(self.tls.quic());
         Ok(farewell)
     }
 
     /// This node tells where it is, and looks for those that cannot be told from here.
-    pub(super) fn start_whereabouts(&self, groups: &Groups, at: NodeAddresses, peers: &[Advertise]) {
+    pub(super) fn start_discovery(&self, groups: &Groups, at: NodeAddresses, peers: &[Advertise]) {
         let named = peers.iter().map(|peer| address::at(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
-        let search = Search {
+        let search = Discovery {
             me: self.node,
             raft: self.raft.clone(),
             dialer: self.dialer.clone(),
@@ -274,7 +274,7 @@ impl Parts {
             sessions: self.sessions.clone(),
             node: self.node,
             raft: self.raft.clone(),
-            ahead: Ahead::new(self.raft.clone(), self.placement.clone()),
+            placer: SpeculativePlacer::new(self.raft.clone(), self.placement.clone()),
             hub: self.hub.clone(),
             renewals: self.renewals.clone(),
             tasks: groups.api.clone(),
@@ -303,22 +303,27 @@ impl Parts {
             groups.accept.spawn(TaskKind::Accept, browsers.run(web.clone(), answers, groups.accept.clone()));
         }
         let routes = grpc::routes(api, peers).await;
-        let acceptor =
-            self.acceptor("grpc", listener, self.tls.grpc(), Admittance::CertifiedOrWeb(web.clone()), groups);
+        let acceptor = self.acceptor(
+            "grpc",
+            listener,
+            self.tls.grpc(),
+            AdmissionPolicy::CertifiedOrWeb(web.clone()),
+            groups,
+        );
         let serving = grpc::api(routes, web, acceptor.start(), groups.serve.token().clone());
         groups.serve.spawn(TaskKind::Serve, serving);
     }
 
     pub(super) fn start_raft(&self, groups: &Groups, listener: TcpListener, server: RaftServer) {
-        let acceptor = self.acceptor("raft", listener, self.tls.raft(), Admittance::Certified, groups);
+        let acceptor = self.acceptor("raft", listener, self.tls.raft(), AdmissionPolicy::Certified, groups);
         let serving = grpc::raft(server.into_routes(), acceptor.start(), groups.serve.token().clone());
         groups.serve.spawn(TaskKind::Serve, serving);
     }
 
     pub(super) fn start_join(&self, groups: &Groups, listener: TcpListener) {
         let gate = Arc::new(Mutex::new(JoinGate::new(Instant::now())));
-        let admittance = Admittance::Stranger { lifetime: join::CONNECTION_LIFETIME, gate };
-        let acceptor = self.acceptor("join", listener, self.tls.join(), admittance, groups);
+        let admission_policy = AdmissionPolicy::Unauthenticated { lifetime: join::CONNECTION_LIFETIME, gate };
+        let acceptor = self.acceptor("join", listener, self.tls.join(), admission_policy, groups);
         let join = Join {
             node: self.node,
             raft: self.raft.clone(),
@@ -355,9 +360,9 @@ impl Parts {
         name: &'static str,
         listener: TcpListener,
         tls: tokio::sync::watch::Receiver<Arc<rustls::ServerConfig>>,
-        admittance: Admittance,
+        admission_policy: AdmissionPolicy,
         groups: &Groups,
     ) -> Acceptor {
-        Acceptor::new(name, listener, tls, admittance, self.connections.clone(), groups.accept.clone())
+        Acceptor::new(name, listener, tls, admission_policy, self.connections.clone(), groups.accept.clone())
     }
 }

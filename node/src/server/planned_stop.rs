@@ -39,7 +39,7 @@ pub(crate) async fn cover(node: NodeId, raft: &Handle) {
     );
     let renew = raft.read(|state| state.cluster().map_or(0, |cluster| cluster.lease.renew_ms));
     if !reached_agents(node, raft, Duration::from_millis(renew) * PERIODS).await {
-        tracing::warn!("stopping without maintenance: runners with a finite hold end when it has passed");
+        tracing::warn!("stopping without maintenance: runners with a hold time stop when it expires");
     }
 }
 
@@ -74,7 +74,7 @@ async fn reached_agents(node: NodeId, raft: &Handle, periods: Duration) -> bool 
             let proposal = raft.propose(entry(node, id::now(), command));
             match tokio::time::timeout(PROPOSE_WITHIN, proposal).await {
                 Ok(Ok(applied)) => tracing::info!(reply = ?applied.reply.into_result(), "maintenance"),
-                Ok(Err(error)) => tracing::info!(%error, "maintenance was not committed as far as is known"),
+                Ok(Err(error)) => tracing::info!(%error, "maintenance may not have been committed"),
                 Err(_) => tracing::info!("maintenance was not committed in time"),
             }
         }

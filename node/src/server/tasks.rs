@@ -185,16 +185,16 @@ fn ended(kind: TaskKind, message: &str, fatal: &mpsc::Sender<String>) {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn a_panic_in_a_vital_task_is_announced_and_in_a_peer_task_is_not() {
         let (tasks, mut announced) = Tasks::root();
         tasks.spawn_infallible(TaskKind::AgentLink, async { panic!("one peer") });
         tasks.spawn_infallible(TaskKind::Dispatch, async { panic!("vital") });
-        let message = tokio::time::timeout(PATIENCE, announced.recv()).await.unwrap().unwrap();
+        let message = tokio::time::timeout(TIMEOUT, announced.recv()).await.unwrap().unwrap();
         assert!(message.starts_with("dispatch task:"), "{message}");
-        assert!(tasks.stop(PATIENCE).await);
+        assert!(tasks.stop(TIMEOUT).await);
         assert!(announced.try_recv().is_err());
     }
 
@@ -204,10 +204,10 @@ mod tests {
         let group = tasks.group();
         let token = group.token().clone();
         group.spawn_infallible(TaskKind::AgentLink, async move { token.cancelled().await });
-        assert!(group.stop(PATIENCE).await);
+        assert!(group.stop(TIMEOUT).await);
         assert!(!tasks.token().is_cancelled());
         let below = tasks.group();
-        assert!(tasks.stop(PATIENCE).await);
+        assert!(tasks.stop(TIMEOUT).await);
         assert!(below.token().is_cancelled());
     }
 }

@@ -22,13 +22,13 @@ const CALLS_MAX: u32 = 64;
 
 /// One epoch of a session on a host.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stay {
+pub(super) struct SessionRun {
     pub(super) host: HostId,
     pub(super) session: Uuid,
     pub(super) epoch: Epoch,
 }
 
-impl Stay {
+impl SessionRun {
     pub(super) fn number(self) -> u64 {
         names::number(id::epoch(self.epoch))
     }
@@ -36,7 +36,7 @@ impl Stay {
 
 /// What a host has to do with the stay that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum Ownership {
     /// It has the session's newest epoch.
     Present,
     /// It had that epoch.
@@ -46,8 +46,8 @@ enum Standing {
 }
 
 #[derive(Debug)]
-struct Warrant {
-    standing: Standing,
+struct StoreAccess {
+    standing: Ownership,
     project: String,
     /// Whose memory is the session's.
     person: String,
@@ -98,33 +98,40 @@ impl Sessions {
     async fn answer(&self, host: HostId, call: HostCall) -> Result<HostAnswer, ApiError> {
         self.raft.read(check_version)?;
         let epoch = id::epoch_of(call.epoch.unwrap_or_default());
-        let stay = Stay { host, session: call.session.parse().unwrap_or_default(), epoch };
+        let session_run = SessionRun { host, session: call.session.parse().unwrap_or_default(), epoch };
         let mut answer = HostAnswer::default();
         match call.call {
-            Some(Call::Open(open)) => answer.data = Box::pin(self.open_stay(stay, open.impatient)).await?,
-            Some(Call::Borrow(_)) => answer.data = Box::pin(self.borrow(stay)).await?,
+            Some(Call::Open(open)) => {
+                answer.data = Box::pin(self.open_run(session_run, open.impatient)).await?
+            }
+            Some(Call::Borrow(_)) => answer.data = Box::pin(self.borrow(session_run)).await?,
             Some(Call::Secrets(_)) => {
-                answer.words = self.raft.read(|state| secrets(state, stay)).unwrap_or_default()
+                answer.words = self.raft.read(|state| secrets(state, session_run)).unwrap_or_default()
             }
             Some(Call::Store(request)) => {
-                let warrant = self.warrant(stay).await?;
+                let store_access = self.store_access(session_run).await?;
                 let incarnation = self.raft.read(State::incarnation);
-                if !warrant.is_some_and(|warrant| warrant.allows(stay, incarnation, &request)) {
+                if !store_access
+                    .is_some_and(|store_access| store_access.allows(session_run, incarnation, &request))
+                {
                     return Err(ApiError::Denied(format!(
                         "host {host} has no right to this part of the store"
                     )));
                 }
                 if matches!(request.verb, Some(Verb::Discard(_))) {
                     self.raft.linearize().await?;
-                    if self.raft.read(|state| is_followed(state, stay)) {
-                        return Err(ApiError::Denied("another stay may go on from this checkpoint".into()));
+                    if self.raft.read(|state| is_followed(state, session_run)) {
+                        return Err(ApiError::Denied(
+                            "a later run of the session may start from this checkpoint".into(),
+                        ));
                     }
                 }
                 answer.store = Some(self.call(request).await?);
             }
             Some(Call::Usage(said)) => answer.usage = Some(Box::pin(self.charge(host, said)).await?),
             Some(Call::Runner(call)) => {
-                let away = || stratavore_raft::ReadError::Unavailable("this node starts or stops".into());
+                let away =
+                    || stratavore_raft::ReadError::Unavailable("this node is starting or stopping".into());
                 let api = self.api.get().and_then(std::sync::Weak::upgrade).ok_or_else(away)?;
                 answer.runner = Some(crate::grpc::from_runner::answer(&api, host, call).await);
             }
@@ -147,9 +154,9 @@ impl Sessions {
                 }
             }
             Some(Call::Question(asked)) => {
-                answer.words = vec![Box::pin(self.open_question(stay, asked)).await?]
+                answer.words = vec![Box::pin(self.open_question(session_run, asked)).await?]
             }
-            Some(Call::Receipt(receipt)) => Box::pin(self.settle_question(stay, receipt)).await?,
+            Some(Call::Receipt(receipt)) => Box::pin(self.settle_question(session_run, receipt)).await?,
             Some(Call::AwaitAnswers(ids)) => answer.questions = self.await_answers(host, &ids.words).await,
             Some(Call::Held(v1::Words { words })) => {
                 answer.words = words.into_iter().filter(|scope| self.store.is_deleted(scope)).collect();
@@ -159,68 +166,72 @@ impl Sessions {
         Ok(answer)
     }
 
-    async fn warrant(&self, stay: Stay) -> Result<Option<Warrant>, ApiError> {
-        if let Some(warrant) = self.raft.read(|state| by_row(state, stay)) {
-            return Ok(Some(warrant));
+    async fn store_access(&self, session_run: SessionRun) -> Result<Option<StoreAccess>, ApiError> {
+        if let Some(store_access) = self.raft.read(|state| by_row(state, session_run)) {
+            return Ok(Some(store_access));
         }
         // The joint may have been committed through another node a moment ago.
         self.raft.linearize().await?;
-        if let Some(warrant) = self.raft.read(|state| by_row(state, stay)) {
-            return Ok(Some(warrant));
+        if let Some(store_access) = self.raft.read(|state| by_row(state, session_run)) {
+            return Ok(Some(store_access));
         }
-        let scope = stay.session.to_string();
-        let end = conversation::ends(self, &scope).await?.into_iter().find(|end| end.epoch == stay.number());
+        let scope = session_run.session.to_string();
+        let end =
+            conversation::ends(self, &scope).await?.into_iter().find(|end| end.epoch == session_run.number());
         let Some(end) = end else {
             // S6: a restored cluster has lost the journal, and with it who wrote it.
-            let is_lost = stay.epoch.incarnation < self.raft.read(State::incarnation);
-            return Ok(is_lost.then(|| Warrant {
-                standing: Standing::Past,
+            let is_lost = session_run.epoch.incarnation < self.raft.read(State::incarnation);
+            return Ok(is_lost.then(|| StoreAccess {
+                standing: Ownership::Past,
                 project: String::new(),
                 person: String::new(),
             }));
         };
         let begin = conversation::begin(self, &scope, end).await?;
-        let warrant = Warrant { standing: Standing::Past, project: begin.project, person: begin.person };
-        Ok((begin.host == stay.host.as_str()).then_some(warrant))
+        let store_access =
+            StoreAccess { standing: Ownership::Past, project: begin.project, person: begin.person };
+        Ok((begin.host == session_run.host.as_str()).then_some(store_access))
     }
 }
 
 /// Whether a later epoch, or a fork, may have chosen its joint before the stay's newest checkpoint arrived (S2).
-fn is_followed(state: &State, stay: Stay) -> bool {
-    let Some(session) = state.session(stay.session) else { return true };
+fn is_followed(state: &State, session_run: SessionRun) -> bool {
+    let Some(session) = state.session(session_run.session) else { return true };
     let epochs = [session.joint.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
-    let scope = stay.session.to_string();
-    epochs.into_iter().any(|epoch| epoch > Some(stay.epoch))
+    let scope = session_run.session.to_string();
+    epochs.into_iter().any(|epoch| epoch > Some(session_run.epoch))
         || state.sessions().any(|fork| fork.awaited_origin().is_some_and(|origin| origin.scope == scope))
 }
 
-fn by_row(state: &State, stay: Stay) -> Option<Warrant> {
-    let session = state.session(stay.session)?;
-    let standing = match session.joint.filter(|joint| joint.epoch == stay.epoch)? {
-        joint if joint.host == stay.host => Standing::Present,
+fn by_row(state: &State, session_run: SessionRun) -> Option<StoreAccess> {
+    let session = state.session(session_run.session)?;
+    let standing = match session.joint.filter(|joint| joint.epoch == session_run.epoch)? {
+        joint if joint.host == session_run.host => Ownership::Present,
         _ if session.summary.activity == "starting" && session.summary.checkpoint.is_empty() => {
-            Standing::Lender
+            Ownership::Lender
         }
         _ => return None,
     };
-    let runner =
-        session.runner.and_then(|id| state.runner(id)).filter(|runner| runner.epoch == Some(stay.epoch));
+    let runner = session
+        .runner
+        .and_then(|id| state.runner(id))
+        .filter(|runner| runner.epoch == Some(session_run.epoch));
     let person = runner.map_or(&session.created_by, |runner| &runner.created_by).to_string();
-    Some(Warrant { standing, project: session.project.to_string(), person })
+    Some(StoreAccess { standing, project: session.project.to_string(), person })
 }
 
-impl Warrant {
-    fn allows(&self, stay: Stay, incarnation: u64, request: &StoreRequest) -> bool {
+impl StoreAccess {
+    fn allows(&self, session_run: SessionRun, incarnation: u64, request: &StoreRequest) -> bool {
         let (Some(key), Some(verb)) = (&request.key, &request.verb) else { return false };
         let is = |beginning: &str| key.epoch == 0 && key.file.starts_with(beginning);
-        let (present, stayed) = (self.standing == Standing::Present, self.standing != Standing::Lender);
+        let (present, stayed) = (self.standing == Ownership::Present, self.standing != Ownership::Lender);
         let memory = is(&names::memory(&self.person));
-        if key.scope == stay.session.to_string() {
+        if key.scope == session_run.session.to_string() {
             // After a restore a host brings back the journals that its own goes on from, too.
-            let lost = key.epoch < stay.number()
+            let lost = key.epoch < session_run.number()
                 && names::epoch(key.epoch).incarnation < incarnation
                 && incarnation > 1;
-            let journal = key.file == names::JOURNAL && (key.epoch == stay.number() || lost);
+            let journal = key.file == names::JOURNAL && (key.epoch == session_run.number() || lost);
             return match verb {
                 Verb::List(_) => true,
                 Verb::Read(_) => present,
@@ -241,13 +252,15 @@ impl Warrant {
 }
 
 /// The values that the runner of a stay was given, for an agent that has restarted since: hosts do not write them down.
-fn secrets(state: &State, stay: Stay) -> Option<Vec<String>> {
+fn secrets(state: &State, session_run: SessionRun) -> Option<Vec<String>> {
     let had_it = |runner: &&stratavore_model::RunnerRecord| {
         let earlier = runner.earlier.iter().map(|start| (start.host, start.epoch));
-        runner.spec.session.as_ref().is_some_and(|spec| spec.id == stay.session)
-            && earlier.chain(runner.host.zip(runner.epoch)).any(|start| start == (stay.host, stay.epoch))
+        runner.spec.session.as_ref().is_some_and(|spec| spec.id == session_run.session)
+            && earlier
+                .chain(runner.host.zip(runner.epoch))
+                .any(|start| start == (session_run.host, session_run.epoch))
     };
-    let runner = state.runners_on(stay.host).chain(state.runners()).find(had_it)?;
+    let runner = state.runners_on(session_run.host).chain(state.runners()).find(had_it)?;
     Some(secret::variables(state, &runner.created_by, &runner.project).into_values().collect())
 }
 
@@ -265,12 +278,12 @@ mod tests {
 
     #[test]
     fn a_host_reads_what_is_placed_on_it_and_writes_into_its_own_epoch() {
-        use Standing::{Lender, Past, Present};
+        use Ownership::{Lender, Past, Present};
         let epoch = Epoch { incarnation: 1, index: 9 };
-        let stay = Stay { host: HostId::from_random([1; 10]), session: Uuid::max(), epoch };
-        let (own, at) = (stay.session.to_string(), stay.number());
+        let session_run = SessionRun { host: HostId::from_random([1; 10]), session: Uuid::max(), epoch };
+        let (own, at) = (session_run.session.to_string(), session_run.number());
         let (read, write) = (Verb::Read(1), Verb::Append("x".into()));
-        let cases: [(_, _, &[Standing]); 12] = [
+        let cases: [(_, _, &[Ownership]); 12] = [
             (names::journal(&own, at), &write, &[Present, Past]),
             (names::journal(&own, at - 1), &write, &[]),
             (names::journal(&own, 0), &write, &[]),
@@ -287,9 +300,9 @@ mod tests {
         for (key, verb, allowed) in cases {
             let request = StoreRequest { key: Some(key), verb: Some(verb.clone()), ..Default::default() };
             for standing in [Present, Past, Lender] {
-                let warrant = Warrant { standing, project: "web".into(), person: "user:a".into() };
+                let store_access = StoreAccess { standing, project: "web".into(), person: "user:a".into() };
                 assert_eq!(
-                    warrant.allows(stay, 1, &request),
+                    store_access.allows(session_run, 1, &request),
                     allowed.contains(&standing),
                     "{standing:?} {request:?}"
                 );

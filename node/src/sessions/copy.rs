@@ -13,11 +13,11 @@ use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{self, StoreKey, attach_response, host_stream_reply, stream_header};
 use stratavore_store::Error;
 
-use super::calls::Stay;
+use super::calls::SessionRun;
 use super::{Sessions, key_of};
 use crate::api::error::ApiError;
 use crate::convert::id;
-use crate::peer::terminal::Way;
+use crate::peer::terminal::HostRoute;
 
 /// Sessions of the project whose first tree is looked for, the newest first.
 const SIBLINGS_MAX: usize = 16;
@@ -98,11 +98,11 @@ impl Sessions {
     }
 
     /// A checkpoint, as JSON, of the directory that a stay's host lacks: from a host that has it, else as another session found it.
-    pub(super) async fn borrow(&self, stay: Stay) -> Result<Bytes, ApiError> {
-        let (session, person) = self.placed(stay)?;
-        let (hosts, siblings) = self.raft.read(|state| sources(state, &session, stay.host));
+    pub(super) async fn borrow(&self, session_run: SessionRun) -> Result<Bytes, ApiError> {
+        let (session, person) = self.placed(session_run)?;
+        let (hosts, siblings) = self.raft.read(|state| sources(state, &session, session_run.host));
         for host in hosts {
-            if let Some(checkpoint) = self.lent(host, &session, &person, stay).await {
+            if let Some(checkpoint) = self.lent(host, &session, &person, session_run).await {
                 return Ok(checkpoint);
             }
         }
@@ -123,12 +123,18 @@ impl Sessions {
         Err(Rejected::new(Code::NoHost, message, next).into())
     }
 
-    async fn lent(&self, host: HostId, session: &SessionRecord, person: &Actor, stay: Stay) -> Option<Bytes> {
+    async fn lent(
+        &self,
+        host: HostId,
+        session: &SessionRecord,
+        person: &Actor,
+        session_run: SessionRun,
+    ) -> Option<Bytes> {
         let (way, _) =
-            self.raft.read(|state| Way::to(state.host(host)?, self.node, &self.hub, &self.channels))?;
+            self.raft.read(|state| HostRoute::to(state.host(host)?, self.node, &self.hub, &self.channels))?;
         let lend = v1::LendStream {
             session: session.id.to_string(),
-            epoch: Some(id::epoch(stay.epoch)),
+            epoch: Some(id::epoch(session_run.epoch)),
             project: session.project.to_string(),
             directory: session.spec.workdir.clone(),
             person: person.to_string(),

@@ -7,55 +7,56 @@ use stratavore_model::session::{self, Joint};
 use stratavore_model::{Actor, Code, Command, HostState, Rejected, SessionRecord, State};
 use stratavore_store::Error;
 
-use super::calls::Stay;
+use super::calls::SessionRun;
 use super::{Sessions, key_of};
 use crate::api::error::ApiError;
 use crate::convert::id;
 
 impl Sessions {
     /// Begins the journal of a stay; its first record. Asked again it gives the same.
-    pub(super) async fn open_stay(&self, stay: Stay, impatient: bool) -> Result<Bytes, ApiError> {
-        let (session, _) = self.placed(stay)?;
-        if session.joint.is_none_or(|joint| joint.epoch != stay.epoch) {
-            let after = self.end_of(&session, stay, impatient).await?;
+    pub(super) async fn open_run(&self, session_run: SessionRun, impatient: bool) -> Result<Bytes, ApiError> {
+        let (session, _) = self.placed(session_run)?;
+        if session.joint.is_none_or(|joint| joint.epoch != session_run.epoch) {
+            let after = self.end_of(&session, session_run, impatient).await?;
             let after = after.map(|Point { epoch, offset }| session::Point { epoch, offset });
-            let join = JoinSession { session: session.id, epoch: stay.epoch, after };
+            let join = JoinSession { session: session.id, epoch: session_run.epoch, after };
             self.propose(Actor::Node(self.node), Command::JoinSession(join)).await?;
         }
-        let (session, person) = self.placed(stay)?;
+        let (session, person) = self.placed(session_run)?;
         let joint = session.joint.ok_or_else(|| ApiError::Internal("a joint was lost".into()))?;
         let mut line = Vec::new();
         Record::Begin(Box::new(begin(&session, joint, &person))).write(&mut line);
-        remote::put(self, &names::journal(&session.id.to_string(), stay.number()), &line).await?;
+        remote::put(self, &names::journal(&session.id.to_string(), session_run.number()), &line).await?;
         Ok(line.into())
     }
 
     /// The session of a stay that is the present one, and who has launched that.
-    pub(super) fn placed(&self, stay: Stay) -> Result<(SessionRecord, Actor), Rejected> {
+    pub(super) fn placed(&self, session_run: SessionRun) -> Result<(SessionRecord, Actor), Rejected> {
         let found = self.raft.read(|state| {
-            let session = state.session(stay.session)?;
+            let session = state.session(session_run.session)?;
             let owner = session.owner(state)?;
-            ((owner.host, owner.epoch) == (Some(stay.host), Some(stay.epoch)))
+            ((owner.host, owner.epoch) == (Some(session_run.host), Some(session_run.epoch)))
                 .then(|| (session.clone(), owner.created_by.clone()))
         });
         found.ok_or_else(|| {
-            Rejected::new(Code::Fenced, format!("epoch {} is not placed on this host", stay.epoch), "")
+            Rejected::new(Code::Fenced, format!("epoch {} is not placed on this host", session_run.epoch), "")
         })
     }
 
     async fn end_of(
         &self,
         session: &SessionRecord,
-        stay: Stay,
+        session_run: SessionRun,
         impatient: bool,
     ) -> Result<Option<Point>, ApiError> {
         let wait = |why: String| Err(ApiError::Store(Error::Unavailable(why)));
-        if let Some(host) = self.raft.read(|state| still_storing(state, session, stay)).filter(|_| !impatient)
+        if let Some(host) =
+            self.raft.read(|state| still_storing(state, session, session_run)).filter(|_| !impatient)
         {
             return wait(format!("host {host} has not stored the end of the session yet"));
         }
         let scope = session.id.to_string();
-        let earlier = |ends: Vec<Point>| ends.into_iter().rfind(|end| end.epoch < stay.number());
+        let earlier = |ends: Vec<Point>| ends.into_iter().rfind(|end| end.epoch < session_run.number());
         let mut last = earlier(conversation::ends(self, &scope).await?);
         if let Some(origin) = session.awaited_origin().filter(|_| last.is_none_or(|last| last.epoch == 0)) {
             Box::pin(self.copy(origin, session)).await?;
@@ -88,9 +89,9 @@ impl Sessions {
 }
 
 /// The name of the last host, if it answers and has more to store.
-fn still_storing(state: &State, session: &SessionRecord, stay: Stay) -> Option<String> {
+fn still_storing(state: &State, session: &SessionRecord, session_run: SessionRun) -> Option<String> {
     let host = state.host(session.joint?.host)?;
-    (!session.summary.closed && host.id != stay.host && host.state == HostState::Ready)
+    (!session.summary.closed && host.id != session_run.host && host.state == HostState::Ready)
         .then(|| host.name.to_string())
 }
 

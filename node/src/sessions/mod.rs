@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use stratavore_journal::remote::PIECE_BYTES;
-use stratavore_journal::{Remote, Trouble, names, progress};
+use stratavore_journal::{Remote, RemoteError, names, progress};
 use stratavore_model::command::OpenStore;
 use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, State};
 use stratavore_proto::v1::store_request::Verb;
@@ -33,7 +33,7 @@ pub(crate) use members::MESSAGE_BYTES_MAX;
 
 /// Streams of one answer, which has to fit a frame.
 const PAGE_MAX: usize = 4096;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -90,7 +90,7 @@ impl Sessions {
     /// For commands that may be applied twice.
     async fn propose(&self, actor: Actor, command: Command) -> Result<(), ApiError> {
         let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
-        Ok(Box::pin(until_committed(&self.raft, entry, PATIENCE)).await?.reply.into_result().map(drop)?)
+        Ok(Box::pin(until_committed(&self.raft, entry, TIMEOUT)).await?.reply.into_result().map(drop)?)
     }
 
     /// Half a pack would take the room of those that fit. With an archive there is room again as that takes it.
@@ -178,14 +178,14 @@ impl Remote for Sessions {
                     })
                     .collect();
             }
-            None => return Err(Rejected::bad_argument("verb", "the request says nothing to do", "").into()),
+            None => return Err(Rejected::bad_argument("verb", "the request names no operation", "").into()),
         }
         Ok(response)
     }
 }
 
-impl From<Trouble> for ApiError {
-    fn from(trouble: Trouble) -> Self {
-        Self::Store(Error::Conflict(trouble.0))
+impl From<RemoteError> for ApiError {
+    fn from(problem: RemoteError) -> Self {
+        Self::Store(Error::Conflict(problem.0))
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::Sessions;
-use super::calls::Stay;
+use super::calls::SessionRun;
 use crate::api::error::ApiError;
 
 /// After so long without an answer the host asks again.
@@ -32,9 +32,14 @@ pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>
 
 impl Sessions {
     /// Gives its id.
-    pub(super) async fn open_question(&self, stay: Stay, asked: HostQuestion) -> Result<String, ApiError> {
+    pub(super) async fn open_question(
+        &self,
+        session_run: SessionRun,
+        asked: HostQuestion,
+    ) -> Result<String, ApiError> {
         let HostQuestion { key, kind, tool, text, mut subject, choices, hidden } = asked;
-        let (Stay { host, session, epoch }, id) = (stay, question_id(stay.session, stay.epoch, &key));
+        let (SessionRun { host, session, epoch }, id) =
+            (session_run, question_id(session_run.session, session_run.epoch, &key));
         let asked = Asked { kind, tool, text, truncated: false, choices, hidden }.bounded();
         subject.truncate(subject.ceil_char_boundary(QUESTION_BYTES_MAX.min(subject.len())));
         let open = OpenQuestion { host, session, epoch, id: id.clone(), asked, subject };
@@ -42,11 +47,15 @@ impl Sessions {
         Ok(id)
     }
 
-    pub(super) async fn settle_question(&self, stay: Stay, receipt: QuestionReceipt) -> Result<(), ApiError> {
+    pub(super) async fn settle_question(
+        &self,
+        session_run: SessionRun,
+        receipt: QuestionReceipt,
+    ) -> Result<(), ApiError> {
         let QuestionReceipt { key, outcome, choice, text } = receipt;
-        let id = question_id(stay.session, stay.epoch, &key);
-        let settle = SettleQuestion { host: stay.host, id, outcome, choice, text };
-        self.propose(Actor::Host(stay.host), Command::SettleQuestion(settle)).await
+        let id = question_id(session_run.session, session_run.epoch, &key);
+        let settle = SettleQuestion { host: session_run.host, id, outcome, choice, text };
+        self.propose(Actor::Host(session_run.host), Command::SettleQuestion(settle)).await
     }
 
     /// Those of `ids` that are no longer open, as soon as there is one.

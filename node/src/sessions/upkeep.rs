@@ -47,7 +47,7 @@ impl Sessions {
                 swept = done.is_ok().then(Instant::now);
             }
             if let Err(error) = done {
-                tracing::debug!(%error, "the upkeep of sessions is tried again");
+                tracing::debug!(%error, "the cleanup of sessions failed; retrying");
             }
         }
     }

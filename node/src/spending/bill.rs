@@ -36,24 +36,24 @@ fn no_column() -> Rejected {
 
 /// What a bill needs of the state.
 #[derive(Debug)]
-pub(crate) struct Extract {
+pub(crate) struct BillInput {
     bill: Bill,
     projects: BTreeSet<String>,
     incomplete: bool,
 }
 
 /// `sees`: whether the caller may know of a project.
-pub(crate) fn extract(state: &State, request: &GetBillRequest, sees: impl Fn(&str) -> bool) -> Extract {
+pub(crate) fn extract(state: &State, request: &GetBillRequest, sees: impl Fn(&str) -> bool) -> BillInput {
     let days = request.since_unix_ms / DAY_MS..request.until_unix_ms.unwrap_or(u64::MAX).div_ceil(DAY_MS);
     let mut kept = spending::charges(state).map(|charge| charge.day);
     let incomplete =
         kept.next() == Some(0) && kept.find(|day| *day > 0).is_none_or(|first| days.start <= first);
     let projects = state.billed_tokens().map(|(project, _)| project).filter(|project| sees(project));
-    Extract { bill: Bill::of(state, days), projects: projects.map(str::to_owned).collect(), incomplete }
+    BillInput { bill: Bill::of(state, days), projects: projects.map(str::to_owned).collect(), incomplete }
 }
 
 pub(crate) fn of(
-    Extract { bill, projects, incomplete }: Extract,
+    BillInput { bill, projects, incomplete }: BillInput,
     request: &GetBillRequest,
 ) -> Result<GetBillResponse, Rejected> {
     let columns = request.by.iter().map(|name| column(name)).collect::<Result<Vec<_>, _>>()?;

@@ -20,7 +20,7 @@ use super::reply::Problem;
 use crate::api::error::Kind;
 use crate::grpc::{HEADERS_BYTES_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, RESETS_PENDING_MAX};
 use crate::identity::admission::{ConnectionPlace, Connections, Peer};
-use crate::listen::strangers::Place;
+use crate::listen::preauth::PreauthSlot;
 use crate::server::tasks::TaskKind;
 
 /// From one request to the next. Longer than reverse proxies keep idle connections, so that they close first.
@@ -32,8 +32,8 @@ const UNREAD_BYTES_MAX: u32 = 64 * 1024;
 const STREAMS_MAX: u32 = 128;
 
 enum Standing {
-    Stranger { place: Place, until: Instant },
-    Known { peer: Peer, place: ConnectionPlace, until: Option<Instant> },
+    Unauthenticated { slot: PreauthSlot, until: Instant },
+    Known { peer: Peer, slot: ConnectionPlace, until: Option<Instant> },
     KeptElsewhere,
 }
 
@@ -63,8 +63,8 @@ impl Connection {
 
     pub(super) fn heard(&self) {
         self.standing.send_if_modified(|standing| {
-            let Standing::Stranger { place, until } = standing else { return false };
-            place.heard();
+            let Standing::Unauthenticated { slot, until } = standing else { return false };
+            slot.heard();
             *until = Instant::now() + IDLE;
             true
         });
@@ -75,12 +75,12 @@ impl Connection {
         match &*self.standing.borrow() {
             _ if self.certified.is_some() => return Ok(()),
             Standing::Known { peer, .. } if *peer == caller.peer => return Ok(()),
-            Standing::Stranger { place, .. } => place.proved(),
+            Standing::Unauthenticated { slot, .. } => slot.proved(),
             Standing::Known { .. } | Standing::KeptElsewhere => {}
         }
-        let place = connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
+        let slot = connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
         let until = caller.until.map(|until| until + LAST_ANSWER);
-        self.standing.send_replace(Standing::Known { peer: caller.peer.clone(), place, until });
+        self.standing.send_replace(Standing::Known { peer: caller.peer.clone(), slot, until });
         Ok(())
     }
 
@@ -88,8 +88,8 @@ impl Connection {
         let mut standing = self.standing.subscribe();
         loop {
             let (cut, until) = match &*standing.borrow_and_update() {
-                Standing::Stranger { place, until } => (place.gives_way().clone(), Some(*until)),
-                Standing::Known { place, until, .. } => (place.token().clone(), *until),
+                Standing::Unauthenticated { slot, until } => (slot.evicted().clone(), Some(*until)),
+                Standing::Known { slot, until, .. } => (slot.token().clone(), *until),
                 Standing::KeptElsewhere => return,
             };
             tokio::select! {
@@ -136,14 +136,14 @@ impl Web {
         &self,
         io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         certified: Option<Peer>,
-        place: Place,
+        slot: PreauthSlot,
     ) {
         let standing = match &certified {
-            None => Standing::Stranger { place, until: Instant::now() + IDLE },
+            None => Standing::Unauthenticated { slot, until: Instant::now() + IDLE },
             Some(peer) => {
-                place.proved();
-                let Some(place) = self.connections.enter(Some(peer)) else { return };
-                Standing::Known { peer: peer.clone(), place, until: None }
+                slot.proved();
+                let Some(slot) = self.connections.enter(Some(peer)) else { return };
+                Standing::Known { peer: peer.clone(), slot, until: None }
             }
         };
         let connection = Arc::new(Connection { certified, standing: watch::Sender::new(standing) });

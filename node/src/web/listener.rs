@@ -17,7 +17,7 @@ use super::access::Site;
 use crate::config;
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
 use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES};
-use crate::listen::strangers::{Place, Strangers};
+use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 use crate::listen::{self, Port};
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
@@ -98,7 +98,7 @@ impl Listener {
     ) -> Result<(), Infallible> {
         let web =
             Web { site: Some(Arc::new(Site { origin: self.origin, listen: self.address, answers })), ..web };
-        let strangers = Strangers::new(HANDSHAKES);
+        let preauth = PreauthLimiter::new(HANDSHAKES);
         while let Some(accepted) = tasks.token().run_until_cancelled(self.socket.accept()).await {
             let Ok((tcp, address)) = accepted
                 .inspect_err(|error| tracing::warn!(port = "web", %error, "cannot accept a connection"))
@@ -107,12 +107,12 @@ impl Listener {
                 continue;
             };
             tcp.set_nodelay(true).ok();
-            let place = strangers.enter(address.ip());
+            let slot = preauth.enter(address.ip());
             match self.tls.as_mut().map(Tls::current) {
                 Some(tls) => {
-                    tasks.spawn_infallible(TaskKind::Handshake, handshake(web.clone(), tls, tcp, place))
+                    tasks.spawn_infallible(TaskKind::Handshake, handshake(web.clone(), tls, tcp, slot))
                 }
-                None => web.serve(tcp, None, place),
+                None => web.serve(tcp, None, slot),
             }
             tokio::task::yield_now().await;
         }
@@ -120,13 +120,13 @@ impl Listener {
     }
 }
 
-async fn handshake(web: Web, tls: TlsAcceptor, tcp: TcpStream, place: Place) {
-    let shaken = tokio::select! {
-        shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)) => shaken,
-        () = place.gives_way().cancelled() => return,
+async fn handshake(web: Web, tls: TlsAcceptor, tcp: TcpStream, slot: PreauthSlot) {
+    let handshaken = tokio::select! {
+        handshaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)) => handshaken,
+        () = slot.evicted().cancelled() => return,
         () = web.tasks.token().cancelled() => return,
     };
-    if let Ok(Ok(stream)) = shaken {
-        web.serve(stream, None, place);
+    if let Ok(Ok(stream)) = handshaken {
+        web.serve(stream, None, slot);
     }
 }

@@ -25,7 +25,7 @@ impl Node {
     fn serve(&self, verb: Verb, request: &Request) -> Result<Reply> {
         let (disk, key) = (&self.disk, &request.key);
         // Taken first: what was seen before the node became whole must not count.
-        let mut reply = Reply { whole: disk.is_whole(), ..Reply::default() };
+        let mut reply = Reply { whole: disk.is_caught_up(), ..Reply::default() };
         match verb {
             Verb::Look => reply.state = disk.state(key)?,
             Verb::Read => reply.chunk = disk.read(key, request.offset, request.max)?,
@@ -40,8 +40,8 @@ impl Node {
                 reply.state = disk.write(key, request.base, &request.chunk)?;
                 disk.sync()?;
             }
-            Verb::Delete => disk.bury(key).and_then(|()| disk.sync())?,
-            Verb::Found => disk.make_whole()?,
+            Verb::Delete => disk.set_tombstone(key).and_then(|()| disk.sync())?,
+            Verb::Found => disk.mark_caught_up()?,
             Verb::CatchUp => disk.sync()?,
         }
         Ok(reply)

@@ -187,7 +187,7 @@ pub struct Pace {
     /// Between two rounds of repair. The other loops count in these.
     pub round: Duration,
     /// How long an operation goes on trying after failures.
-    pub patience: Duration,
+    pub max_wait: Duration,
     /// How long a node may take to answer.
     pub call: Duration,
 }
@@ -196,7 +196,7 @@ impl Default for Pace {
     fn default() -> Self {
         Self {
             round: Duration::from_secs(1),
-            patience: Duration::from_secs(5),
+            max_wait: Duration::from_secs(5),
             call: Duration::from_secs(10),
         }
     }

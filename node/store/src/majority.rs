@@ -9,7 +9,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::node::{Node, broke_off, lock};
+use crate::node::{Node, lock, task_failed};
 use crate::wire::{Reply, Request, decode, encode};
 use crate::{Error, Result};
 
@@ -34,7 +34,7 @@ impl Node {
                 let _permit = permit;
                 timeout_at(deadline, node.send(peer, request)).await.map_err(silent)?
             });
-            call.await.map_err(broke_off)??.checked(peer)
+            call.await.map_err(task_failed)??.checked(peer)
         }
         .boxed()
     }
@@ -51,7 +51,7 @@ impl Node {
     }
 
     /// For answers that count towards a majority.
-    pub(crate) async fn ask_whole(self: &Arc<Self>, peer: u64, request: Request) -> Result<Reply> {
+    pub(crate) async fn ask_caught_up(self: &Arc<Self>, peer: u64, request: Request) -> Result<Reply> {
         let reply = self.ask(peer, request).await?;
         if reply.whole {
             return Ok(reply);
@@ -61,11 +61,11 @@ impl Node {
     }
 
     /// Repeats `attempt` for a while as long as it is unavailable.
-    pub(crate) async fn patiently<T, F>(&self, attempt: impl Fn() -> F) -> Result<T>
+    pub(crate) async fn with_retries<T, F>(&self, attempt: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        let (deadline, mut pause) = (Instant::now() + self.pace.patience, 0.02);
+        let (deadline, mut pause) = (Instant::now() + self.pace.max_wait, 0.02);
         loop {
             match Box::pin(attempt()).await {
                 Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
@@ -94,12 +94,12 @@ impl Node {
                 return Ok(answers);
             }
             let hopeless = sets.iter().any(|set| !is_majority(set, |node| !errors.contains_key(node)));
-            if hopeless || began.elapsed() > self.pace.patience + self.pace.call {
+            if hopeless || began.elapsed() > self.pace.max_wait + self.pace.call {
                 return Err(verdict(errors));
             }
             for node in sets.concat() {
                 if asked.insert(node) {
-                    running.push(async move { (node, self.patiently(|| each(node)).await) });
+                    running.push(async move { (node, self.with_retries(|| each(node)).await) });
                 }
             }
             match timeout(self.pace.round, running.next()).await {

@@ -71,7 +71,9 @@ impl Node {
 
     /// Whether "nothing" is the answer to every question. The disk may know better than a log in replay.
     pub(crate) fn is_unused(&self) -> bool {
-        self.cluster.is_unused() && !self.disk.is_whole() && !self.disk.catalog().any(|state| !state.deleted)
+        self.cluster.is_unused()
+            && !self.disk.is_caught_up()
+            && !self.disk.catalog().any(|state| !state.deleted)
     }
 
     /// The other voters.
@@ -88,11 +90,11 @@ impl Node {
 pub(crate) async fn blocking<T: Send + 'static>(
     job: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(job).await.map_err(broke_off)?
+    tokio::task::spawn_blocking(job).await.map_err(task_failed)?
 }
 
-pub(crate) fn broke_off(error: tokio::task::JoinError) -> Error {
-    Error::Io(format!("the store's work broke off: {error}; see the node's log"))
+pub(crate) fn task_failed(error: tokio::task::JoinError) -> Error {
+    Error::Io(format!("a task of the store failed: {error}; see the node's log"))
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -54,14 +54,14 @@ impl Node {
                     (peer, trail, voters, outcome)
                 });
             }
-            if !self.disk.is_whole() && self.has_all(&voters, &reached) {
-                match self.work(|node| node.disk.make_whole()).await {
+            if !self.disk.is_caught_up() && self.has_all(&voters, &reached) {
+                match self.work(|node| node.disk.mark_caught_up()).await {
                     Ok(()) => tracing::info!("the store has caught up and counts for majorities"),
                     Err(error) => tracing::warn!(%error, "the store has caught up but cannot note that"),
                 }
             }
             haste = f64::min(haste * 1.5, 0.5);
-            self.rest(if self.disk.is_whole() { 1.0 } else { haste }).await;
+            self.rest(if self.disk.is_caught_up() { 1.0 } else { haste }).await;
         }
     }
 
@@ -79,7 +79,7 @@ impl Node {
         // No node has more, but the archive may. Only a whole peer can stand in for one that is away.
         voters.iter().all(|set| vouched(set) || exhausted(set))
             && self.archive.as_ref().is_none_or(|archive| {
-                archive.need() || (archive.is_away(self.pace) && reached.values().any(|whole| *whole))
+                archive.need() || (archive.is_unavailable(self.pace) && reached.values().any(|whole| *whole))
             })
     }
 
@@ -87,7 +87,8 @@ impl Node {
     pub(crate) fn catch_up(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
         let each = move |peer| async move {
             let own = peer == self.cluster.me();
-            match if own { self.disk.is_whole() } else { self.round(peer, &mut Trail::default()).await? } {
+            match if own { self.disk.is_caught_up() } else { self.round(peer, &mut Trail::default()).await? }
+            {
                 true => Ok(()),
                 false => Err(Error::Unavailable(format!("node {peer} has not caught up"))),
             }
@@ -157,7 +158,7 @@ impl Node {
     async fn pull(self: &Arc<Self>, peer: u64, key: &Key, theirs: State, leads: bool) -> Result<()> {
         let name = key.clone();
         if theirs.deleted {
-            return self.work(move |node| node.disk.bury(&name)).await;
+            return self.work(move |node| node.disk.set_tombstone(&name)).await;
         }
         if leads && self.disk.state(key)?.archived != theirs.archived {
             self.work(move |node| node.disk.set_archived(&name, theirs.archived)).await?;
@@ -195,7 +196,7 @@ impl Node {
     async fn settle(self: &Arc<Self>, key: &Key, theirs: State) -> Result<()> {
         let agrees = |peer| async move {
             let reply =
-                self.ask_whole(peer, Request::write(key, theirs.base, Chunk::empty(theirs.end))).await?;
+                self.ask_caught_up(peer, Request::write(key, theirs.base, Chunk::empty(theirs.end))).await?;
             match reply.state.end.offset >= theirs.end.offset {
                 true => Ok(()),
                 false => Err(Error::Unavailable(format!("node {peer} has less of {key}"))),
@@ -203,9 +204,9 @@ impl Node {
         };
         let key = key.clone();
         match self.majority(agrees).await {
-            Ok(_) => self.work(move |node| node.disk.yield_to(&key, theirs)).await,
+            Ok(_) => self.work(move |node| node.disk.discard_diverged(&key, theirs)).await,
             // Not worth holding up a new node. A whole one asks again until one of the two has yielded.
-            Err(Error::Conflict(_)) if !self.disk.is_whole() => Ok(()),
+            Err(Error::Conflict(_)) if !self.disk.is_caught_up() => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -91,7 +91,7 @@ impl Store {
     where
         F: Future<Output = Result<T>>,
     {
-        self.node().patiently(|| operation(self.node())).await
+        self.node().with_retries(|| operation(self.node())).await
     }
 
     /// Makes the reachable voters whole, a majority at least. Only for the node whose commit has just ended
@@ -169,16 +169,16 @@ impl Store {
     /// Puts a tombstone on a majority. Disks, indexes and the archive follow.
     pub async fn delete(&self, scope: &str) -> Result<()> {
         check_name(scope)?;
-        self.bury(&Key::of_scope(scope)).await
+        self.set_tombstone(&Key::of_scope(scope)).await
     }
 
     /// The same for one stream.
     pub async fn discard(&self, key: &Key) -> Result<()> {
         key.check()?;
-        self.bury(key).await
+        self.set_tombstone(key).await
     }
 
-    async fn bury(&self, key: &Key) -> Result<()> {
+    async fn set_tombstone(&self, key: &Key) -> Result<()> {
         self.attempt(|node| async move { node.delete(key).await }).boxed().await
     }
 
@@ -196,7 +196,7 @@ impl Store {
     pub fn archive_soon(&self, scope: &str) {
         let node = self.node();
         if let (Some(archive), true) = (&node.archive, node.cluster.is_leader()) {
-            archive.hurry(scope);
+            archive.prioritize(scope);
         }
     }
 
@@ -222,7 +222,7 @@ fn start_loops(node: &Arc<Node>) -> JoinSet<()> {
     let starts: [Start; 6] = [
         |node| node.repair().boxed(),
         |node| node.sweep().boxed(),
-        |node| node.join_and_mend().boxed(),
+        |node| node.compact_and_repair().boxed(),
         |node| node.scrub().boxed(),
         |node| node.index().boxed(),
         |node| node.keep_archive().boxed(),

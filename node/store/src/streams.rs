@@ -32,7 +32,7 @@ enum Source {
 impl Node {
     pub(crate) async fn look(self: &Arc<Self>, key: &Key) -> Result<View> {
         self.disk.state(key)?;
-        let replies = self.majority(|peer| self.ask_whole(peer, Request::new(Verb::Look, key))).await?;
+        let replies = self.majority(|peer| self.ask_caught_up(peer, Request::new(Verb::Look, key))).await?;
         Ok(View(replies.into_iter().map(|(peer, reply)| (peer, reply.state)).collect()))
     }
 
@@ -74,7 +74,7 @@ impl Node {
         let mut next = chunk.clone();
         loop {
             let is_last = next.start == chunk.start;
-            let has = self.ask_whole(peer, Request::write(key, base, next)).await?.state.end.offset;
+            let has = self.ask_caught_up(peer, Request::write(key, base, next)).await?.state.end.offset;
             if is_last && has >= chunk.end_offset() {
                 return Ok(());
             }
@@ -103,7 +103,7 @@ impl Node {
     ) -> Result<Chunk> {
         self.find(key, offset, max, view).await?.ok_or_else(|| {
             Error::Unavailable(format!(
-                "neither a node nor the archive has sound bytes of {key} from {offset} on; check \
+                "neither a node nor the archive has intact bytes of {key} from {offset} on; check \
                  sessions.archive and the nodes' logs"
             ))
         })
@@ -185,7 +185,7 @@ impl Node {
         let mut entries = Vec::<Entry>::new();
         loop {
             let request = Request::new(verb, entries.last().map_or(first, |entry| &entry.key));
-            let page = self.ask_whole(peer, request).await?.entries;
+            let page = self.ask_caught_up(peer, request).await?.entries;
             let is_last = page.len() < PAGE;
             entries.extend(page);
             if is_last {
@@ -199,7 +199,7 @@ impl Node {
         if self.is_unused() {
             return self.answer(request).await.map(drop);
         }
-        self.majority(|peer| self.ask_whole(peer, request.clone())).await?;
+        self.majority(|peer| self.ask_caught_up(peer, request.clone())).await?;
         // This node may not have been among them. If it cannot write now, repair tells it later.
         self.ask(self.cluster.me(), request).await.ok();
         Ok(())

@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    pub(crate) async fn join_and_mend(self: &Arc<Self>) {
+    pub(crate) async fn compact_and_repair(self: &Arc<Self>) {
         let (mut cursor, mut joins, mut retries) = (0, BTreeMap::new(), BTreeMap::new());
         self.work(|node| Ok(node.disk.remove_draft()?)).await.ok();
         loop {
@@ -60,7 +60,7 @@ impl Node {
             for key in due {
                 let began = Instant::now();
                 if let Err(error) = unless_deleted(self.rewrite(&key).await) {
-                    tracing::debug!(%key, %error, "cannot be joined or mended now");
+                    tracing::debug!(%key, %error, "cannot be compacted or repaired now");
                     let pause = (began.elapsed() * 10).min(self.pace.round * 60);
                     retries.insert(key, Instant::now() + pause);
                 }
@@ -82,7 +82,7 @@ impl Node {
             let Some(chunk) = self.find(&key, offset, state.end.offset - offset, &View::default()).await?
             else {
                 // A length without bytes would block the stream for ever; a shorter one lets its writer fill it.
-                tracing::error!(%key, offset, "no sound copy is left of these bytes; the stream ends here");
+                tracing::error!(%key, offset, "no intact copy is left of these bytes; the stream ends here");
                 break;
             };
             draft = self.work(move |_| draft.add(&key, &chunk).map(|()| draft)).await?;

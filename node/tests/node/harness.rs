@@ -19,7 +19,7 @@ use stratavore_settings::context::{Context, Contexts};
 use crate::client::Client;
 
 /// Far beyond what a loaded machine needs; reached only by a test that fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ports that one process of tests takes from.
 const BLOCK: u16 = 200;
@@ -188,10 +188,10 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{what} did not happen"))
+    tokio::time::timeout(TIMEOUT, asking).await.unwrap_or_else(|_| panic!("{what} did not happen"))
 }
 
 /// Bounds a wait for something that a test expects.
 pub(crate) async fn soon<T>(what: &str, wait: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what} did not happen"))
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what} did not happen"))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use stratavore_checkpoint::{Change, Pack, Vault};
 
 use crate::record::Mark;
-use crate::remote::{Remote, Trouble};
+use crate::remote::{Remote, RemoteError};
 use crate::trees::Trees;
 
 /// What differs.
@@ -49,7 +49,7 @@ impl Comparison {
         dir: impl AsRef<Path> + Send + 'static,
         patch_bytes_max: usize,
     ) -> Result<Difference, R::Error> {
-        let vault = Vault::open(dir.as_ref()).map_err(trouble)?;
+        let vault = Vault::open(dir.as_ref()).map_err(remote_error)?;
         trees.fetch(remote, &vault, &self.packs()).await?;
         let compare = move || -> stratavore_checkpoint::Result<Difference> {
             let _dir = dir;
@@ -57,10 +57,10 @@ impl Comparison {
             let (patch, is_truncated) = vault.diff_up_to(from, to, patch_bytes_max)?;
             Ok(Difference { patch, is_truncated, files: vault.changes(from, to)? })
         };
-        Ok(tokio::task::spawn_blocking(compare).await.map_err(trouble)?.map_err(trouble)?)
+        Ok(tokio::task::spawn_blocking(compare).await.map_err(remote_error)?.map_err(remote_error)?)
     }
 }
 
-fn trouble(error: impl std::fmt::Display) -> Trouble {
-    Trouble(error.to_string())
+fn remote_error(error: impl std::fmt::Display) -> RemoteError {
+    RemoteError(error.to_string())
 }

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 
 use crate::names;
 use crate::record::{Begin, Mark, Point, Record, Why};
-use crate::remote::{self, Remote, Trouble};
+use crate::remote::{self, Remote, RemoteError};
 
 /// Most first records are shorter.
 const FIRST_READ_BYTES: u64 = 2048;
@@ -30,7 +30,7 @@ pub async fn begin<R: Remote>(remote: &R, scope: &str, end: Point) -> Result<Beg
             return Ok(*begin);
         }
     }
-    Err(Trouble(format!("a journal of {scope} has no beginning")).into())
+    Err(RemoteError(format!("a journal of {scope} has no beginning")).into())
 }
 
 /// The parts of the conversation that ends at `end`, the oldest first.

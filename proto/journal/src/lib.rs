@@ -10,4 +10,4 @@ pub mod remote;
 pub mod trees;
 
 pub use record::{Begin, Mark, Point, Record, Totals, Why, searchable};
-pub use remote::{Remote, Trouble};
+pub use remote::{Remote, RemoteError};

@@ -16,11 +16,11 @@ const SETBACKS_MAX: u32 = 8;
 /// What is wrong with a local file, or missing in the store.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Trouble(pub String);
+pub struct RemoteError(pub String);
 
 /// A way to the store.
 pub trait Remote {
-    type Error: From<Trouble>;
+    type Error: From<RemoteError>;
 
     fn call(&self, request: StoreRequest) -> impl Future<Output = Result<StoreResponse, Self::Error>>;
 
@@ -57,7 +57,9 @@ pub async fn piece<R: Remote>(remote: &R, key: &StoreKey, offset: u64, end: u64)
     let data = ask(remote, key, offset, Verb::Read(most)).await?.data;
     if data.is_empty() {
         let StoreKey { scope, file, .. } = key;
-        return Err(Trouble(format!("the store has only {offset} of {end} bytes of {scope}/{file}")).into());
+        return Err(
+            RemoteError(format!("the store has only {offset} of {end} bytes of {scope}/{file}")).into()
+        );
     }
     Ok(data)
 }
@@ -117,7 +119,9 @@ async fn send<R: Remote>(
         let length = Box::pin(remote.call(request)).await?.length;
         setbacks += u32::from(length <= offset);
         if setbacks > SETBACKS_MAX {
-            return Err(Trouble(format!("the store does not keep what it is given of {}", key.file)).into());
+            return Err(
+                RemoteError(format!("the store does not keep what it is given of {}", key.file)).into()
+            );
         }
         offset = length;
         remote.moved(offset.min(end), end);
@@ -140,6 +144,6 @@ pub async fn download<R: Remote>(remote: &R, key: &StoreKey, path: &Path, end: u
     Ok(())
 }
 
-fn at(path: &Path) -> impl Fn(std::io::Error) -> Trouble {
-    move |error| Trouble(format!("{}: {error}", path.display()))
+fn at(path: &Path) -> impl Fn(std::io::Error) -> RemoteError {
+    move |error| RemoteError(format!("{}: {error}", path.display()))
 }

@@ -3,7 +3,7 @@
 use stratavore_checkpoint::{History, Pack, Taken, Vault};
 
 use crate::names;
-use crate::remote::{self, Remote, Trouble};
+use crate::remote::{self, Remote, RemoteError};
 
 /// Whose checkpoints they are.
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +31,7 @@ impl Trees<'_> {
         }
         sent?;
         let Some(history) = &taken.history else { return Ok(()) };
-        let content = serde_json::to_vec(history).map_err(|error| Trouble(error.to_string()))?;
+        let content = serde_json::to_vec(history).map_err(|error| RemoteError(error.to_string()))?;
         remote::put(
             remote,
             &names::shared(self.project, &names::by_content(names::HISTORY, &content)),
@@ -48,7 +48,7 @@ impl Trees<'_> {
             remote::download(remote, &key, &part, pack.bytes).await?;
             tokio::fs::rename(&part, &path)
                 .await
-                .map_err(|error| Trouble(format!("{}: {error}", path.display())))?;
+                .map_err(|error| RemoteError(format!("{}: {error}", path.display())))?;
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use crate::fatal::Fatal;
 use crate::types::{Command, LogId, TypeConfig};
 
 /// A new leader accepts nothing before its first quorum answer; that takes one round trip, not seconds.
-const LEASE_PATIENCE: Duration = Duration::from_secs(2);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASE_RETRY: Duration = Duration::from_millis(10);
 
 /// What the leader calls "now" (P4).
@@ -88,7 +88,7 @@ impl Core {
 
     /// Replicates `command`, on the leader only.
     pub(crate) async fn write(&self, command: Command) -> Result<Written, ProposeError> {
-        let give_up = Instant::now() + LEASE_PATIENCE;
+        let give_up = Instant::now() + LEASE_TIMEOUT;
         loop {
             let error = match self.raft.client_write(command.clone()).await {
                 Ok(response) => return Ok(Written { id: response.log_id, reply: response.data.reply }),
@@ -129,7 +129,7 @@ impl Core {
     where
         F: Future<Output = Result<u64, RaftError<TypeConfig, LinearizableReadError<TypeConfig>>>>,
     {
-        let give_up = Instant::now() + LEASE_PATIENCE;
+        let give_up = Instant::now() + LEASE_TIMEOUT;
         loop {
             match round().await {
                 Ok(index) => return Ok(index),

@@ -10,15 +10,15 @@ use stratavore_model as model;
 use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
+use crate::client::batcher::Batcher;
 use crate::client::core::Core;
 use crate::client::forward::Forwarder;
 use crate::client::linearize::{Confirmed, keep_fresh};
 use crate::client::read_rounds::ReadRounds;
-use crate::client::together::Together;
-use crate::cluster::last_resort;
+use crate::cluster::failure_detector::{FailureDetector, LOSSES_MAX};
+use crate::cluster::fallback_election;
 use crate::cluster::leadership::watch_core;
 use crate::cluster::reserve;
-use crate::cluster::suspicion::{LOSSES_MAX, Suspicion};
 use crate::cluster::timings::RaftTimings;
 use crate::error::EventError;
 use crate::log::bound;
@@ -73,7 +73,7 @@ pub(crate) struct Shared {
     pub(crate) state: StateStore,
     pub(crate) counters: Arc<Counters>,
     pub(crate) in_flight: Semaphore,
-    pub(crate) together: Together,
+    pub(crate) batcher: Batcher,
     pub(crate) read_rounds: ReadRounds,
     pub(crate) forwarder: Forwarder,
     pub(crate) confirmed: Confirmed,
@@ -106,7 +106,7 @@ impl Handle {
         let bound = bound::run(raft.clone(), log.clone());
         let core = Core::new(raft, leadership, fatal);
         let (lost, losses) = mpsc::channel(LOSSES_MAX);
-        let suspicion = Suspicion { core: core.clone(), network: network.clone(), losses };
+        let suspicion = FailureDetector { core: core.clone(), network: network.clone(), losses };
         let tasks = [
             tokio::spawn(watcher).abort_handle(),
             tokio::spawn(bound).abort_handle(),
@@ -114,7 +114,7 @@ impl Handle {
         ];
         let shared = Arc::new(Shared {
             forwarder: Forwarder::new(network, core.id(), lost),
-            together: Together::new(core.clone()),
+            batcher: Batcher::new(core.clone()),
             read_rounds: ReadRounds::new(core.clone()),
             core,
             log,
@@ -128,7 +128,7 @@ impl Handle {
         });
         let fresh = tokio::spawn(keep_fresh(Arc::downgrade(&shared)));
         let election_max = Duration::from_millis(timings.election_max_ms);
-        let last_resort = tokio::spawn(last_resort::run(Arc::downgrade(&shared), election_max));
+        let last_resort = tokio::spawn(fallback_election::run(Arc::downgrade(&shared), election_max));
         shared.asking.lock().unwrap_or_else(PoisonError::into_inner).extend([fresh, last_resort]);
         Self { shared }
     }
@@ -161,7 +161,7 @@ impl Handle {
 
     /// As [`Self::read`], for what needs the index that the state is at while it reads.
     pub fn read_with_index<R>(&self, f: impl FnOnce(&model::State, u64) -> R) -> R {
-        let _reading = super::reading::Reading::begin();
+        let _reading = super::nested_read::NestedReadGuard::begin();
         let image = self.shared.state.image();
         f(&image.state, applied_of(&image))
     }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::client::core::leads_alone;
-use crate::client::forward::Answer;
+use crate::client::forward::ForwardResult;
 use crate::client::handle::{Handle, Shared};
-use crate::client::propose::LEADER_PATIENCE;
+use crate::client::propose::LEADER_TIMEOUT;
 use crate::error::ReadError;
 
 /// How long a read waits for a quorum and for the own apply.
@@ -87,7 +87,7 @@ impl Handle {
 
     async fn confirm(&self) -> Result<u64, ReadError> {
         let core = &self.shared.core;
-        let give_up = Instant::now() + LEADER_PATIENCE;
+        let give_up = Instant::now() + LEADER_TIMEOUT;
         let mut hint = None;
         loop {
             let Some(leader) = self.leader_within(hint.take(), false, give_up).await else {
@@ -123,18 +123,20 @@ impl Handle {
             return Err(ReadError::NotLeader { leader: None });
         };
         match self.shared.forwarder.read(leader, &member).await {
-            Answer::Read { index, member } => {
+            ForwardResult::Read { index, member } => {
                 if !member {
                     self.shared.removed.send_replace(true);
                 }
                 Ok(index)
             }
-            Answer::NotLeader { leader } => Err(ReadError::NotLeader { leader }),
-            Answer::NotSent(reason)
-            | Answer::Unknown(reason)
-            | Answer::Refused(reason)
-            | Answer::Unavailable(reason) => Err(ReadError::Unavailable(reason)),
-            Answer::Applied { .. } => Err(ReadError::Unavailable("a read was answered as a proposal".into())),
+            ForwardResult::NotLeader { leader } => Err(ReadError::NotLeader { leader }),
+            ForwardResult::NotSent(reason)
+            | ForwardResult::Unknown(reason)
+            | ForwardResult::Refused(reason)
+            | ForwardResult::Unavailable(reason) => Err(ReadError::Unavailable(reason)),
+            ForwardResult::Applied { .. } => {
+                Err(ReadError::Unavailable("a read was answered as a proposal".into()))
+            }
         }
     }
 
@@ -166,11 +168,11 @@ impl Handle {
     /// P17: nothing was confirmed for three of the longest election timeouts, counted from the start at most.
     #[must_use]
     pub fn out_of_contact(&self) -> bool {
-        self.unheard() > CONTACT_TIMEOUTS * self.shared.confirmed.election_max
+        self.since_confirmed() > CONTACT_TIMEOUTS * self.shared.confirmed.election_max
     }
 
     /// Since this node's state was confirmed by a leader, or since its start.
-    pub(crate) fn unheard(&self) -> Duration {
+    pub(crate) fn since_confirmed(&self) -> Duration {
         self.confirmed().unwrap_or(self.shared.confirmed.opened).elapsed()
     }
 }

@@ -7,7 +7,7 @@ use model::{Command, Entry, Millis, NodeId, Reply};
 use stratavore_model as model;
 use tokio::sync::SemaphorePermit;
 
-use crate::client::forward::Answer;
+use crate::client::forward::ForwardResult;
 use crate::client::handle::{Applied, ENTRY_BYTES_MAX, Handle};
 use crate::error::ProposeError;
 use crate::record::{decode_entry, encode_entry};
@@ -17,7 +17,7 @@ use crate::types::LogId;
 pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a proposal that is not written anywhere looks for a leader: two elections at the default timings.
-pub(crate) const LEADER_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two looks for the leader; news of one ends it early. Short, because a planned hand-over takes a
 /// few round trips only.
@@ -25,7 +25,7 @@ const LEADER_RETRY: Duration = Duration::from_millis(5);
 
 /// After another node is known to lead, an answer of the one before is not worth a longer wait: it may have been
 /// cut off from the others, and its callers have a request id to ask the new one with.
-const DEPOSED_PATIENCE: Duration = Duration::from_secs(1);
+const DEPOSED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time that an entry carries which its proposer made at `at`, on a node that stamps `stamp` while it leads. `pinned`:
 /// decided by a loop of the leader for its term. Such a loop has asked [`Handle::stamped`], and apply must not judge by an
@@ -47,7 +47,7 @@ pub fn stamp(entry: &mut Entry, stamp: Option<Millis>) {
 }
 
 /// Why a proposal was not answered by one leader.
-enum Detour {
+enum Unanswered {
     /// Nothing was written: look further, there if somebody is named.
     Elsewhere(Option<NodeId>),
     Final(ProposeError),
@@ -92,13 +92,13 @@ impl Handle {
         let mut stamped_before = !core.now().me;
         let pinned = entry.term.is_some();
         let mut entry = Some(entry);
-        let give_up = Instant::now() + LEADER_PATIENCE;
+        let give_up = Instant::now() + LEADER_TIMEOUT;
         let mut hint = None;
         loop {
             let Some(leader) = self.leader_within(hint.take(), pinned, give_up).await else {
                 return Err(self.nobody_leads());
             };
-            let detour = if leader == core.id() {
+            let unanswered = if leader == core.id() {
                 // Decoded again only when an attempt was in vain.
                 let mut entry = match entry.take() {
                     Some(entry) => entry,
@@ -109,25 +109,25 @@ impl Handle {
                     stamp(&mut entry, core.stamp());
                     bytes = encode_entry(&entry);
                 }
-                match self.shared.together.write(entry, bytes.clone()).await {
+                match self.shared.batcher.write(entry, bytes.clone()).await {
                     Ok(applied) => return Ok(applied),
-                    Err(ProposeError::NotLeader { leader }) if !pinned => Detour::Elsewhere(leader),
-                    Err(error) => Detour::Final(error),
+                    Err(ProposeError::NotLeader { leader }) if !pinned => Unanswered::Elsewhere(leader),
+                    Err(error) => Unanswered::Final(error),
                 }
             } else if pinned {
-                Detour::Final(ProposeError::NotLeader { leader: Some(leader) })
+                Unanswered::Final(ProposeError::NotLeader { leader: Some(leader) })
             } else {
                 match self.forward(leader, &bytes).await {
                     Ok(applied) => return Ok(applied),
-                    Err(detour) => detour,
+                    Err(unanswered) => unanswered,
                 }
             };
-            match detour {
-                Detour::Final(error) => return Err(error),
-                Detour::Elsewhere(named) if Instant::now() >= give_up => {
+            match unanswered {
+                Unanswered::Final(error) => return Err(error),
+                Unanswered::Elsewhere(named) if Instant::now() >= give_up => {
                     return Err(ProposeError::NotLeader { leader: named.or_else(|| core.now().leader) });
                 }
-                Detour::Elsewhere(named) => {
+                Unanswered::Elsewhere(named) => {
                     hint = named.filter(|named| *named != leader);
                     self.leadership_moves(LEADER_RETRY).await;
                 }
@@ -171,41 +171,41 @@ impl Handle {
         }
     }
 
-    async fn forward(&self, leader: NodeId, bytes: &Bytes) -> Result<Applied, Detour> {
+    async fn forward(&self, leader: NodeId, bytes: &Bytes) -> Result<Applied, Unanswered> {
         let Some(member) = self.member(leader) else {
-            return Err(Detour::Elsewhere(None));
+            return Err(Unanswered::Elsewhere(None));
         };
         let replies = self.shared.state.replies().watch();
         let asked = self.shared.forwarder.propose(leader, &member, bytes.clone());
         let answer = tokio::select! {
             answer = asked => answer,
             () = self.deposed(leader) => {
-                Answer::Unknown(format!("node {leader} did not answer before another took over"))
+                ForwardResult::Unknown(format!("node {leader} did not answer before another took over"))
             }
         };
         match answer {
-            Answer::Applied { index, term } => match replies.of(index).await {
+            ForwardResult::Applied { index, term } => match replies.of(index).await {
                 Some(reply) => Ok(Applied { index, term, reply }),
-                None => Err(Detour::Final(ProposeError::Unknown(format!(
+                None => Err(Unanswered::Final(ProposeError::Unknown(format!(
                     "entry {index} reached this node by way of a snapshot"
                 )))),
             },
-            Answer::NotLeader { leader } => Err(Detour::Elsewhere(leader)),
-            Answer::NotSent(reason) => {
+            ForwardResult::NotLeader { leader } => Err(Unanswered::Elsewhere(leader)),
+            ForwardResult::NotSent(reason) => {
                 tracing::debug!(%leader, reason, "a proposal could not be sent");
-                Err(Detour::Elsewhere(None))
+                Err(Unanswered::Elsewhere(None))
             }
-            Answer::Refused(reason) => Err(Detour::Final(ProposeError::Refused(reason))),
-            Answer::Unknown(reason) | Answer::Unavailable(reason) => {
-                Err(Detour::Final(ProposeError::Unknown(reason)))
+            ForwardResult::Refused(reason) => Err(Unanswered::Final(ProposeError::Refused(reason))),
+            ForwardResult::Unknown(reason) | ForwardResult::Unavailable(reason) => {
+                Err(Unanswered::Final(ProposeError::Unknown(reason)))
             }
-            Answer::Read { .. } => {
-                Err(Detour::Final(ProposeError::Unknown("a proposal was answered as a read".into())))
+            ForwardResult::Read { .. } => {
+                Err(Unanswered::Final(ProposeError::Unknown("a proposal was answered as a read".into())))
             }
         }
     }
 
-    /// Ends [`DEPOSED_PATIENCE`] after another node than `leader` is known to lead.
+    /// Ends [`DEPOSED_TIMEOUT`] after another node than `leader` is known to lead.
     async fn deposed(&self, leader: NodeId) {
         let mut leadership = self.shared.core.leadership.clone();
         let other = |now: &crate::Leadership| now.leader.is_some_and(|now| now != leader);
@@ -213,7 +213,7 @@ impl Handle {
             // The core has ended: the answer comes or the timeout does.
             std::future::pending::<()>().await;
         }
-        tokio::time::sleep(DEPOSED_PATIENCE).await;
+        tokio::time::sleep(DEPOSED_TIMEOUT).await;
     }
 }
 

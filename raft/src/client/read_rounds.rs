@@ -10,18 +10,18 @@ use std::time::Duration;
 use tokio::runtime;
 use tokio::sync::oneshot;
 
+use crate::client::concurrency::Concurrency;
 use crate::client::core::Core;
-use crate::client::crowd::Crowd;
 use crate::error::ReadError;
 
 /// How long readers wait for the company that they had of late: the grain of the timer. It ends a wait only when others
 /// stay away.
-const COMPANY_PATIENCE: Duration = Duration::from_millis(1);
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// Readers share this many rounds: one is under way, one gathers.
 const ROUNDS: usize = 2;
 
-type Answer = Result<u64, ReadError>;
+type ReadIndexResult = Result<u64, ReadError>;
 
 /// The rounds of this node while it leads. Cheap to clone.
 #[derive(Clone)]
@@ -36,23 +36,23 @@ struct Gate {
     running: bool,
     /// A timer runs that begins the next round with whoever is there.
     timed: bool,
-    waiting: Vec<oneshot::Sender<Answer>>,
+    waiting: Vec<oneshot::Sender<ReadIndexResult>>,
     /// Of those who wait, or are in the round under way.
-    crowd: Crowd,
+    concurrency: Concurrency,
 }
 
 impl Gate {
     /// One reader more; whether its round may begin at once, for itself alone.
     fn arrived(&mut self) -> bool {
-        self.crowd.arrived();
-        let alone = !self.running && self.waiting.is_empty() && self.crowd.share(ROUNDS) == 1;
+        self.concurrency.arrived();
+        let alone = !self.running && self.waiting.is_empty() && self.concurrency.share(ROUNDS) == 1;
         self.running |= alone;
         alone
     }
 
     /// The readers of a round that is to begin now. `timed_out`: however few they are.
-    fn begin(&mut self, timed_out: bool) -> Vec<oneshot::Sender<Answer>> {
-        let due = timed_out || self.waiting.len() >= self.crowd.share(ROUNDS);
+    fn begin(&mut self, timed_out: bool) -> Vec<oneshot::Sender<ReadIndexResult>> {
+        let due = timed_out || self.waiting.len() >= self.concurrency.share(ROUNDS);
         if self.running || !due {
             return Vec::new();
         }
@@ -69,7 +69,7 @@ impl Gate {
 
     fn ended(&mut self, readers: usize) {
         self.running = false;
-        self.crowd.left(readers);
+        self.concurrency.left(readers);
     }
 }
 
@@ -88,7 +88,7 @@ impl Drop for Round {
 }
 
 impl Round {
-    async fn run(self, waiting: Vec<oneshot::Sender<Answer>>) {
+    async fn run(self, waiting: Vec<oneshot::Sender<ReadIndexResult>>) {
         let answer = self.rounds.core.confirm().await;
         drop(self);
         for waiter in waiting {
@@ -108,7 +108,7 @@ impl ReadRounds {
     }
 
     /// As [`Core::confirm`], by a round that begins after this call.
-    pub(crate) async fn confirm(&self) -> Answer {
+    pub(crate) async fn confirm(&self) -> ReadIndexResult {
         match self.enter() {
             Ok(_round) => self.core.confirm().await,
             // The sender goes unused only with the runtime.
@@ -117,7 +117,7 @@ impl ReadRounds {
     }
 
     /// The round, or where to wait for the next one.
-    fn enter(&self) -> Result<Round, oneshot::Receiver<Answer>> {
+    fn enter(&self) -> Result<Round, oneshot::Receiver<ReadIndexResult>> {
         let (answer, waiter) = oneshot::channel();
         let mut gate = self.lock();
         if gate.arrived() {
@@ -142,7 +142,7 @@ impl ReadRounds {
     }
 
     async fn wait_for_company(self) {
-        tokio::time::sleep(COMPANY_PATIENCE).await;
+        tokio::time::sleep(BATCH_WAIT_MAX).await;
         let mut gate = self.lock();
         gate.timed = false;
         self.go_on(gate, true);
@@ -156,7 +156,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::tests::three_nodes::{Node, PATIENCE};
+    use crate::tests::three_nodes::{Node, TIMEOUT};
 
     /// Lets so many more readers come; who began a round by that.
     fn arrive(gate: &mut Gate, readers: usize) -> Vec<usize> {
@@ -191,7 +191,7 @@ mod tests {
 
         // The others stay away: a timer ends the wait, shorter each time, until there is none.
         let mut alone = 0;
-        while gate.crowd.present > 0 {
+        while gate.concurrency.present > 0 {
             let readers = under_way.pop_front().unwrap_or_else(|| gate.begin(true).len());
             gate.ended(readers);
         }
@@ -216,7 +216,7 @@ mod tests {
         assert!(behind.iter_mut().all(|answer| answer.try_recv().is_err()), "it began before them");
         let last = rounds.enter().err().expect("the next round, with both, is under way");
         for answer in behind.into_iter().chain([last]) {
-            timeout(PATIENCE, answer).await.expect("a round of its own").unwrap().unwrap();
+            timeout(TIMEOUT, answer).await.expect("a round of its own").unwrap().unwrap();
         }
         assert!(rounds.enter().is_ok(), "nobody waits, so nothing is under way");
     }

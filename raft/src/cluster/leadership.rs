@@ -17,13 +17,13 @@ use crate::error::TransferError;
 use crate::fatal::Fatal;
 
 /// How long a successor may take to have this leader's log, while this one still leads.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A successor this close behind has the rest within a round trip.
 pub(crate) const CAUGHT_UP_LAG: u64 = 100;
 
 /// How long the one hand-over may take before the next candidate is asked: a vote is two round trips and two syncs.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A leader that gave leadership away accepts no proposals any more. When nobody took it, it stops its heartbeats,
 /// so that the others hold an ordinary election; that takes a few of the longest timeouts.
@@ -90,7 +90,7 @@ impl Handle {
                 .await
                 .map_err(|error| TransferError::Failed(error.to_string()))?;
             given_away = true;
-            if let Some(leader) = moved(&mut leadership, HAND_OVER_PATIENCE).await {
+            if let Some(leader) = moved(&mut leadership, HAND_OVER_TIMEOUT).await {
                 return Ok(leader);
             }
         }
@@ -139,7 +139,7 @@ impl Handle {
     }
 
     async fn catches_up(&self, node: NodeId) -> bool {
-        let give_up = Instant::now() + CATCH_UP_PATIENCE;
+        let give_up = Instant::now() + CATCH_UP_TIMEOUT;
         while !self.is_caught_up(node) {
             if Instant::now() >= give_up || !self.shared.core.now().me {
                 return false;
@@ -165,9 +165,9 @@ impl Handle {
 }
 
 /// Waits until another node leads.
-async fn moved(leadership: &mut watch::Receiver<Leadership>, patience: Duration) -> Option<NodeId> {
+async fn moved(leadership: &mut watch::Receiver<Leadership>, max_wait: Duration) -> Option<NodeId> {
     let other = leadership.wait_for(|now| !now.me && now.leader.is_some());
-    tokio::time::timeout(patience, other).await.ok()?.ok()?.leader
+    tokio::time::timeout(max_wait, other).await.ok()?.ok()?.leader
 }
 
 /// Turns the core's metrics into leadership, and its end into a fatal report. The core's clock rests while this node

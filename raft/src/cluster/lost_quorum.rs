@@ -12,7 +12,7 @@ use prost::Message;
 use rocksdb::WriteBatch;
 use stratavore_model as model;
 
-use crate::cluster::recover::{RecoverParams, Recovered, raise_alone, salvage};
+use crate::cluster::recover::{RecoverParams, Recovered, raise_incarnation_alone, salvage};
 use crate::cluster::recovering::{self, Kind};
 use crate::db::{self, LOGS, META, Recovery, family, to_io};
 use crate::error::OpenError;
@@ -45,7 +45,7 @@ pub async fn recover_lost_quorum(data_dir: &Path, params: RecoverParams) -> Resu
     if matches!(left, Err(OpenError::NotRecoverable(_))) && dropped.is_empty() {
         recovering::end(&layout)?;
     }
-    let Left { others, upto, committed } = left?;
+    let Abandoned { others, upto, committed } = left?;
     if !others.is_empty() {
         let names: Vec<String> = others.iter().map(ToString::to_string).collect();
         let names = names.join(", ");
@@ -54,17 +54,17 @@ pub async fn recover_lost_quorum(data_dir: &Path, params: RecoverParams) -> Resu
              be committed"
         ));
         dropped.push(format!(
-            "the members {names}: they are removed here, let new ones join. Any that still run together go on as the \
-             cluster of before, with the hosts that they reach"
+            "the members {names}: they are removed here, let new ones join. Any that still have a quorum continue as \
+             the old cluster, with the hosts that they reach"
         ));
     }
-    let recovered = raise_alone(&layout, params, dropped).await?;
+    let recovered = raise_incarnation_alone(&layout, params, dropped).await?;
     recovering::end(&layout)?;
     Ok(recovered)
 }
 
 /// Who and what is left behind.
-struct Left {
+struct Abandoned {
     others: Vec<NodeId>,
     /// The last entry in this node's log, and the last that it knew to be committed.
     upto: u64,
@@ -72,7 +72,7 @@ struct Left {
 }
 
 /// Applies the whole log, then begins a log of its own behind it.
-async fn stand_alone(layout: &Layout, stores: Stores, me: NodeId) -> Result<Left, OpenError> {
+async fn stand_alone(layout: &Layout, stores: Stores, me: NodeId) -> Result<Abandoned, OpenError> {
     let failed = OpenError::io(layout.root());
     let known = stores.state.image().applied.max(stores.log.committed());
     let (applied, membership) = apply_all(&stores).await.map_err(failed)?;
@@ -91,7 +91,7 @@ async fn stand_alone(layout: &Layout, stores: Stores, me: NodeId) -> Result<Left
     }
     write(layout, me, applied, own).map_err(OpenError::io(layout.root()))?;
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
-    Ok(Left { others, upto: applied.index(), committed: index(known) })
+    Ok(Abandoned { others, upto: applied.index(), committed: index(known) })
 }
 
 async fn apply_all(stores: &Stores) -> io::Result<(Option<LogId>, StoredMembership)> {

@@ -2,8 +2,9 @@
 
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
-pub(crate) mod known;
-pub(crate) mod last_resort;
+pub(crate) mod failure_detector;
+pub(crate) mod fallback_election;
+pub(crate) mod inspect;
 pub(crate) mod leadership;
 pub(crate) mod lost_quorum;
 pub(crate) mod membership;
@@ -12,5 +13,4 @@ pub(crate) mod recover;
 pub(crate) mod recovering;
 pub(crate) mod reserve;
 pub(crate) mod restore;
-pub(crate) mod suspicion;
 pub(crate) mod timings;

@@ -85,7 +85,7 @@ pub async fn recover_accept_loss(data_dir: &Path, params: RecoverParams) -> Resu
 
 /// Opens what was made recoverable, raises the incarnation, and removes the nodes that are left behind: their keys and
 /// their state of an older incarnation must not come back (P1).
-pub(crate) async fn raise_alone(
+pub(crate) async fn raise_incarnation_alone(
     layout: &Layout,
     params: RecoverParams,
     dropped: Vec<String>,

@@ -11,7 +11,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Runs until the core ends: whenever the log outgrows its bound, makes a snapshot and purges behind it.
 pub(crate) async fn run(raft: Raft, log: LogStore) {
     loop {
-        let upto = log.outgrown().await;
+        let upto = log.wait_until_over_bound().await;
         tracing::info!(upto, "the log has outgrown its bound and is purged");
         if raft.trigger().snapshot().await.is_err() {
             return;

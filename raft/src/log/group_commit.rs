@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::db::to_io;
 use crate::fatal::Fatal;
-use crate::log::mark::{MarkKeeper, Step};
+use crate::log::mark::{MarkKeeper, MarkUpdate};
 use crate::log::sync_point;
 use crate::metrics::Counters;
 use crate::types::TypeConfig;
@@ -33,7 +33,7 @@ pub(crate) enum Waiter {
 
 /// A write that has reached the database and waits for the next sync.
 pub(crate) struct Job {
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<MarkUpdate>,
     pub(crate) waiter: Waiter,
 }
 
@@ -68,7 +68,7 @@ impl GroupCommit {
     }
 
     /// Enqueues a completed write and waits until it is on disk.
-    pub(crate) async fn synced(&self, steps: Vec<Step>) -> io::Result<()> {
+    pub(crate) async fn synced(&self, steps: Vec<MarkUpdate>) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
         self.submit(Job { steps, waiter: Waiter::Inline(done) })?;
         wait.await.map_err(|_| io::Error::other("the log's sync thread has ended"))?

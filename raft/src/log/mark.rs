@@ -55,7 +55,7 @@ impl Mark {
 
 /// A step of the mark, in the order in which the log was written.
 #[derive(Debug, Clone)]
-pub(crate) enum Step {
+pub(crate) enum MarkUpdate {
     Vote(Vote),
     Last(Option<LogId>),
     Purged(LogId),
@@ -175,13 +175,13 @@ impl MarkKeeper {
     }
 
     /// Records steps that a completed sync made durable.
-    pub(crate) fn advance(&self, steps: impl IntoIterator<Item = Step>) {
+    pub(crate) fn advance(&self, steps: impl IntoIterator<Item = MarkUpdate>) {
         let mut shared = self.lock();
         for step in steps {
             match step {
-                Step::Vote(vote) => shared.durable.vote = Some(vote),
-                Step::Last(last) => shared.durable.last = last,
-                Step::Purged(purged) => shared.durable.purged = Some(purged),
+                MarkUpdate::Vote(vote) => shared.durable.vote = Some(vote),
+                MarkUpdate::Last(last) => shared.durable.last = last,
+                MarkUpdate::Purged(purged) => shared.durable.purged = Some(purged),
             }
         }
         if shared.durable != shared.file.written {
@@ -280,10 +280,10 @@ mod tests {
         let path = dir.path().join("mark");
         let file = MarkFile::create(&path).unwrap();
         let (keeper, thread) = MarkKeeper::start(file, Mark::default(), |e| panic!("{e}")).unwrap();
-        keeper.advance([Step::Vote(Vote::new_committed(2, 1)), Step::Last(Some(log_id(2, 9)))]);
+        keeper.advance([MarkUpdate::Vote(Vote::new_committed(2, 1)), MarkUpdate::Last(Some(log_id(2, 9)))]);
         keeper.lower(Some(log_id(2, 4))).unwrap();
         assert_eq!(MarkFile::open(&path).unwrap().unwrap().written(), &mark(2, 4));
-        keeper.advance([Step::Last(Some(log_id(2, 7)))]);
+        keeper.advance([MarkUpdate::Last(Some(log_id(2, 7)))]);
         drop(thread);
         assert_eq!(MarkFile::open(&path).unwrap().unwrap().written(), &mark(2, 7));
     }

@@ -15,7 +15,7 @@ use crate::codec;
 use crate::db::{LOGS, META, family, to_io};
 use crate::fatal::Fatal;
 use crate::log::group_commit::{CommitThread, GroupCommit, Job, Waiter};
-use crate::log::mark::{MarkKeeper, MarkThread, Step};
+use crate::log::mark::{MarkKeeper, MarkThread, MarkUpdate};
 use crate::log::sync_point;
 use crate::log::tail::Tail;
 use crate::metrics::Counters;
@@ -62,7 +62,7 @@ struct Inner {
     fatal: Fatal,
     db: Arc<DB>,
     /// Told when the log has more than [`LOG_BYTES_MAX`].
-    outgrown: Notify,
+    wait_until_over_bound: Notify,
     _commit_thread: CommitThread,
     _mark_thread: MarkThread,
     /// Dropped last: tells [`LogStore::closed`] that the database is closed.
@@ -87,7 +87,7 @@ impl LogStore {
             mark,
             fatal,
             db,
-            outgrown: Notify::new(),
+            wait_until_over_bound: Notify::new(),
             _commit_thread: commit_thread,
             _mark_thread: mark_thread,
             closed: watch::Sender::new(()),
@@ -100,9 +100,9 @@ impl LogStore {
     }
 
     /// Waits until the log has outgrown its bound, and says up to which entry it must be purged.
-    pub(crate) async fn outgrown(&self) -> u64 {
+    pub(crate) async fn wait_until_over_bound(&self) -> u64 {
         loop {
-            self.inner.outgrown.notified().await;
+            self.inner.wait_until_over_bound.notified().await;
             if let Some(upto) = self.tail().excess(LOG_BYTES_AIM) {
                 return upto;
             }
@@ -310,7 +310,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         // Through the same write-ahead log and queue as entries, so that their order on disk holds.
         self.put_cell("saving the vote", Cell::Vote, &vote_to_pb(vote).encode_to_vec())?;
-        self.inner.commits.synced(vec![Step::Vote(*vote)]).await?;
+        self.inner.commits.synced(vec![MarkUpdate::Vote(*vote)]).await?;
         self.tail().vote = Some(*vote);
         Ok(())
     }
@@ -354,11 +354,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.write("appending to the log", batch)?;
             tail.extend(pending, checksum);
             if tail.bytes() > LOG_BYTES_MAX {
-                self.inner.outgrown.notify_one();
+                self.inner.wait_until_over_bound.notify_one();
             }
             tail.last
         };
-        self.inner.commits.submit(Job { steps: vec![Step::Last(last)], waiter: Waiter::Append(callback) })
+        self.inner
+            .commits
+            .submit(Job { steps: vec![MarkUpdate::Last(last)], waiter: Waiter::Append(callback) })
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
@@ -387,7 +389,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.write("truncating the log", batch)?;
             tail.truncate(kept, checksum);
         }
-        self.inner.commits.synced(vec![Step::Last(kept.or(purged))]).await
+        self.inner.commits.synced(vec![MarkUpdate::Last(kept.or(purged))]).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
@@ -404,7 +406,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.write("purging the log", batch)?;
             tail.purge(upto);
         }
-        self.inner.commits.submit(Job { steps: vec![Step::Purged(upto)], waiter: Waiter::Nobody })
+        self.inner.commits.submit(Job { steps: vec![MarkUpdate::Purged(upto)], waiter: Waiter::Nobody })
     }
 }
 

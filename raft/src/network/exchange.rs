@@ -21,7 +21,7 @@ use crate::types::TypeConfig;
 
 /// An append without answer for twice this long is given up: above a slow disk's worst sync, so that a
 /// stalled follower is not put on back-off for being slow.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Requests ahead of the network; as many as openraft keeps in flight on the other side.
 const REQUESTS_AHEAD: usize = 64;
@@ -35,7 +35,7 @@ pub(super) struct Open {
 impl Open {
     async fn new(client: &mut Client) -> RpcResult<Self> {
         let (requests, receiver) = mpsc::channel(REQUESTS_AHEAD);
-        let responses = within(ANSWER_PATIENCE, client.append(ReceiverStream::new(receiver))).await?;
+        let responses = within(ANSWER_TIMEOUT, client.append(ReceiverStream::new(receiver))).await?;
         Ok(Self { requests, responses })
     }
 
@@ -78,7 +78,7 @@ where
             None => Open::new(client).await?,
         };
         let ready = Some(wire::append_to_pb(first));
-        let check_at = Instant::now() + ANSWER_PATIENCE;
+        let check_at = Instant::now() + ANSWER_TIMEOUT;
         Ok(Self { kept, open, input, exhausted: false, ready, sent: 0, answered: 0, due: 0, check_at })
     }
 
@@ -142,7 +142,7 @@ where
                         return Err(unreachable_peer("an append was not answered in time"));
                     }
                     self.due = self.sent;
-                    self.check_at = Instant::now() + ANSWER_PATIENCE;
+                    self.check_at = Instant::now() + ANSWER_TIMEOUT;
                 }
             }
         }
@@ -156,7 +156,7 @@ mod tests {
 
     use super::*;
     use crate::tests::raft_port::{client_of, heartbeat};
-    use crate::tests::three_nodes::{Node, PATIENCE};
+    use crate::tests::three_nodes::{Node, TIMEOUT};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_stream_that_the_peer_has_ended_since_is_opened_again() {
@@ -164,12 +164,12 @@ mod tests {
         let mut client = client_of(&node);
         let mut open = Open::new(&mut client).await.unwrap();
         node.cut_connections();
-        let end = timeout(PATIENCE, open.responses.message()).await.expect("the end is noticed");
+        let end = timeout(TIMEOUT, open.responses.message()).await.expect("the end is noticed");
         assert!(!matches!(end, Ok(Some(_))), "{end:?}");
         // The client hears of the stream's end a moment before it gives up the connection; what it asks in between is
         // cancelled, and openraft tries again.
         let again = async { while Open::new(&mut client).await.is_err() {} };
-        timeout(PATIENCE, again).await.expect("the peer is reached again");
+        timeout(TIMEOUT, again).await.expect("the peer is reached again");
 
         let mut kept = Some(open);
         let exchange = Exchange::begin(&mut client, &mut kept, &heartbeat(), stream::empty()).await.unwrap();

@@ -44,7 +44,7 @@ impl Identity {
     /// Compares with what a database in `dir` says.
     pub(crate) fn check(&self, dir: &Path, found: Option<pb::StoreIdentity>) -> Result<(), OpenError> {
         let found =
-            found.ok_or_else(|| db::corrupt(dir.to_path_buf(), "the database does not say whose it is"))?;
+            found.ok_or_else(|| db::corrupt(dir.to_path_buf(), "the database has no node and cluster id"))?;
         if found.format > FORMAT {
             return Err(OpenError::UnknownFormat {
                 dir: dir.to_path_buf(),

@@ -67,23 +67,23 @@ impl Digests {
 
 /// How far a node is, and its digest where it was asked for one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Look {
+pub(crate) struct DigestProbe {
     applied: u64,
     recorded: u64,
     digest: Option<Digest>,
 }
 
 /// This node's answer; `index` 0 asks only how far it is.
-pub(crate) fn look(store: &StateStore, index: u64) -> Look {
+pub(crate) fn look(store: &StateStore, index: u64) -> DigestProbe {
     let (applied, current) = {
         let image = store.image();
         (crate::state::store::applied_of(&image), image.state.digest())
     };
     let digest = if index == applied { Some(current) } else { store.digests().at(index) };
-    Look { applied, recorded: store.digests().newest(), digest: digest.filter(|_| index > 0) }
+    DigestProbe { applied, recorded: store.digests().newest(), digest: digest.filter(|_| index > 0) }
 }
 
-impl Look {
+impl DigestProbe {
     pub(crate) fn to_pb(self) -> pb::DigestResponse {
         pb::DigestResponse {
             applied: self.applied,
@@ -142,7 +142,7 @@ fn judge(index: u64, voters: &BTreeSet<NodeId>, answers: &BTreeMap<NodeId, Optio
 
 /// The position to compare at: where everybody is when all are equally far, else the newest recorded one that a
 /// majority has reached.
-fn common_index(looks: &BTreeMap<NodeId, Look>, members: usize) -> u64 {
+fn common_index(looks: &BTreeMap<NodeId, DigestProbe>, members: usize) -> u64 {
     let mut applied = looks.values().map(|look| look.applied);
     let first = applied.next().unwrap_or(0);
     if applied.all(|other| other == first) {
@@ -167,7 +167,7 @@ impl Handle {
         let me = self.core().id();
         let voters: BTreeSet<NodeId> = view.voters().collect();
         let peers: Vec<NodeId> = view.members.iter().map(|m| m.node).filter(|node| *node != me).collect();
-        let mut looks: BTreeMap<NodeId, Look> = self.ask_digests(&peers, 0).await;
+        let mut looks: BTreeMap<NodeId, DigestProbe> = self.ask_digests(&peers, 0).await;
         looks.insert(me, look(&self.shared.state, 0));
         let index = common_index(&looks, view.members.len());
         let mut answers: BTreeMap<NodeId, Option<Digest>> = peers.iter().map(|peer| (*peer, None)).collect();
@@ -179,13 +179,13 @@ impl Handle {
         judge(index, &voters, &answers)
     }
 
-    async fn ask_digests(&self, peers: &[NodeId], index: u64) -> BTreeMap<NodeId, Look> {
+    async fn ask_digests(&self, peers: &[NodeId], index: u64) -> BTreeMap<NodeId, DigestProbe> {
         let ask = |peer: NodeId| async move {
             let member = self.member(peer)?;
             let mut client = self.shared.forwarder.network().client(peer.0, &member.raft_address);
             let call = client.digest(pb::DigestRequest { index });
             let answer = tokio::time::timeout(ASK_TIMEOUT, call).await.ok()?.ok()?;
-            Some((peer, Look::from_pb(answer.get_ref())))
+            Some((peer, DigestProbe::from_pb(answer.get_ref())))
         };
         join_all(peers.iter().copied().map(ask)).await.into_iter().flatten().collect()
     }
@@ -223,8 +223,9 @@ mod tests {
 
     #[test]
     fn a_node_that_is_far_behind_does_not_hold_up_the_others() {
-        let at = |applied, recorded| Look { applied, recorded, digest: None };
-        let looks = |all: &[Look]| all.iter().enumerate().map(|(n, l)| (NodeId(n as u64), *l)).collect();
+        let at = |applied, recorded| DigestProbe { applied, recorded, digest: None };
+        let looks =
+            |all: &[DigestProbe]| all.iter().enumerate().map(|(n, l)| (NodeId(n as u64), *l)).collect();
         assert_eq!(common_index(&looks(&[at(70, 64), at(70, 64), at(70, 64)]), 3), 70);
         assert_eq!(common_index(&looks(&[at(70, 64), at(71, 64), at(9, 0)]), 3), 64);
         assert_eq!(common_index(&looks(&[at(70, 64), at(90, 80), at(85, 80)]), 3), 80);

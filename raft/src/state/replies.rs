@@ -21,11 +21,11 @@ pub(crate) struct Replies {
 #[derive(Debug, Default)]
 struct Inner {
     watchers: AtomicUsize,
-    kept: Mutex<Kept>,
+    kept: Mutex<KeptReply>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct KeptReply {
     applied: u64,
     answers: VecDeque<(u64, Reply)>,
     weight: usize,
@@ -40,7 +40,7 @@ fn weight(reply: &Reply) -> usize {
 }
 
 impl Replies {
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, KeptReply> {
         self.inner.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -84,7 +84,7 @@ impl Replies {
     }
 }
 
-impl Kept {
+impl KeptReply {
     fn find(&self, index: u64) -> Option<Reply> {
         let at = self.answers.binary_search_by_key(&index, |(index, _)| *index).ok()?;
         self.answers.get(at).map(|(_, reply)| reply.clone())

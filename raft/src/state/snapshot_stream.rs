@@ -201,7 +201,7 @@ impl Opening {
                 last_log_id: last,
                 last_membership: stored_membership_from_pb(membership).map_err(bad)?,
             },
-            last: last.ok_or_else(|| Status::invalid_argument("a snapshot of nothing applied"))?,
+            last: last.ok_or_else(|| Status::invalid_argument("the snapshot has no applied position"))?,
             trimmed_upto: Field::take(header.trimmed_upto, "trimmed_upto").map_err(bad)?,
             digest: header.digest,
         })

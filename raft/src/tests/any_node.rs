@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::client::handle::Handle;
 use crate::error::{ProposeError, ReadError};
-use crate::tests::three_nodes::{Node, PATIENCE, agree, cluster, entry, project, propose};
+use crate::tests::three_nodes::{Node, TIMEOUT, agree, cluster, entry, project, propose};
 
 fn knows(handle: &Handle, n: usize) -> bool {
     let name: model::ProjectName = format!("p{n}").parse().unwrap();
@@ -61,7 +61,7 @@ async fn proposals_that_wait_share_entries_and_each_gets_its_own_answer() {
     let answers: Vec<_> = answers.into_iter().map(Result::unwrap).collect();
     for (n, pair) in answers.chunks(2).enumerate() {
         let refused = pair.iter().filter(|answer| answer.reply.rejected().is_some()).count();
-        assert_eq!(refused, 1, "project {n}: {pair:?}");
+        assert_eq!(refused, 1, "project {n}: {speculative:?}");
         assert!(knows(leader, 7000 + n));
     }
     let entries: std::collections::BTreeSet<u64> = answers.iter().map(|answer| answer.index).collect();
@@ -78,7 +78,7 @@ async fn p7_an_entry_of_one_term_is_never_forwarded() {
     // It may have applied what the leader sent before it has noted who that is.
     let mut leadership = nodes[&2].handle().leadership();
     let knows = leadership.wait_for(|now| now.leader.is_some());
-    tokio::time::timeout(PATIENCE, knows).await.expect("a leader is known").unwrap();
+    tokio::time::timeout(TIMEOUT, knows).await.expect("a leader is known").unwrap();
     let refused = nodes[&2].handle().propose(pinned.clone()).await.unwrap_err();
     assert_eq!(refused, ProposeError::NotLeader { leader: Some(NodeId(1)) });
     assert!(nodes[&1].handle().propose(pinned).await.unwrap().reply.rejected().is_none());
@@ -127,7 +127,7 @@ async fn p4_what_a_loop_of_the_leader_decided_keeps_its_time_and_pairs_are_stamp
     assert_eq!(leader.read(model::State::now), model::Millis(778_000));
     let (mut first, second) = (project(903), project(904));
     first.at = model::Millis(999_999_999);
-    leader.propose_pair(first, second).await.unwrap();
+    leader.propose_speculative(first, second).await.unwrap();
     assert_eq!(
         leader.read(model::State::now),
         model::Millis(778_000),
@@ -197,7 +197,7 @@ async fn p17_a_node_knows_how_fresh_it_is() {
         }
     };
     for id in 1..=3 {
-        let waited = tokio::time::timeout(PATIENCE, fresh(nodes[&id].handle().clone())).await;
+        let waited = tokio::time::timeout(TIMEOUT, fresh(nodes[&id].handle().clone())).await;
         waited.expect("it is confirmed in the background");
         assert!(!nodes[&id].handle().out_of_contact());
     }
@@ -209,7 +209,7 @@ async fn p17_a_node_knows_how_fresh_it_is() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, cut_off).await.expect("without a quorum nothing is confirmed");
+    tokio::time::timeout(TIMEOUT, cut_off).await.expect("without a quorum nothing is confirmed");
     assert!(alone.linearize().await.is_err());
     let lost = alone.propose(project(1)).await.unwrap_err();
     assert!(!matches!(lost, ProposeError::Stopped(_)), "{lost}");
@@ -246,7 +246,7 @@ async fn more_than(done: &AtomicUsize, count: usize) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, waited).await.expect("writes go on");
+    tokio::time::timeout(TIMEOUT, waited).await.expect("writes go on");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -290,5 +290,5 @@ async fn without_a_leader_a_proposal_says_so_within_its_bound() {
     let wish = entry(model::Actor::System, model::Command::Batch(Vec::new()));
     let refused = alone.handle().propose(wish).await.unwrap_err();
     assert_eq!(refused, ProposeError::NotLeader { leader: None });
-    assert!(began.elapsed() >= crate::client::propose::LEADER_PATIENCE);
+    assert!(began.elapsed() >= crate::client::propose::LEADER_TIMEOUT);
 }

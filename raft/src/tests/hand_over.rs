@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use stratavore_model::NodeId;
 
 use crate::error::{MembershipError, TransferError};
-use crate::tests::three_nodes::{Node, PATIENCE, agree, cluster, project, propose, reaches};
+use crate::tests::three_nodes::{Node, TIMEOUT, agree, cluster, project, propose, reaches};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_over_under_writes() {
@@ -34,7 +34,7 @@ async fn leadership_is_handed_over_under_writes() {
     for id in 1..=3 {
         let mut leadership = nodes[&id].handle().leadership();
         let seen = leadership.wait_for(|now| now.leader == Some(NodeId(2)) && now.term > term);
-        tokio::time::timeout(PATIENCE, seen).await.expect("every node learns of it").unwrap();
+        tokio::time::timeout(TIMEOUT, seen).await.expect("every node learns of it").unwrap();
     }
     let mut last = propose(nodes[&1].handle(), 100..140).await;
     // An election would have needed the lease of three seconds: this was none. A busy machine may hold up one, not all of them.
@@ -71,7 +71,7 @@ async fn p24_a_node_that_may_not_lead_is_handed_nothing_and_does_not_campaign() 
     nodes.get_mut(&3).unwrap().stop().await;
     let mut leadership = nodes[&2].handle().leadership();
     let elected = leadership.wait_for(|now| now.leader == Some(NodeId(1)));
-    tokio::time::timeout(PATIENCE, elected).await.expect("the other is elected").unwrap();
+    tokio::time::timeout(TIMEOUT, elected).await.expect("the other is elected").unwrap();
     propose(nodes[&2].handle(), 60..65).await;
 }
 
@@ -82,7 +82,7 @@ async fn caught_up(leader: &Node, node: u64) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, waited).await.expect("the learner catches up");
+    tokio::time::timeout(TIMEOUT, waited).await.expect("the learner catches up");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,7 +115,7 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     nodes.get_mut(&3).unwrap().restart().await;
     nodes[&3].handle().core().set_may_lead(false);
     let mut removed = nodes[&3].handle().removed();
-    tokio::time::timeout(PATIENCE, removed.wait_for(|removed| *removed)).await.expect("it is told").unwrap();
+    tokio::time::timeout(TIMEOUT, removed.wait_for(|removed| *removed)).await.expect("it is told").unwrap();
     propose(nodes[&2].handle(), 40..45).await;
 }
 
@@ -134,7 +134,7 @@ async fn a_removed_node_notices_and_the_rest_goes_on() {
     leader.set_votes(&leader.membership(), [1, 3].map(NodeId)).await.unwrap();
     assert!(!*removed.borrow(), "without a vote it is a member still");
     leader.remove_learner(&leader.membership(), NodeId(2)).await.unwrap();
-    tokio::time::timeout(PATIENCE, removed.wait_for(|removed| *removed)).await.expect("it notices").unwrap();
+    tokio::time::timeout(TIMEOUT, removed.wait_for(|removed| *removed)).await.expect("it notices").unwrap();
     assert!(!*nodes[&3].handle().removed().borrow());
     propose(nodes[&3].handle(), 30..40).await;
 }

@@ -33,7 +33,7 @@ use crate::state::db::Identity;
 use crate::state::store::StateStore;
 use crate::tests::conformance::identity;
 use crate::tests::reopen::history;
-use crate::tests::three_nodes::{Node, PATIENCE, connector};
+use crate::tests::three_nodes::{Node, TIMEOUT, connector};
 use crate::types::{LogEntry, Member, Membership, StoredMembership, TypeConfig, Vote, log_id};
 
 fn network(connector: Connector) -> Network {
@@ -88,7 +88,7 @@ async fn p20_no_append_is_taken_between_the_offer_and_the_end_of_a_snapshot() {
             }
         }
     };
-    let busy = tokio::time::timeout(PATIENCE, busy).await.expect("the follower is busy");
+    let busy = tokio::time::timeout(TIMEOUT, busy).await.expect("the follower is busy");
     assert_eq!(busy.code(), Code::Unavailable);
     let second = client.snapshot(futures::stream::iter([header()])).await.unwrap_err();
     assert_eq!(second.code(), Code::Unavailable);
@@ -171,7 +171,7 @@ async fn p20_a_snapshot_is_taken_only_when_everything_committed_is_applied() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let taken = tokio::time::timeout(PATIENCE, offered).await.expect("it is applied");
+    let taken = tokio::time::timeout(TIMEOUT, offered).await.expect("it is applied");
     assert!(taken.message().contains("broke off"), "{taken}");
     serving.abort();
 }
@@ -181,7 +181,7 @@ async fn peer(connector: Connector, address: String) -> PeerClient {
 }
 
 fn option() -> RPCOption {
-    RPCOption::new(PATIENCE)
+    RPCOption::new(TIMEOUT)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

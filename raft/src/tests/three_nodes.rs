@@ -23,7 +23,7 @@ use crate::open::{OpenParams, open};
 use crate::tests::conformance::identity;
 
 /// Far above what any step takes; a test that reaches it has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Attempts to reach a dead peer: replication's own and those of heartbeats.
 const DIALS_PER_SECOND_MAX: usize = 20;
@@ -187,7 +187,7 @@ pub(crate) async fn propose(handle: &Handle, numbers: std::ops::Range<usize>) ->
 /// Waits until `node` has applied `index`.
 pub(crate) async fn reaches(node: &Node, index: u64) {
     let mut applied = node.handle().applied();
-    let waited = tokio::time::timeout(PATIENCE, applied.wait_for(|applied| *applied >= index)).await;
+    let waited = tokio::time::timeout(TIMEOUT, applied.wait_for(|applied| *applied >= index)).await;
     waited.expect("the node catches up").unwrap();
 }
 
@@ -205,7 +205,7 @@ pub(crate) async fn agree(a: &Node, b: &Node, index: u64) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let (digest_a, digest_b) = tokio::time::timeout(PATIENCE, equally_far).await.expect("equal positions");
+    let (digest_a, digest_b) = tokio::time::timeout(TIMEOUT, equally_far).await.expect("equal positions");
     assert_eq!(digest_a, digest_b);
     assert_eq!(a.handle().events_after(None, 1000).unwrap(), b.handle().events_after(None, 1000).unwrap());
 }
@@ -247,7 +247,7 @@ async fn three_voters_agree_and_survive_their_leader() {
 
     nodes.get_mut(&1).unwrap().stop().await;
     let mut leadership = nodes[&2].handle().leadership();
-    let new = tokio::time::timeout(PATIENCE, async {
+    let new = tokio::time::timeout(TIMEOUT, async {
         let other = |id: NodeId| id != NodeId(1);
         leadership.wait_for(|now| now.leader.is_some_and(other)).await.unwrap().leader.unwrap()
     });
@@ -286,10 +286,10 @@ async fn a_new_node_is_fed_by_snapshot_and_comes_back_with_it() {
     let last = propose(leader, 0..50).await;
     // The whole log goes, so that only a snapshot can help.
     leader.raft().trigger().snapshot().await.unwrap();
-    let built = leader.raft().wait(Some(PATIENCE));
+    let built = leader.raft().wait(Some(TIMEOUT));
     built.metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index() >= last), "snapshot").await.unwrap();
     leader.raft().trigger().purge_log(last).await.unwrap();
-    let purged = leader.raft().wait(Some(PATIENCE));
+    let purged = leader.raft().wait(Some(TIMEOUT));
     purged.metrics(|metrics| metrics.purged.is_some_and(|id| id.index() >= last), "purged").await.unwrap();
 
     let mut second = Node::start(2).await;

@@ -11,9 +11,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::TRANSCRIPT;
-use crate::dialogue::{Dialogue, Effect, Part, Question, Verdict};
+use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
 use crate::questions;
-use crate::said::{self, Loose, Said};
+use crate::said::{self, Loose, TranscriptEntry};
 
 pub(super) const PROMPT: &str = "session/prompt";
 const AUTHENTICATION_REQUIRED: i64 = -32000;
@@ -39,7 +39,7 @@ pub(super) fn record(line: Value) -> Effect {
 }
 
 pub(super) fn say(role: &str, text: &str) -> Vec<Effect> {
-    let said = Said::new(role, text);
+    let said = TranscriptEntry::new(role, text);
     if said.text.is_empty() {
         Vec::new()
     } else {
@@ -207,10 +207,10 @@ impl Dialogue for Client {
 
     fn answer(&mut self, request: &Value, answers: &[String]) -> Vec<Effect> {
         use PermissionOptionKind::{AllowAlways, AllowOnce, RejectOnce};
-        let wanted: &[_] = match Verdict::of(answers) {
-            Verdict::Once => &[AllowOnce],
-            Verdict::Always => &[AllowAlways, AllowOnce],
-            Verdict::No => &[RejectOnce],
+        let wanted: &[_] = match PermissionAnswer::of(answers) {
+            PermissionAnswer::Once => &[AllowOnce],
+            PermissionAnswer::Always => &[AllowAlways, AllowOnce],
+            PermissionAnswer::No => &[RejectOnce],
         };
         let options = || request["params"]["options"].list().iter().flat_map(PermissionOption::deserialize);
         let outcome = match wanted.iter().find_map(|kind| options().find(|option| option.kind == *kind)) {

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::adapter::{Adapter, Facts, Host, Launch};
 use crate::reader::Thread;
-use crate::said::{Loose, Said};
+use crate::said::{Loose, TranscriptEntry};
 use crate::{Mode, Result, Start, command, files};
 use client::Client;
 
@@ -60,19 +60,19 @@ impl Adapter for Acp {
         Ok(())
     }
 
-    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<Said> {
+    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
         match line["type"].text() {
             "session" => (thread.id, thread.model) = (line["id"].name(), line["model"].name()),
             "usage" => drop(thread.count("", [0, 1, 2].map(|at| line["tokens"][at].count()))),
             "end" => {
                 thread.end_turn(line["error"].as_str());
-                return vec![Said::note(line["error"].text())];
+                return vec![TranscriptEntry::note(line["error"].text())];
             }
             role @ ("person" | "agent" | "tool" | "result" | "note") => {
                 if role == "person" {
                     thread.begin_turn();
                 }
-                return vec![Said::new(role, line["text"].text())];
+                return vec![TranscriptEntry::new(role, line["text"].text())];
             }
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::dialogue::Verdict;
+use crate::dialogue::PermissionAnswer;
 use crate::questions::Question;
 use crate::said::Loose;
 
@@ -21,15 +21,15 @@ pub(crate) fn parts(tool: &str, input: &Value, rules: &Value) -> Vec<Question> {
 /// `answers` has one for each part, or is empty if nobody can answer.
 pub(crate) fn decision(tool: &str, input: &Value, rules: &Value, answers: &[String]) -> Value {
     let mut updated = Value::Object(input.as_object().cloned().unwrap_or_default());
-    match Verdict::of(answers) {
+    match PermissionAnswer::of(answers) {
         _ if answers.is_empty() => json!({"behavior": "deny", "message": "Nobody is there to answer."}),
         _ if tool == CHOICE => {
             let asked = input["questions"].list().iter().map(|question| question["question"].text());
             updated["answers"] = asked.zip(answers.iter().cloned()).collect();
             json!({"behavior": "allow", "updatedInput": updated})
         }
-        Verdict::Once => json!({"behavior": "allow", "updatedInput": updated}),
-        Verdict::Always => {
+        PermissionAnswer::Once => json!({"behavior": "allow", "updatedInput": updated}),
+        PermissionAnswer::Always => {
             let mut rules = rules.list().to_vec();
             // Any other destination is a file in the work tree.
             rules
@@ -38,7 +38,7 @@ pub(crate) fn decision(tool: &str, input: &Value, rules: &Value, answers: &[Stri
                 .for_each(|rule| rule["destination"] = "session".into());
             json!({"behavior": "allow", "updatedInput": updated, "updatedPermissions": rules})
         }
-        Verdict::No => {
+        PermissionAnswer::No => {
             json!({"behavior": "deny", "message": format!("The person refused: {}", answers.concat())})
         }
     }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::adapter::{self, Adapter, Facts, Host, Launch, Read};
 use crate::arguments::Grammar;
 use crate::reader::Thread;
-use crate::{Mode, Result, Said, Start, Status, files};
+use crate::{Mode, Result, Start, Status, TranscriptEntry, files};
 
 const GRAMMAR: Grammar = Grammar {
     switches: "-p --print -c --continue -h --help -v --version --allow-account-switch --ax-screen-reader --bare
@@ -97,7 +97,7 @@ impl Adapter for Claude {
         file.split('/').nth(2).unwrap_or(file).trim_end_matches(".jsonl")
     }
 
-    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<Said> {
+    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
         transcript::read(thread, line)
     }
 

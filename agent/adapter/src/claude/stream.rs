@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::asks::{self, CHOICE};
 use super::transcript;
 use crate::dialogue::{Dialogue, Effect, Part, Question};
-use crate::said::{self, Loose, Said};
+use crate::said::{self, Loose, TranscriptEntry};
 use crate::{Activity, status};
 
 #[derive(Default)]
@@ -68,7 +68,8 @@ impl Dialogue for Stream {
                     reasons.into_iter().find(|reason| line["is_error"] == true && !reason.is_empty());
                 let mut effects = Vec::from_iter(line["session_id"].name().map(Effect::Identify));
                 effects.extend(
-                    line.get("structured_output").map(|it| Effect::Show(Said::new("agent", &it.to_string()))),
+                    line.get("structured_output")
+                        .map(|it| Effect::Show(TranscriptEntry::new("agent", &it.to_string()))),
                 );
                 effects.extend((!self.tells_state).then(|| Effect::Ready(self.error.take())));
                 effects

@@ -3,13 +3,13 @@
 use serde_json::Value;
 
 use crate::reader::{Thread, grown};
-use crate::said::{self, Loose, Said};
+use crate::said::{self, Loose, TranscriptEntry};
 
 /// The model of messages that the program makes up itself.
 const SYNTHETIC: &str = "<synthetic>";
 const INTERRUPTED: &str = "[Request interrupted";
 
-pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<Said> {
+pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
     let (kind, message) = (line["type"].text(), &line["message"]);
     let main = line["isSidechain"] != true;
     if main && matches!(kind, "user" | "assistant") {
@@ -21,7 +21,7 @@ pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<Said> {
     let new = kind == "assistant"
         && thread.count(message["id"].text(), [usage("input_tokens"), usage("output_tokens"), cache]);
     if !main {
-        return content(line).into_iter().map(Said::of_sub_agent).collect();
+        return content(line).into_iter().map(TranscriptEntry::of_sub_agent).collect();
     }
     let attachment = &line["attachment"];
     match (kind, line.get("subtype").unwrap_or_else(|| &attachment["type"]).text()) {
@@ -31,7 +31,9 @@ pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<Said> {
         ("system", "turn_duration") | ("attachment", "max_turns_reached" | "hook_stopped_continuation") => {
             thread.end_turn(None)
         }
-        ("system", "compact_boundary") => return vec![Said::note("The conversation was compacted.")],
+        ("system", "compact_boundary") => {
+            return vec![TranscriptEntry::note("The conversation was compacted.")];
+        }
         ("attachment", "queued_command") => return vec![typed(&attachment["prompt"].prose())],
         ("ai-title", _) => thread.title = said::cut(&said::one_line(line["aiTitle"].text()), 80),
         ("cost-state", _) => {
@@ -78,7 +80,7 @@ fn assistant(thread: &mut Thread, line: &Value, new: bool) {
 }
 
 /// What a message says. Transcript and stream have the same form.
-pub(super) fn content(line: &Value) -> Vec<Said> {
+pub(super) fn content(line: &Value) -> Vec<TranscriptEntry> {
     // The records of requests repeat messages.
     if !matches!(line["type"].text(), "user" | "assistant") {
         return Vec::new();
@@ -86,35 +88,35 @@ pub(super) fn content(line: &Value) -> Vec<Said> {
     let message = &line["message"];
     let spoken = |text: &str| match message["role"].text() {
         "user" => typed(text),
-        _ if message["model"] == SYNTHETIC => Said::note(text),
-        _ => Said::new("agent", text),
+        _ if message["model"] == SYNTHETIC => TranscriptEntry::note(text),
+        _ => TranscriptEntry::new("agent", text),
     };
     let blocks = message["content"].list().iter().filter_map(|block| match block["type"].text() {
         "text" => Some(spoken(block["text"].text())),
-        "tool_use" => Some(Said::new("tool", &said::call(block["name"].text(), &block["input"]))),
-        "tool_result" => Some(Said::new("result", &block["content"].prose())),
+        "tool_use" => Some(TranscriptEntry::new("tool", &said::call(block["name"].text(), &block["input"]))),
+        "tool_result" => Some(TranscriptEntry::new("result", &block["content"].prose())),
         _ => None,
     });
     message["content"].as_str().map(spoken).into_iter().chain(blocks).collect()
 }
 
 /// Much that stands in the person's place is the program's.
-fn typed(text: &str) -> Said {
+fn typed(text: &str) -> TranscriptEntry {
     let inside = |tag: &str| {
         let rest = text.split_once(&format!("<{tag}>")).map_or("", |(_, rest)| rest);
         rest.split_once(&format!("</{tag}>")).map_or(rest, |(inner, _)| inner)
     };
     match text.strip_prefix('<').and_then(|rest| rest.split('>').next()) {
         Some("command-name" | "command-message") => {
-            Said::new("person", &format!("{} {}", inside("command-name"), inside("command-args")))
+            TranscriptEntry::new("person", &format!("{} {}", inside("command-name"), inside("command-args")))
         }
-        Some("bash-input") => Said::new("person", &format!("!{}", inside("bash-input"))),
+        Some("bash-input") => TranscriptEntry::new("person", &format!("!{}", inside("bash-input"))),
         Some(tag @ ("bash-stdout" | "local-command-stdout" | "local-command-stderr")) => {
-            Said::new("result", inside(tag))
+            TranscriptEntry::new("result", inside(tag))
         }
-        Some("task-notification") => Said::note(inside("summary")),
-        Some("system-reminder") => Said::note(""),
-        _ if text.starts_with(INTERRUPTED) => Said::note("Interrupted."),
-        _ => Said::new("person", text),
+        Some("task-notification") => TranscriptEntry::note(inside("summary")),
+        Some("system-reminder") => TranscriptEntry::note(""),
+        _ if text.starts_with(INTERRUPTED) => TranscriptEntry::note("Interrupted."),
+        _ => TranscriptEntry::new("person", text),
     }
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::adapter::{self, Adapter, Facts, Host, Launch, Read};
 use crate::arguments::Grammar;
 use crate::reader::Thread;
-use crate::{Activity, Mode, Result, Said, Start, Status, files};
+use crate::{Activity, Mode, Result, Start, Status, TranscriptEntry, files};
 
 const GRAMMAR: Grammar = Grammar {
     switches: "-h --help -V --version --approve-for-me --cloud --dangerously-bypass-approvals-and-sandbox --yolo
@@ -100,7 +100,7 @@ impl Adapter for Codex {
         name.get("rollout-2000-01-01T00-00-00-".len()..).unwrap_or(name)
     }
 
-    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<Said> {
+    fn read(&self, thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
         transcript::read(thread, line)
     }
 

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::transcript::{completed, error, started};
-use crate::dialogue::{Dialogue, Effect, Part, Question, Verdict};
+use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
 use crate::said::{self, Loose};
 use crate::{Activity, questions};
 
@@ -166,19 +166,21 @@ impl Dialogue for Server {
 
     fn answer(&mut self, request: &Value, answers: &[String]) -> Vec<Effect> {
         let params = &request["params"];
-        let result = match (request["method"].text(), Verdict::of(answers)) {
+        let result = match (request["method"].text(), PermissionAnswer::of(answers)) {
             (CHOICE, _) => {
                 let pairs = params["questions"].list().iter().zip(answers);
                 json!({"answers": pairs.map(|(it, answer)| (it["id"].text(), json!({"answers": [answer]}))).collect::<Value>()})
             }
-            (PERMISSIONS, Verdict::Once) => json!({"permissions": params["permissions"], "scope": "turn"}),
-            (PERMISSIONS, Verdict::Always) => {
+            (PERMISSIONS, PermissionAnswer::Once) => {
+                json!({"permissions": params["permissions"], "scope": "turn"})
+            }
+            (PERMISSIONS, PermissionAnswer::Always) => {
                 json!({"permissions": params["permissions"], "scope": "session"})
             }
-            (PERMISSIONS, Verdict::No) => json!({"permissions": {}, "scope": "turn"}),
-            (_, Verdict::Once) => json!({"decision": "accept"}),
-            (_, Verdict::Always) => json!({"decision": "acceptForSession"}),
-            (_, Verdict::No) => json!({"decision": "decline"}),
+            (PERMISSIONS, PermissionAnswer::No) => json!({"permissions": {}, "scope": "turn"}),
+            (_, PermissionAnswer::Once) => json!({"decision": "accept"}),
+            (_, PermissionAnswer::Always) => json!({"decision": "acceptForSession"}),
+            (_, PermissionAnswer::No) => json!({"decision": "decline"}),
         };
         vec![Effect::reply(request, &result)]
     }

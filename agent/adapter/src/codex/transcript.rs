@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use crate::reader::Thread;
-use crate::said::{self, Loose, Said};
+use crate::said::{self, Loose, TranscriptEntry};
 
-pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<Said> {
+pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
     let payload = &line["payload"];
     let mut all = Vec::new();
     match (line["type"].text(), payload["type"].text()) {
@@ -37,21 +37,21 @@ pub(super) fn read(thread: &mut Thread, line: &Value) -> Vec<Said> {
         ("event_msg", "task_complete") => {
             let error = error(&payload["error"]);
             thread.end_turn(error.as_deref());
-            all.extend(error.as_deref().map(Said::note));
+            all.extend(error.as_deref().map(TranscriptEntry::note));
         }
         ("event_msg", "turn_aborted") if thread.parent.is_none() => {
             thread.end_turn(None);
-            all.push(Said::note("Interrupted."));
+            all.push(TranscriptEntry::note("Interrupted."));
         }
         ("event_msg", "item_completed") => {
             all.extend(started(&payload["item"]).into_iter().chain(completed(&payload["item"])))
         }
         // Conversations of older versions.
-        ("event_msg", "user_message") => all.push(Said::new("person", payload["message"].text())),
-        ("event_msg", "agent_message") => all.push(Said::new("agent", payload["message"].text())),
+        ("event_msg", "user_message") => all.push(TranscriptEntry::new("person", payload["message"].text())),
+        ("event_msg", "agent_message") => all.push(TranscriptEntry::new("agent", payload["message"].text())),
         _ => {}
     }
-    if thread.parent.is_some() { all.into_iter().map(Said::of_sub_agent).collect() } else { all }
+    if thread.parent.is_some() { all.into_iter().map(TranscriptEntry::of_sub_agent).collect() } else { all }
 }
 
 /// The input is JSON or JavaScript; a shell command is a quoted `cmd` in both.
@@ -76,7 +76,7 @@ fn kind(item: &Value) -> String {
     item["type"].text().replace('_', "").to_lowercase()
 }
 
-pub(super) fn started(item: &Value) -> Option<Said> {
+pub(super) fn started(item: &Value) -> Option<TranscriptEntry> {
     let text = match kind(item).as_str() {
         "commandexecution" => {
             said::call("Shell", item["command"].list().last().unwrap_or_else(|| &item["command"]))
@@ -89,20 +89,20 @@ pub(super) fn started(item: &Value) -> Option<Said> {
         "websearch" => said::call("Search", &item["query"]),
         _ => said::call(item["tool"].as_str()?, &item["arguments"]),
     };
-    Some(Said::new("tool", &text))
+    Some(TranscriptEntry::new("tool", &text))
 }
 
-pub(super) fn completed(item: &Value) -> Option<Said> {
+pub(super) fn completed(item: &Value) -> Option<TranscriptEntry> {
     Some(match kind(item).as_str() {
-        "usermessage" => Said::new("person", &item.prose()),
-        "agentmessage" => Said::new("agent", &item.prose()),
-        "commandexecution" => Said::new(
+        "usermessage" => TranscriptEntry::new("person", &item.prose()),
+        "agentmessage" => TranscriptEntry::new("agent", &item.prose()),
+        "commandexecution" => TranscriptEntry::new(
             "result",
             item.get("aggregated_output").or_else(|| item.get("aggregatedOutput"))?.text(),
         ),
-        "mcptoolcall" => Said::new("result", &item["result"].prose()),
-        "contextcompaction" => Said::note("The conversation was compacted."),
-        "error" => Said::note(item["message"].text()),
+        "mcptoolcall" => TranscriptEntry::new("result", &item["result"].prose()),
+        "contextcompaction" => TranscriptEntry::note("The conversation was compacted."),
+        "error" => TranscriptEntry::note(item["message"].text()),
         _ => return None,
     })
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::dialogue::{Part, Question, Verdict};
+use crate::dialogue::{Part, PermissionAnswer, Question};
 use crate::questions::Receipt;
 use crate::questions::desk::{Desk, Ticket};
 
@@ -46,12 +46,12 @@ impl Asking {
     pub(super) fn typed(&mut self, line: &str) -> Option<String> {
         let part = self.part()?;
         let answer = part.resolve(line);
-        let (choice, text) = match Verdict::of(std::slice::from_ref(&answer)) {
+        let (choice, text) = match PermissionAnswer::of(std::slice::from_ref(&answer)) {
             _ if part.asked.has_options() && part.asked.choices.contains(&answer) => (answer.as_str(), ""),
             _ if part.asked.has_options() => ("", answer.as_str()),
-            Verdict::Once => ("allow", ""),
-            Verdict::Always => ("always", ""),
-            Verdict::No => ("deny", answer.as_str()),
+            PermissionAnswer::Once => ("allow", ""),
+            PermissionAnswer::Always => ("always", ""),
+            PermissionAnswer::No => ("deny", answer.as_str()),
         };
         self.take(answer.clone(), &Receipt::Terminal { choice: choice.into(), text: text.into() });
         Some(answer)

@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::Order;
 use crate::dialogue::{Dialogue, Effect, Part};
 use crate::questions::desk::Desk;
-use crate::{Activity, Mode, Said, Start, Status, files, said, status};
+use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, said, status};
 use asking::Asking;
 use lines::Lines;
 
@@ -184,7 +184,7 @@ impl Driver<'_> {
     fn hear(&mut self, line: &str) {
         match serde_json::from_str::<Value>(line) {
             Ok(line) => self.with(|dialogue| dialogue.hear(&line)),
-            Err(_) => print(self.start, Said::note(line)),
+            Err(_) => print(self.start, TranscriptEntry::note(line)),
         }
     }
 
@@ -196,7 +196,10 @@ impl Driver<'_> {
         let Some(part) = self.part() else { return };
         print(self.start, &part.shown);
         if self.keyboard.lines.ended && self.desk.is_some() {
-            print(self.start, Said::note("The input has ended, so this waits in `stratavore inbox`."));
+            print(
+                self.start,
+                TranscriptEntry::note("The input has ended, so this waits in `stratavore inbox`."),
+            );
         }
     }
 
@@ -208,7 +211,9 @@ impl Driver<'_> {
                 self.with(|dialogue| dialogue.interrupt());
             }
             Ok(Order::Cancel) => {}
-            Err(_) => print(self.start, Said::note("A message has arrived incomplete, and is dropped.")),
+            Err(_) => {
+                print(self.start, TranscriptEntry::note("A message has arrived incomplete, and is dropped."))
+            }
         }
     }
 
@@ -219,7 +224,7 @@ impl Driver<'_> {
         let Some(answer) = self.questions.front_mut().and_then(|question| question.typed(&line)) else {
             return self.keyboard.waiting.push_back(line);
         };
-        print(self.start, Said::new("person", &answer));
+        print(self.start, TranscriptEntry::new("person", &answer));
         self.show_part();
     }
 
@@ -230,8 +235,8 @@ impl Driver<'_> {
         for (at, question) in self.questions.iter_mut().enumerate() {
             let what = question.part().map(|part| part.what.clone()).unwrap_or_default();
             if let Some((answer, reason)) = question.collect() {
-                print(self.start, Said::note(&format!("From the inbox, {what}")));
-                print(self.start, Said::new("person", &answer));
+                print(self.start, TranscriptEntry::note(&format!("From the inbox, {what}")));
+                print(self.start, TranscriptEntry::new("person", &answer));
                 question
                     .part()
                     .filter(|_| at == 0)
@@ -251,7 +256,10 @@ impl Driver<'_> {
         {
             let Some(mut question) = self.questions.remove(at) else { break };
             if question.part().is_some() {
-                print(self.start, Said::note("Refused: the input has ended, so nobody can answer."));
+                print(
+                    self.start,
+                    TranscriptEntry::note("Refused: the input has ended, so nobody can answer."),
+                );
                 question.answers.clear();
             }
             self.with(|dialogue| dialogue.answer(&question.request, &question.answers));
@@ -263,7 +271,7 @@ impl Driver<'_> {
             return;
         }
         if let Some(message) = self.first.take().or_else(|| self.keyboard.next(self.start.mode)) {
-            print(self.start, Said::new("person", &message));
+            print(self.start, TranscriptEntry::new("person", &message));
             (self.ready, self.told, self.closing) = (false, true, self.dialogue.is_single());
             self.status.activity = Activity::Working;
             self.with(|dialogue| dialogue.tell(&message));
@@ -291,7 +299,10 @@ impl Driver<'_> {
                 Effect::Record(file, mut line) => {
                     line["timestamp"] = jiff::Timestamp::now().to_string().into();
                     if let Err(error) = files::append(&self.start.dir.join(file), &line) {
-                        print(self.start, Said::note(&format!("The transcript lacks a line: {error}.")));
+                        print(
+                            self.start,
+                            TranscriptEntry::note(&format!("The transcript lacks a line: {error}.")),
+                        );
                     }
                 }
                 Effect::Identify(id) => self.status.own_id = Some(id),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::desk::{Desk, Ticket};
 use super::{Answer, Question, Receipt};
-use crate::dialogue::Verdict;
+use crate::dialogue::PermissionAnswer;
 use crate::said::Loose;
 use crate::{Kind, Mode, Start, claude};
 
@@ -65,7 +65,7 @@ fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Opt
         return None;
     }
     // Codex refuses a decision with any further field.
-    let is_plain = !is_claude && Verdict::of(&answers) != Verdict::No;
+    let is_plain = !is_claude && PermissionAnswer::of(&answers) != PermissionAnswer::No;
     Some(if is_plain {
         json!({"behavior": "allow"})
     } else {

@@ -9,10 +9,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal};
 
 use super::super::ended::Waited;
-use super::super::footprint::forget_code;
+use super::super::footprint::release_code_pages;
 use super::super::fork::{close_all_but, exit_now, ignore_term, set_name, wait};
 use super::cgroup::Leaf;
-use super::descend::{descendants, signal_all};
+use super::descendants::{descendants, signal_all};
 
 /// How often the tree is looked at after the kill; a process in uninterruptible sleep keeps it for longer.
 const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(10);
@@ -31,7 +31,7 @@ pub(in crate::shim) fn watch(lifeline: OwnedFd, leaf: &Leaf, shim: Pid) -> ! {
     close_all_but(&[lifeline.as_raw_fd(), leaf.kill_fd().as_raw_fd(), leaf.dir().as_raw_fd()]);
     if !ends_within(&lifeline, SETTLE) {
         // It sleeps from here on.
-        forget_code();
+        release_code_pages();
     }
     let mut end = std::fs::File::from(lifeline);
     let mut byte = [0];

@@ -9,7 +9,7 @@
 //! The sweep of the subreaper works under every fence, and runs under every fence: a process may leave its cgroup.
 
 pub mod cgroup;
-pub mod descend;
+pub mod descendants;
 pub(super) mod guardian;
 
 use std::io;

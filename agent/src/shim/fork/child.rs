@@ -8,7 +8,7 @@ use rustix::process::Pid;
 
 use super::{Side, close_all_but, exit_now, fork, set_name, side, wait_with};
 use crate::shim::ended::Waited;
-use crate::shim::failure::Step;
+use crate::shim::failure::StartStep;
 
 /// Highest signal number, real-time ones included.
 const SIGNALS: i32 = 64;
@@ -110,7 +110,7 @@ impl Child<'_> {
         argv: &[*const c_char],
         env: &[*const c_char],
         script: &mut [*const c_char],
-    ) -> (Step, i32) {
+    ) -> (StartStep, i32) {
         // SAFETY: between fork and exec, single-threaded; every pointer was made before the fork and is NUL-terminated
         // or a null-terminated array; descriptors are open in this process.
         unsafe {
@@ -123,11 +123,11 @@ impl Child<'_> {
             }
             libc::setsid();
             if self.tty && libc::ioctl(self.stdio[0].as_raw_fd(), libc::TIOCSCTTY, 0) < 0 {
-                return (Step::Terminal, errno());
+                return (StartStep::Terminal, errno());
             }
             for (target, source) in (0..).zip(self.stdio) {
                 if libc::dup2(source.as_raw_fd(), target) < 0 {
-                    return (Step::Terminal, errno());
+                    return (StartStep::Terminal, errno());
                 }
             }
             restore_signals();
@@ -140,12 +140,12 @@ impl Child<'_> {
                 && let Err(errno) =
                     crate::account::hand_over(&self.stdio, uid).and_then(|()| crate::account::enter(uid))
             {
-                return (Step::Account, errno.raw_os_error());
+                return (StartStep::Account, errno.raw_os_error());
             }
             if libc::chdir(self.workdir.as_ptr()) < 0 {
-                return (Step::Workdir, errno());
+                return (StartStep::Workdir, errno());
             }
-            (Step::Program, self.exec(argv, env, script))
+            (StartStep::Program, self.exec(argv, env, script))
         }
     }
 
@@ -198,15 +198,15 @@ impl Child<'_> {
         argv: &[*const c_char],
         env: &[*const c_char],
         script: &mut [*const c_char],
-    ) -> (Step, i32) {
+    ) -> (StartStep, i32) {
         set_name(c"stratavore-init");
         if let Err(errno) = self.enter_namespace() {
-            return (Step::Namespace, errno);
+            return (StartStep::Namespace, errno);
         }
         let command = match fork() {
             Ok(Side::Child) => return self.command(argv, env, script),
             Ok(Side::Parent(command)) => command,
-            Err(error) => return (Step::Namespace, error.raw_os_error().unwrap_or(libc::EAGAIN)),
+            Err(error) => return (StartStep::Namespace, error.raw_os_error().unwrap_or(libc::EAGAIN)),
         };
         let Some(report) = self.init_report else { exit_now(127) };
         close_all_but(&[report.as_raw_fd()]);
@@ -251,7 +251,7 @@ impl Child<'_> {
         Ok(())
     }
 
-    fn fail(&self, step: Step, errno: i32) -> ! {
+    fn fail(&self, step: StartStep, errno: i32) -> ! {
         let bytes = step.report(errno);
         // SAFETY: writes from a local buffer.
         unsafe {

@@ -48,7 +48,7 @@ pub(super) fn exit_now(code: i32) -> ! {
 }
 
 /// Keeps a long-lived small process small: no huge pages, one heap that gives memory back early.
-pub(super) fn stay_small() {
+pub(super) fn minimize_memory() {
     // SAFETY: plain settings of this process.
     unsafe {
         libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
-use stratavore_certs::tls::{self, Admission, Verdict};
+use stratavore_certs::tls::{self, Admission, KeyStatus};
 use stratavore_certs::{Credentials, Identity, SpkiHash};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1;
@@ -16,23 +16,23 @@ use stratavore_proto::v1::node_message::Message as Down;
 use super::{epoch, within};
 
 /// Answers every handshake alike, as the test last said.
-struct Registry(Arc<Mutex<Verdict>>);
+struct Registry(Arc<Mutex<KeyStatus>>);
 
 impl Admission for Registry {
-    fn admit(&self, _: &Identity, _: &SpkiHash) -> Verdict {
+    fn admit(&self, _: &Identity, _: &SpkiHash) -> KeyStatus {
         *self.0.lock().unwrap()
     }
 }
 
 pub(crate) struct Gateway {
     endpoint: Endpoint,
-    verdict: Arc<Mutex<Verdict>>,
+    verdict: Arc<Mutex<KeyStatus>>,
 }
 
 impl Gateway {
     /// Serves on any port of loopback.
     pub(crate) fn start(node: &Credentials) -> Self {
-        let verdict = Arc::new(Mutex::new(Verdict::Admit));
+        let verdict = Arc::new(Mutex::new(KeyStatus::Admit));
         let config = tls::quic_server(node, Arc::new(Registry(Arc::clone(&verdict)))).unwrap();
         let crypto = QuicServerConfig::try_from(config).unwrap();
         let server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
@@ -55,7 +55,7 @@ impl Gateway {
         self.endpoint.local_addr().unwrap()
     }
 
-    pub(crate) fn judge(&self, verdict: Verdict) {
+    pub(crate) fn judge(&self, verdict: KeyStatus) {
         *self.verdict.lock().unwrap() = verdict;
     }
 

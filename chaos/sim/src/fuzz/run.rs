@@ -25,7 +25,7 @@ const POOL_BYTES: usize = 1024;
 const SHORTER_TRIES: u32 = 20_000;
 
 /// An input that takes more processor time is one that a stranger would send again.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs between two looks at the clock.
 const BETWEEN_LOOKS: u64 = 256;
@@ -186,14 +186,14 @@ fn patiently(target: &Target, input: &[u8]) -> Result<u64, String> {
     let attempt = || catch_unwind(AssertUnwindSafe(|| (target.run)(input))).map_err(|_| "a panic".to_owned());
     let began = Instant::now();
     let kind = attempt()?;
-    if began.elapsed() < PATIENCE {
+    if began.elapsed() < TIMEOUT {
         return Ok(kind);
     }
     // Other programs may have had the processor: only what this thread uses of it counts.
     let before = thread_time();
     attempt()?;
     let used = thread_time().saturating_sub(before);
-    if used < PATIENCE { Ok(kind) } else { Err(format!("it takes {used:?} of processor time")) }
+    if used < TIMEOUT { Ok(kind) } else { Err(format!("it takes {used:?} of processor time")) }
 }
 
 fn thread_time() -> Duration {

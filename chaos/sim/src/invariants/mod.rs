@@ -29,7 +29,7 @@ use stratavore_model::{
     Changes, Command, Entry, Epoch, EventKind, Outcome, ProjectName, Reply, RowKey, RunnerId, RunnerRecord,
     RunnerState, State,
 };
-use stratavore_node::cores::Word;
+use stratavore_node::sans_io::RenewalReply;
 use uuid::Uuid;
 
 use super::clock::Ns;
@@ -296,9 +296,9 @@ impl World {
     }
 
     /// A leader answers a renewal.
-    pub(super) fn check_word(&mut self, node: usize, word: &Word) {
+    pub(super) fn check_word(&mut self, node: usize, word: &RenewalReply) {
         let mut found = Found::new();
-        if let Word::Grant(grant) = word {
+        if let RenewalReply::Grant(grant) = word {
             p07_fence_or_grant::check(self, node, grant, &mut found);
             *self.watched.tally.entry("host.paused").or_insert(0) += u64::from(grant.idle_renew_ms > 0);
         }

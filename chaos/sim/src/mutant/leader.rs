@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stratavore_model::{Command, State};
-use stratavore_node::cores::{Leases, Moment};
+use stratavore_node::sans_io::{Leases, Moment};
 
 use super::super::leader::Lead;
 use super::super::world::World;

@@ -4,7 +4,7 @@ use stratavore_model::command::{Assign, CreateSchedule, Placement, ResetBudget, 
 use stratavore_model::{
     Actor, Command, Millis, NodeId, OnDisconnect, Outcome, RunnerId, SessionSpec, waited_enough,
 };
-use stratavore_node::cores::spending::{Reports, due, next_time, renewals, window};
+use stratavore_node::sans_io::spending::{Reports, due, next_time, renewals, window};
 use stratavore_proto::v1::UsageReports;
 use stratavore_scheduler::{View, plan};
 

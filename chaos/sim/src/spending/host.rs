@@ -9,7 +9,7 @@ use stratavore_model::command::{JoinSession, NotePrograms, Observation};
 use stratavore_model::spending::scopes;
 use stratavore_model::{Command, Epoch, Exit, HostId, RunnerId, RunnerRecord, RunnerState};
 use stratavore_proto::v1::{self, UsageAnswer, UsageItem, UsageReports};
-use stratavore_proxy::cores::{Counter, Entry, Runner, Ticket, Tokens, Verdict};
+use stratavore_proxy::sans_io::{Counter, Entry, Runner, Ticket, Tokens, Verdict};
 use stratavore_proxy::{Clocks, Dir, Reporter, Route};
 use uuid::Uuid;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use stratavore_model::command::{ChargeUsage, FireSchedule};
 use stratavore_model::spending::{self, Period, UsageReport, Window};
 use stratavore_model::{Command, DAY_MS, Row, State};
-use stratavore_node::cores::spending::next_time;
+use stratavore_node::sans_io::spending::next_time;
 use stratavore_proto::v1::{self, UsageAnswer, UsageReports};
 
 use super::Step;
@@ -99,7 +99,7 @@ impl World {
             ..v1::UsageReport::default()
         });
         let said = UsageReports { reports: closed.collect(), ..UsageReports::default() };
-        let reports = stratavore_node::cores::spending::Reports::new(host.id, said);
+        let reports = stratavore_node::sans_io::spending::Reports::new(host.id, said);
         let charge = reports.commands(&self.lab.state, self.lab.now).pop();
         charge.map(|command| self.lab.as_host(host.id, command)).transpose()?;
         Ok(())

@@ -26,7 +26,7 @@ const PROGRAM: Program = Program {
 };
 const AMOUNT: u64 = 150;
 /// Within which sessions go on when a period has begun.
-const PATIENCE: u64 = 20 * SECOND;
+const TIMEOUT: u64 = 20 * SECOND;
 
 /// Plays the year.
 ///
@@ -63,7 +63,7 @@ pub fn play_year(mutant: Option<Mutant>) -> Result<Tally, Failure> {
             world.spend()?;
         }
         world.is_busy = false;
-        world.pass(PATIENCE)?;
+        world.pass(TIMEOUT)?;
         world.judge.compare(&world.lab.state, world.now)
     })
 }
@@ -82,7 +82,7 @@ impl World {
             if unused.is_none() && waits {
                 return Ok(());
             }
-            if self.now > began + PATIENCE {
+            if self.now > began + TIMEOUT {
                 let wish = unused.map(|wish| &self.judge.wishes[wish]);
                 return broken("waits", format!("sessions do not go on in a new period: {wish:?}"));
             }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use rustix::pty::{self, OpenptFlags};
-use stratavore_adapter::{Activity, Mode, Reader, Said, Start, Summary, forget_state, recognise};
+use stratavore_adapter::{Activity, Mode, Reader, Start, Summary, TranscriptEntry, forget_state, recognise};
 use stratavore_stub::{Request, Stub};
 
 pub(crate) const KEY: &str = "made-up-key-0123456789-abcdefghij";
@@ -25,7 +25,7 @@ pub(crate) struct Host {
     pub(crate) stub: Arc<Stub>,
     pub(crate) start: Start,
     pub(crate) env: BTreeMap<String, String>,
-    pub(crate) said: Vec<Said>,
+    pub(crate) said: Vec<TranscriptEntry>,
     reader: Reader,
     offsets: BTreeMap<String, usize>,
     child: Option<(Child, JoinHandle<()>)>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
-use stratavore_chaos::sessions::PATIENCE;
+use stratavore_chaos::sessions::TIMEOUT;
 use stratavore_chaos::survival::{either, is_long};
 use stratavore_stub::Fault;
 
@@ -47,7 +47,7 @@ fn a_limit_binds_its_account_on_every_host_and_no_other_of_the_pool() {
     farm.stub.set_fault(Some(Fault::LimitFor(Duration::from_secs(3000))));
     farm.put("go", "");
     farm.light(1, 1, &["--host", "host-0"]);
-    eventually_true("the cluster to know", PATIENCE, || {
+    eventually_true("the cluster to know", TIMEOUT, || {
         accounts()[0]["limits"][0]["throttled_until"].is_string()
     });
     farm.stub.set_fault(None);

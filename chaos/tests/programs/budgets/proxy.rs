@@ -4,7 +4,7 @@ use rustix::process::Signal;
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::processes::{is_alive, signal};
-use stratavore_chaos::sessions::{KEY, PATIENCE};
+use stratavore_chaos::sessions::{KEY, TIMEOUT};
 use stratavore_chaos::spawned::Spawned;
 use stratavore_chaos::spending::sum;
 use stratavore_chaos::survival;
@@ -38,7 +38,7 @@ fn s9_the_bill_equals_the_providers_count_whatever_breaks_or_dies() {
     }
     farm.turn(&name, "agent: look around");
     farm.say(&name, "/compact");
-    eventually_true("the compaction", PATIENCE, || {
+    eventually_true("the compaction", TIMEOUT, || {
         farm.cli(&["sessions", "export", &name]).stdout.contains("compact_boundary")
     });
     farm.await_sessions(1, "idle");
@@ -59,7 +59,7 @@ fn no_runner_and_no_file_of_the_host_has_the_key_and_a_revoked_one_ends_only_the
         &name,
         "run: cat /proc/*/environ >~/seen; touch ~/ran; until [ -e ~/revoked ]; do sleep 0.1; done",
     );
-    eventually_true("the tool to run", PATIENCE, || farm.disk(0).join("home/ran").exists());
+    eventually_true("the tool to run", TIMEOUT, || farm.disk(0).join("home/ran").exists());
     assert_eq!(
         farm.laptop(&format!(
             "grep -q OPENAI_API_KEY ../disk-0/home/seen; grep -rlD skip {KEY} ../disk-0 || true"
@@ -134,15 +134,15 @@ fn the_proxy_serves_without_agent_and_nodes_changes_with_an_upgrade_and_ends_wit
     farm.kill_node();
     let (parent, crashed) = (farm.proxies(false), farm.proxies(true)[0]);
     signal(crashed, Signal::KILL);
-    eventually_true("its end", PATIENCE, || !is_alive(crashed));
+    eventually_true("its end", TIMEOUT, || !is_alive(crashed));
     farm.stub.set_fault(Some(Fault::Stall));
     farm.put("go-1", "");
     farm.await_requests(1);
 
     let _agent = Spawned::start("agent", &mut second, &farm.path("logs/new.log"));
-    eventually_true("two to serve", PATIENCE, || farm.proxies(true).len() == 2);
+    eventually_true("two to serve", TIMEOUT, || farm.proxies(true).len() == 2);
     farm.stub.set_fault(None);
-    eventually_true("the old one to end", PATIENCE, || farm.proxies(true).len() == 1);
+    eventually_true("the old one to end", TIMEOUT, || farm.proxies(true).len() == 1);
     let serves = std::fs::read_link(format!("/proc/{}/exe", farm.proxies(true)[0])).unwrap();
     assert_eq!((serves, farm.proxies(false)), (new, parent));
     farm.put("go", "");
@@ -150,7 +150,7 @@ fn the_proxy_serves_without_agent_and_nodes_changes_with_an_upgrade_and_ends_wit
     farm.start_node();
     farm.await_sessions(1, "resting");
     assert_eq!(sum(&farm.exact_bill("host"), "estimated_tokens"), 0);
-    eventually_true("nothing to be left", PATIENCE, || {
+    eventually_true("nothing to be left", TIMEOUT, || {
         farm.proxies(false).is_empty() && data.join("proxy/routes").read_dir().unwrap().count() == 0
     });
 }
@@ -217,7 +217,7 @@ fn plain_commands_exec_and_acp_agents_use_a_secret_key_without_having_it() {
     let bill = run(&farm, "tokens -o json").items("UsageList");
     assert_eq!((sum(&bill, "requests"), sum(&bill, "estimated_tokens")), (1, 0));
     let routes = farm.agents[0].data.join("proxy/routes");
-    eventually_true("nothing to be left", PATIENCE, || {
+    eventually_true("nothing to be left", TIMEOUT, || {
         farm.proxies(false).is_empty() && routes.read_dir().unwrap().count() == 0
     });
 }

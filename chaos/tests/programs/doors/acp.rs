@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{Plan, text};
-use stratavore_chaos::sessions::{CLAUDE, PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 
 use super::HOSTILE;
 use super::peer::Peer;
@@ -138,7 +138,7 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_a
     let leader = farm.leader();
     farm.kill_node_at(leader);
     farm.await_another_leader(leader);
-    eventually("the host to be reached", PATIENCE, || {
+    eventually("the host to be reached", TIMEOUT, || {
         let ran = farm.cli(&["exec", "web-1", "--", "touch", "go"]);
         if ran.code == Some(0) { Ok(()) } else { Err(ran) }
     });
@@ -210,7 +210,7 @@ fn questions_reach_the_editor_through_the_inbox_and_a_turn_can_be_cancelled_or_f
     editor.peer.send(json!({"id": request["id"], "result": {"outcome": {"outcome": "cancelled"}}}));
     editor.ends(prompt, "cancelled");
     assert_eq!(farm.session("web-1")["state"], "idle");
-    eventually("the question to be closed", PATIENCE, || {
+    eventually("the question to be closed", TIMEOUT, || {
         Some(farm.cli(&["inbox", "-o", "json"]).ok().items("QuestionList"))
             .filter(Vec::is_empty)
             .ok_or("open")

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{Plan, text};
-use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::HOSTILE;
 use super::peer::Peer;
@@ -95,7 +95,7 @@ fn claude_in_a_runner_starts_sessions_without_a_login_and_pays_for_them_at_depth
     let audit = farm.cli(&["audit", "list", "--verb", "launch", "-o", "json"]).ok().stdout;
     assert!(audit.contains(&format!("from_runner={top} count=1 name=middle")), "{audit}");
 
-    eventually("the top's budget to hold what all three have spent", PATIENCE, || {
+    eventually("the top's budget to hold what all three have spent", TIMEOUT, || {
         let budgets = farm.cli_until_ok(&["budget", "status", "-o", "json"]).items("BudgetList");
         let is_all = budgets.len() == 1 && budgets[0]["spent"] == farm.served();
         if is_all { Ok(()) } else { Err(format!("{budgets:?} of {}", farm.served())) }

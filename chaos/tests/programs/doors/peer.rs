@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{LocalFarm, text};
-use stratavore_chaos::sessions::PATIENCE;
+use stratavore_chaos::sessions::TIMEOUT;
 
 pub(super) struct Peer {
     child: Child,
@@ -89,7 +89,7 @@ impl Peer {
     #[track_caller]
     pub(super) fn until(&mut self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
         loop {
-            let Ok(line) = self.lines.recv_timeout(PATIENCE) else {
+            let Ok(line) = self.lines.recv_timeout(TIMEOUT) else {
                 panic!(
                     "no {what} after: {:.2000}",
                     Value::from_iter(self.heard.iter().rev().take(12).cloned()).to_string()
@@ -174,8 +174,7 @@ impl Peer {
     #[track_caller]
     pub(super) fn close(mut self) {
         self.child.stdin = None;
-        let status =
-            eventually("its end", PATIENCE, || self.child.try_wait().ok().flatten().ok_or("it runs"));
+        let status = eventually("its end", TIMEOUT, || self.child.try_wait().ok().flatten().ok_or("it runs"));
         assert!(status.success(), "{status}");
     }
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::ran::run;
-use stratavore_chaos::sessions::PATIENCE;
+use stratavore_chaos::sessions::TIMEOUT;
 
 use super::light_project;
 use super::peer::Peer;
@@ -54,7 +54,7 @@ fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present
     // The agent keeps its key, and the connection is made again.
     farm.kill_agent(0);
     farm.start_agent(0);
-    eventually("the new agent to vouch", PATIENCE, || mcp.try_tool("list_sessions", json!({})));
+    eventually("the new agent to vouch", TIMEOUT, || mcp.try_tool("list_sessions", json!({})));
     let ask = |session: &str| json!({"session": session, "message": "two", "wait_seconds": 200});
     assert_eq!(mcp.tool("ask_session", ask("child"))["session"]["turns"], 2);
     assert_eq!(mcp.tool("stop_session", json!({"session": "child"}))["done"], true);
@@ -100,7 +100,7 @@ fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present
         own.replace(runner, &format!("{}-{}", text(&stranger, "id"), runner.split_once('-').unwrap().1));
     run(&mut inside(&farm, &forged, &["sessions"])).refused(4, &["did not give"]);
     farm.cli(&["restart", "parent"]).ok();
-    let next = eventually("its next start", PATIENCE, || {
+    let next = eventually("its next start", TIMEOUT, || {
         Some(access(&farm, "parent")).filter(|it| *it != own).ok_or("the old")
     });
     mcp.refused("list_sessions", json!({}), "started again");

@@ -67,7 +67,7 @@ fn p26_only_a_person_gives_events_up_and_postgres_says_where_they_are_missing() 
     postgres.kill9();
     fill(&farm);
     let dropped = farm.cli(&["history", "drop", "--yes"]).ok();
-    assert!(dropped.stderr.contains("what was given up ends with event"), "{dropped}");
+    assert!(dropped.stderr.contains("events were dropped up to"), "{dropped}");
     launch_many(&farm).ok();
     let by = farm.events().into_iter().find(|event| event["type"] == "history.dropped");
     assert!(by.is_some_and(|event| event["reason"].as_str().unwrap().contains("were given up")));

@@ -69,7 +69,7 @@ fn p27_an_audit_head_that_is_not_on_our_history_stops_until_somebody_decides() {
     farm.project("demo");
     agrees_in_sql(&farm, &postgres);
     postgres.sql("UPDATE projection_cursor SET link = decode(repeat('ab', 32), 'hex')");
-    log_says(&farm, "its link of the audit chain is not ours");
+    log_says(&farm, "its audit chain hash differs from this cluster's");
     let rows = postgres.number("SELECT count(*) FROM events");
     launches(&farm, 1);
     assert_eq!(postgres.number("SELECT count(*) FROM events"), rows);

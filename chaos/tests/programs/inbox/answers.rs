@@ -5,7 +5,7 @@ use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::processes::signal;
 use stratavore_chaos::ran::run;
-use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::{WHOLE_LIFE, answer, events_of};
 use crate::roles::person;
@@ -43,7 +43,7 @@ fn s7_a_second_answer_is_refused_and_the_terminal_may_have_been_quicker() {
     let questions = farm
         .disk(0)
         .join(format!("host-0/sessions/{}/agent/run/questions", text(&farm.session(&name), "id")));
-    eventually_true("the program's receipt", PATIENCE, || {
+    eventually_true("the program's receipt", TIMEOUT, || {
         questions
             .read_dir()
             .unwrap()

@@ -6,16 +6,16 @@ use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::inbox::ASKING_CLAUDE;
 use stratavore_chaos::processes::signal;
-use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::{WHOLE_LIFE, answer, events_of};
 
 /// Presses a key until the question is over: a dialog ignores keys in its first moment.
 fn press(farm: &SessionFarm, name: &str, id: &str, key: &str) {
-    eventually_true("the dialog", PATIENCE, || {
+    eventually_true("the dialog", TIMEOUT, || {
         farm.cli(&["screen", name]).stdout.contains("Do you want to proceed?")
     });
-    eventually_true("the key to be taken", PATIENCE, || {
+    eventually_true("the key to be taken", TIMEOUT, || {
         if farm.cli(&["screen", name]).stdout.contains("Do you want to proceed?") {
             farm.cli(&["send", name, key]).ok();
             std::thread::sleep(std::time::Duration::from_secs(3));
@@ -68,7 +68,7 @@ fn s7_a_terminal_is_answered_from_the_inbox_through_a_restart_of_the_agent_and_a
     assert_ne!(farm.await_receipt(&dismissed)["answered_through"], "cli");
     answer(&farm, &dismissed, &["allow"]).refused(5, &["terminal"]);
     assert_eq!(farm.beside("web-1", "ls; cat went-on"), "go\nwent-on\none\ntwo\n");
-    eventually_true("the hooks to end", PATIENCE, || {
+    eventually_true("the hooks to end", TIMEOUT, || {
         !farm.processes().iter().any(|it| it.arguments.get(1).is_some_and(|word| word == "session-question"))
     });
 }
@@ -92,7 +92,7 @@ fn a_plan_is_refused_and_accepted_always_lasts_and_a_sub_agent_asks_in_attach() 
     terminal.shows("| mkfifo of-the-sub-agent");
     terminal.type_bytes(b"\x1d1");
     assert_eq!(farm.await_receipt(&hidden)["answered_through"], "cli");
-    eventually_true("the command", PATIENCE, || farm.beside("web-1", "ls") == "a\nb\nof-the-sub-agent\n");
+    eventually_true("the command", TIMEOUT, || farm.beside("web-1", "ls") == "a\nb\nof-the-sub-agent\n");
     assert_eq!(farm.cli(&["inbox", "--all", "-o", "json"]).ok().items("QuestionList").len(), 4);
 }
 
@@ -114,7 +114,7 @@ fn a_chat_and_tasks_ask() {
         let id = farm.await_question(name, "touch made");
         answer(&farm, &id, &["allow"]).ok();
         farm.await_runner(&runner, "terminated");
-        eventually_true("the receipt", PATIENCE, || farm.question(&id)["state"] == "answered");
+        eventually_true("the receipt", TIMEOUT, || farm.question(&id)["state"] == "answered");
         assert_eq!(farm.beside(name, "ls"), "made\n");
     }
 }

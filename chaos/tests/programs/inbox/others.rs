@@ -2,7 +2,7 @@
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
-use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::answer;
 
@@ -35,7 +35,7 @@ fn whoever_is_attached_to_codex_sees_its_question_as_text_and_answers_it() {
     answer(&farm, &denied, &["--text", "keep the quince"]).ok();
     farm.request_with("keep the quince");
     farm.went_on_once("web-1", &one, "one");
-    eventually_true("the question to leave the screen", PATIENCE, || {
+    eventually_true("the question to leave the screen", TIMEOUT, || {
         !driver.grid().lines().concat().contains("wants to use")
     });
     assert_eq!(farm.beside("web-1", "ls"), "went-on\n");

@@ -9,7 +9,7 @@ use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::processes::signal;
 use stratavore_chaos::receivers::Telegram;
 use stratavore_chaos::rest::Rest;
-use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::{WHOLE_LIFE, events_of};
 
@@ -18,7 +18,7 @@ type Taken = Option<(&'static str, &'static str)>;
 
 fn by_command_line(farm: &SessionFarm, id: &str, choice: &'static str) -> Taken {
     let request_id = uuid::Uuid::now_v7().to_string();
-    eventually("the outcome of a command", PATIENCE, || {
+    eventually("the outcome of a command", TIMEOUT, || {
         let ran = farm.cli(&["inbox", "answer", id, choice, "--request-id", &request_id]);
         match ran.code {
             Some(0) => Ok(Some(("cli", choice))),
@@ -31,7 +31,7 @@ fn by_command_line(farm: &SessionFarm, id: &str, choice: &'static str) -> Taken 
 fn by_rest(rest: &Rest, id: &str, choice: &'static str) -> Taken {
     let request_id = uuid::Uuid::now_v7().to_string();
     let body = json!({"request_id": request_id, "question": id, "choice": choice, "through": "web"});
-    eventually("the outcome of a request", PATIENCE, || {
+    eventually("the outcome of a request", TIMEOUT, || {
         let request = rest.request("POST".parse().unwrap(), "/api/v1/rpc/AnswerQuestion").json(&body);
         match request.send().map(|response| response.status().as_u16()) {
             Ok(200) => Ok(Some(("web", choice))),

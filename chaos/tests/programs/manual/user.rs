@@ -5,7 +5,7 @@ use stratavore_chaos::farm::Plan;
 use stratavore_chaos::ports::Ports;
 use stratavore_chaos::receivers::Telegram;
 use stratavore_chaos::rest::{Rest, device_link};
-use stratavore_chaos::sessions::{KEY, PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{KEY, SessionFarm, TIMEOUT};
 use stratavore_chaos::terminal::Terminal;
 
 use super::reader::Reader;
@@ -91,7 +91,7 @@ fn a_budget() {
     page.through(farm, "budget status");
     farm.cli(&["budget", "set", "--scope", "project:web", "daily", "1"]).ok();
     // A host that has not heard of the budget yet lets a turn through.
-    eventually_true("the session to be parked", PATIENCE, || {
+    eventually_true("the session to be parked", TIMEOUT, || {
         let turns = farm.session(&session)["turns"].as_u64();
         farm.say(&session, "hello");
         let is_parked = |shown: &serde_json::Value| shown["state"] == "parked";

@@ -6,7 +6,7 @@ use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::memory_group::MemoryGroup;
 use stratavore_chaos::processes::signal;
-use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::{await_parked, farm, reasons, shows};
 
@@ -36,7 +36,7 @@ fn home_file(farm: &SessionFarm, name: &str) -> String {
 
 fn await_starts(farm: &SessionFarm, name: &str, count: usize) {
     let starts = || home_file(farm, &format!("starts-{name}")).lines().count();
-    eventually_true(&format!("start {count} of {name}"), PATIENCE, || starts() == count);
+    eventually_true(&format!("start {count} of {name}"), TIMEOUT, || starts() == count);
 }
 
 fn light_session(farm: &SessionFarm, name: &str, priority: &str) -> String {
@@ -79,7 +79,7 @@ fn pressure_stops_placements_and_then_parks_the_youngest_of_the_lowest_priority_
     // Once, or it would bring the pressure back.
     let hog = "until rm ~/hog; do sleep 0.1; done 2>/dev/null; dd if=/dev/zero bs=260M count=1 | sleep 1000";
     farm.say(&young, &format!("run: touch begun; {hog} ;; say: finished"));
-    eventually_true("the turn to begin", PATIENCE, || farm.beside(&young, "ls").contains("begun"));
+    eventually_true("the turn to begin", TIMEOUT, || farm.beside(&young, "ls").contains("begun"));
 
     let mib = 550 - group.used_mib();
     let plain = ballast(&farm, mib);

@@ -2,12 +2,12 @@
 
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{Plan, text};
-use stratavore_chaos::sessions::{CLAUDE, PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 
 use super::{await_parked, farm, reasons, shows};
 
 fn await_explanation(farm: &SessionFarm, runner: &str, words: &str) {
-    eventually(words, PATIENCE, || {
+    eventually(words, TIMEOUT, || {
         let ran = farm.cli(&["explain", runner]);
         if ran.stdout.contains(words) { Ok(()) } else { Err(ran) }
     });

@@ -2,7 +2,7 @@
 
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::Plan;
-use stratavore_chaos::sessions::{CLAUDE, KEY, PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{CLAUDE, KEY, SessionFarm, TIMEOUT};
 
 fn goes_on_elsewhere(flags: &[&str], command: &[&str]) {
     let farm = SessionFarm::start(Plan::default(), 2);
@@ -62,9 +62,9 @@ fn sub_agents_compaction_a_cleared_conversation_and_a_torn_line_survive_a_move()
     let name = farm.chat(&["--host", "host-0"]);
     let stored = || farm.cli(&["sessions", "export", &name, "-o", "json"]).ok().stdout;
     let first = farm.turn(&name, "agent: look for gooseberries");
-    eventually_true("the sub-agent's transcript", PATIENCE, || stored().contains("/subagents/"));
+    eventually_true("the sub-agent's transcript", TIMEOUT, || stored().contains("/subagents/"));
     farm.say(&name, "/compact");
-    eventually_true("the compaction", PATIENCE, || stored().contains("compact_boundary"));
+    eventually_true("the compaction", TIMEOUT, || stored().contains("compact_boundary"));
     farm.say(&name, "/clear");
     farm.say(&name, "after the clearing");
     let cleared = farm.await_session(&name, "in a new conversation", |session| {
@@ -79,7 +79,7 @@ fn sub_agents_compaction_a_cleared_conversation_and_a_torn_line_survive_a_move()
     farm.beside(&name, "ls ../agent/projects/*/*/subagents/*.jsonl");
     let lines = farm.cli(&["sessions", "export", &name]).ok().json_lines();
     assert!(lines.len() > 3, "each of them is whole");
-    let found = eventually("the search", PATIENCE, || {
+    let found = eventually("the search", TIMEOUT, || {
         farm.cli(&["sessions", "--search", "GOOSEBERRIES look", "-o", "json"])
             .ok()
             .items("SessionList")
@@ -142,7 +142,7 @@ fn claudes_screen_in_an_attach_is_cell_by_cell_that_of_claude_run_directly() {
     farm.await_turn("web-1", 1);
     let attached = farm.terminal(&["attach", "web-1"], 30, 100);
     let same = |what| {
-        eventually(what, PATIENCE / 8, || {
+        eventually(what, TIMEOUT / 8, || {
             attached.grid().difference(&direct.grid()).map_or(Ok(()), |difference| {
                 Err(format!(
                     "{difference}\n{}\n{}",

@@ -2,7 +2,7 @@
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
-use stratavore_chaos::sessions::{PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 use stratavore_chaos::tmpfs::Tmpfs;
 
 use super::IDLE;
@@ -12,7 +12,7 @@ fn a_missing_program_login_or_directory_is_named_with_the_next_step() {
     let farm = SessionFarm::start(Plan::default(), 2);
     farm.repository();
     farm.laptop("mv ../disk-0/bin ../disk-0/away; mv ../disk-1/bin ../disk-1/away");
-    eventually_true("the hosts to notice", PATIENCE, || {
+    eventually_true("the hosts to notice", TIMEOUT, || {
         !farm.cli(&["hosts", "-o", "json"]).stdout.contains("program:claude")
     });
     farm.cli(&["secrets", "remove", "ANTHROPIC_API_KEY"]).ok();
@@ -52,13 +52,13 @@ fn a_tree_that_is_larger_than_the_store_stays_on_its_host_and_says_so() {
     let full = farm.await_session(&name, "too large", |session| session["problem"].is_string());
     assert!(text(&full, "problem").contains("sessions.bytes_max"), "{full}");
     farm.say(&name, "still talking");
-    eventually_true("the transcript to be stored", PATIENCE, || {
+    eventually_true("the transcript to be stored", TIMEOUT, || {
         farm.said(&name, "transcript", "agent").contains(&"Heard: still talking".into())
     });
     farm.rest(&name);
     // A new agent looks for what it may remove.
     stratavore_chaos::processes::signal(farm.agent_pid(0), rustix::process::Signal::KILL);
-    eventually_true("the agent to keep it", PATIENCE, || {
+    eventually_true("the agent to keep it", TIMEOUT, || {
         farm.agents[0].process.as_ref().unwrap().log().contains("so its files stay")
     });
     assert_eq!(farm.beside(&name, "wc -c <large; rm large; echo small >small"), "5000000\n");
@@ -90,13 +90,13 @@ fn a_disk_that_fills_loses_the_oldest_stored_tree_and_a_full_one_stops_no_sessio
     farm.running("web", &["--from", "."], &IDLE);
     farm.beside("web-3", "true");
     farm.laptop("cd ../disk-0; fallocate -l $(($(df -B1 --output=avail . | tail -1) - 3000000)) ballast");
-    eventually_true("room", PATIENCE, || !old.exists());
+    eventually_true("room", TIMEOUT, || !old.exists());
     assert!(new.exists(), "the oldest was enough");
     farm.cli(&["salvage", "export", "web-1", "../saved"]).ok();
     assert_eq!(farm.laptop("wc -c <../saved/zeros"), "12000000\n");
 
     farm.cli(&["sessions", "delete", "web-2"]).ok();
-    eventually_true("the deletion", PATIENCE, || !new.exists());
+    eventually_true("the deletion", TIMEOUT, || !new.exists());
     farm.beside("web-3", "cat /dev/urandom >everything || true");
     farm.await_session("web-3", "short of room", |session| {
         session["problem"].to_string().contains("disk is full")

@@ -7,7 +7,7 @@ use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::network::Network;
 use stratavore_chaos::ran::run;
-use stratavore_chaos::sessions::{CLAUDE, PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 use stratavore_chaos::survival::either;
 use stratavore_stub::Stub;
 
@@ -134,7 +134,7 @@ fn s2_what_a_cut_host_writes_is_kept_apart_and_nothing_of_it_runs_after_the_fenc
     farm.cli(&["hosts", "uncordon", "host-1"]).ok();
     let busy = " ;; run: sleep 2".repeat(100);
     farm.say(&name, &format!("run: touch ~/ready; until [ -e ~/cut ]; do sleep 0.1; done; echo behind-$((6*7)) | tee late.txt{busy}"));
-    eventually_true("the tool to run", PATIENCE, || {
+    eventually_true("the tool to run", TIMEOUT, || {
         farm.disk(0).join("home/ready").exists() && !farm.said(&name, "transcript", "tool").is_empty()
     });
     farm.cut_host(0);
@@ -206,12 +206,12 @@ fn a_session_that_no_node_answered_for_too_long_goes_on_where_its_program_is_not
     farm.await_runner_that(&text(&farm.session(&name), "runner"), "working", |runner| {
         runner["activity"] == "working"
     });
-    eventually_true("deadlines on both hosts", PATIENCE, || {
+    eventually_true("deadlines on both hosts", TIMEOUT, || {
         farm.cli(&["hosts", "-o", "json"]).items("HostList").iter().all(|host| host["lease"] == "bounded")
     });
     farm.kill_node();
     farm.laptop(&format!("cd ../disk-{first}; rm bin; mkdir bin; printf '#!/bin/sh\\necho \"1.0.0 (Claude Code)\"' >bin/claude; chmod +x bin/claude"));
-    eventually_true("the hold to end", PATIENCE, || {
+    eventually_true("the hold to end", TIMEOUT, || {
         farm.agents[first].process.as_ref().unwrap().log().contains("lease_expired")
     });
     farm.start_node();

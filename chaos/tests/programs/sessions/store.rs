@@ -7,7 +7,7 @@ use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::processes;
 use stratavore_chaos::services::postgres::Postgres;
-use stratavore_chaos::sessions::{CLAUDE, PATIENCE, SessionFarm};
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 use stratavore_chaos::spawned::Spawned;
 use stratavore_chaos::survival::either;
 
@@ -50,7 +50,7 @@ fn s4_all_that_was_acknowledged_outlives_killed_nodes_agents_and_disks() {
         }
         if round % 3 != 0 {
             farm.start_node_at(victim % 3);
-            eventually_true("three copies", PATIENCE, || is_whole(&farm));
+            eventually_true("three copies", TIMEOUT, || is_whole(&farm));
         }
     }
     names.iter().for_each(|name| farm.rest(name));
@@ -62,7 +62,7 @@ fn s4_all_that_was_acknowledged_outlives_killed_nodes_agents_and_disks() {
         farm.kill_node_at(at);
         fs::remove_dir_all(farm.nodes[at].data.join("store")).unwrap();
         farm.start_node_at(at);
-        eventually_true("three copies", PATIENCE, || is_whole(&farm));
+        eventually_true("three copies", TIMEOUT, || is_whole(&farm));
     }
     for (name, written) in names.iter().zip(written) {
         farm.cli(&["sessions", "export", name, &format!("../{name}")]).ok();
@@ -96,7 +96,7 @@ fn serve_s3(place: &LocalFarm) -> String {
         .arg(place.work());
     let server = Spawned::start("rclone", &mut rclone, &place.path("logs/rclone"));
     let port = || server.log().split_once("http://127.0.0.1:")?.1.split_once('/')?.0.parse::<u16>().ok();
-    let port = eventually("rclone", PATIENCE, || port().ok_or("no address"));
+    let port = eventually("rclone", TIMEOUT, || port().ok_or("no address"));
     format!(
         "sessions:\n  archive: s3://bucket/farm\n  archive_endpoint: http://127.0.0.1:{port}\n  \
 archive_access_key: MADEUPKEY0123456\n  archive_secret_key: made-up-secret\n"
@@ -125,9 +125,7 @@ fn s6_a_restored_cluster_gets_its_conversations_from_the_hosts() {
     farm.destroy(0);
     restore(&mut farm);
     farm.await_session(&id, "found", |session| session["state"] == "found" && session["turns"] == 2);
-    eventually_true("its files", PATIENCE, || {
-        farm.cli(&["pull", &id, "--into", "../pulled"]).code == Some(0)
-    });
+    eventually_true("its files", TIMEOUT, || farm.cli(&["pull", &id, "--into", "../pulled"]).code == Some(0));
     farm.destroy(1);
     goes_on_at_a_new_host(&mut farm, &id);
 }
@@ -142,8 +140,8 @@ fn s3_a_restored_cluster_gets_its_conversations_from_the_archive_and_a_deletion_
     let rows = format!(
         "SELECT count(*) FROM sessions WHERE tokens_used > 0 AND ended_at IS NOT NULL AND transcript LIKE '%{id}/%'"
     );
-    eventually_true("its row in Postgres", PATIENCE, || postgres.number(&rows) == 1);
-    eventually_true("the archive", PATIENCE, || {
+    eventually_true("its row in Postgres", TIMEOUT, || postgres.number(&rows) == 1);
+    eventually_true("the archive", TIMEOUT, || {
         farm.metric(0, "stratavore_store_unarchived_bytes") == Ok(0.0)
     });
     farm.destroy(1);
@@ -160,14 +158,14 @@ fn s3_a_restored_cluster_gets_its_conversations_from_the_archive_and_a_deletion_
         "grep -rl rhubarb ../disk-* ../n/store || true; find ../disk-* ../n/store {} -path '*{id}*' -type f -size +1",
         archive.work().display()
     );
-    eventually("no trace", PATIENCE, || {
+    eventually("no trace", TIMEOUT, || {
         Some(farm.laptop(&format!("{traces} || true"))).filter(|left| !left.is_empty()).map_or(Ok(()), Err)
     });
     assert!(farm.cli(&["sessions", "-o", "json"]).ok().items("SessionList").is_empty());
     assert!(
         farm.cli(&["sessions", "--search", "rhubarb", "-o", "json"]).ok().items("SessionList").is_empty()
     );
-    eventually_true("Postgres to forget it", PATIENCE, || {
+    eventually_true("Postgres to forget it", TIMEOUT, || {
         postgres.number("SELECT count(*) FROM sessions") == 0
     });
 }
@@ -186,7 +184,7 @@ fn a_tree_that_goes_back_and_forth_within_a_turn_is_stored_each_time_and_takes_r
         last = farm.await_session("web-1", "stored", |session| session["checkpoint"] != last["checkpoint"]);
     }
     farm.destroy(0);
-    eventually_true("the replaced ones to go", PATIENCE, || {
+    eventually_true("the replaced ones to go", TIMEOUT, || {
         farm.metric(0, "stratavore_store_bytes").is_ok_and(|bytes| bytes < 2.5e6)
     });
     farm.cli(&["pull", "web-1", "--into", "../pulled"]).ok();

@@ -51,7 +51,7 @@ pub(crate) struct AcpArgs {
     agent: Option<Kind>,
     #[command(flatten)]
     tuning: tuning::TuningArgs,
-    /// Set an environment variable; without a value the present one is handed on.
+    /// Set an environment variable; without a value it is copied from this shell.
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::env_var)]
     env: Vec<(String, String)>,
     /// Only on this host.

@@ -26,7 +26,7 @@ const WORTH_A_NOTE: Duration = Duration::from_secs(3);
 /// A program that has only just got the message may miss the first one.
 const CANCEL_AGAIN: Duration = Duration::from_secs(2);
 /// Then the editor is let go although the session has not stopped.
-const CANCEL_PATIENCE: Duration = Duration::from_secs(60);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn commands() -> Vec<AvailableCommand> {
     vec![
@@ -71,7 +71,7 @@ impl Prompt<'_> {
             while !is_cancelled() {
                 tokio::time::sleep(LOOK_MAX).await;
             }
-            tokio::time::sleep(CANCEL_PATIENCE).await;
+            tokio::time::sleep(CANCEL_TIMEOUT).await;
         };
         let outcome = tokio::select! {
             outcome = Box::pin(self.converse()) => outcome,

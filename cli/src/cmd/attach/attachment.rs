@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::notice::{Notice, Unread};
-use super::progress::{Missing, Progress, Step, Wish};
+use super::progress::{AttachAction, AttachOptions, Missing, Progress};
 use super::questions::Questions;
 use super::screen::{Screen, cells};
 use super::wire::{Event, Wire, room};
@@ -43,7 +43,7 @@ const GREETING_BYTES_MAX: usize = 2048;
 const KEY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Whoever leaves waits this long for what he has typed before. The detach keys once more end it.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(3);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What was typed so shortly before the end of a connection may not have got through. A dead one is noticed later.
 const DOUBT: Duration = Duration::from_secs(15);
@@ -60,7 +60,7 @@ pub(crate) enum End {
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Attachment<'a> {
-    wish: Wish,
+    options: AttachOptions,
     wire: Wire<'a>,
     progress: Progress,
     keyboard: Option<DetachParser>,
@@ -95,7 +95,7 @@ impl<'a> Attachment<'a> {
     /// # Errors
     /// When stdin or stdout cannot be used.
     pub(crate) fn new(
-        wish: Wish,
+        options: AttachOptions,
         wire: Wire<'a>,
         progress: Progress,
         keyboard: DetachParser,
@@ -105,14 +105,14 @@ impl<'a> Attachment<'a> {
         let kind = input::kind();
         let input = match kind {
             Kind::Nothing => Input::Absent,
-            Kind::Terminal if wish.raw => Input::Absent,
+            Kind::Terminal if options.raw => Input::Absent,
             _ => Input::open()?,
         };
         let screen = Screen::open()?;
         let keyboard = (kind == Kind::Terminal).then_some(keyboard);
         Ok(Self {
             input_over: matches!(input, Input::Absent),
-            wish,
+            options,
             wire,
             progress,
             keyboard,
@@ -224,8 +224,10 @@ impl<'a> Attachment<'a> {
         }
         if is_due(self.lost_due()) {
             self.noticed = true;
-            let fork =
-                self.wish.may_fork.then(|| format!("; or go on now: stratavore fork {}", self.wish.runner));
+            let fork = self
+                .options
+                .may_fork
+                .then(|| format!("; or go on now: stratavore fork {}", self.options.runner));
             self.say_as(
                 Notice::Lost,
                 &format!("the connection is lost; reconnecting{}", fork.unwrap_or_default()),
@@ -276,7 +278,7 @@ impl<'a> Attachment<'a> {
     }
 
     fn has_answer_keys(&self) -> bool {
-        self.keyboard.is_some() && !self.wish.observe && self.screen.is_lent()
+        self.keyboard.is_some() && !self.options.observe && self.screen.is_lent()
     }
 
     fn asked(&mut self, refusal: Option<String>) {
@@ -291,7 +293,7 @@ impl<'a> Attachment<'a> {
     }
 
     fn size(&self) -> Option<WindowSize> {
-        if self.wish.raw { None } else { raw::window_size() }
+        if self.options.raw { None } else { raw::window_size() }
     }
 
     fn event(&mut self, event: Event) -> Result<Option<End>> {
@@ -314,11 +316,11 @@ impl<'a> Attachment<'a> {
             self.missing(missing);
         }
         match step {
-            Step::Ready(ready) => self.ready(&ready)?,
-            Step::Draw { snapshot, skipped } => self.draw(&snapshot, skipped),
-            Step::Ask(query) => self.screen.display.ask(&self.answers.ask(query.id, &query.data)),
-            Step::Show { data, stderr, lost } => {
-                if lost > 0 && self.wish.raw {
+            AttachAction::Ready(ready) => self.ready(&ready)?,
+            AttachAction::Draw { snapshot, skipped } => self.draw(&snapshot, skipped),
+            AttachAction::Ask(query) => self.screen.display.ask(&self.answers.ask(query.id, &query.data)),
+            AttachAction::Show { data, stderr, lost } => {
+                if lost > 0 && self.options.raw {
                     view::tell(&format!(
                         "{lost} bytes are missing here: they are no longer in the runner's log"
                     ));
@@ -328,8 +330,8 @@ impl<'a> Attachment<'a> {
                     self.end_greeting();
                 }
             }
-            Step::Ended(exit) => return Ok(Some(End::Exited(exit))),
-            Step::Nothing => {}
+            AttachAction::Ended(exit) => return Ok(Some(End::Exited(exit))),
+            AttachAction::Nothing => {}
         }
         Ok(None)
     }
@@ -337,7 +339,7 @@ impl<'a> Attachment<'a> {
     fn draw(&mut self, snapshot: &AttachSnapshot, skipped: u64) {
         if skipped > 0 {
             let text =
-                format!("{skipped} bytes skipped to catch up; see: stratavore logs {}", self.wish.runner);
+                format!("{skipped} bytes skipped to catch up; see: stratavore logs {}", self.options.runner);
             self.screen.display.mark_gap(&text);
         }
         self.fit();
@@ -387,7 +389,7 @@ impl<'a> Attachment<'a> {
         if std::mem::take(&mut self.doubtful) {
             self.missing(Missing::Perhaps);
         }
-        if self.wish.raw || !ready.tty || self.screen.is_lent() {
+        if self.options.raw || !ready.tty || self.screen.is_lent() {
             return Ok(());
         }
         if !ready.driver && !ready.driver_name.is_empty() {
@@ -409,19 +411,20 @@ impl<'a> Attachment<'a> {
         keyboard.take_digit().into_iter().for_each(|at| self.questions.answer(at));
         self.pause_at = keyboard.is_waiting().then(|| Instant::now() + KEY_PAUSE);
         // Whoever only watches has no other use for Ctrl-C.
-        if (self.wish.observe && typed.forward.contains(&0x03)) || (typed.detach && self.leaving.is_some()) {
+        if (self.options.observe && typed.forward.contains(&0x03)) || (typed.detach && self.leaving.is_some())
+        {
             return Some(End::Detached);
         }
         // What begins with Escape may be the terminal's own report of focus or mouse, or an answer.
         if typed.forward.first().is_some_and(|first| *first != 0x1b) {
             self.end_greeting();
             if !self.progress.drives() && self.screen.is_lent() && self.notice.is_none() {
-                self.say(&format!("you watch; to type: stratavore attach {} --steal", self.wish.runner));
+                self.say(&format!("you watch; to type: stratavore attach {} --steal", self.options.runner));
             }
         }
         self.forward(&typed.forward);
         if typed.detach {
-            self.leaving = Some(Instant::now() + LEAVE_PATIENCE);
+            self.leaving = Some(Instant::now() + LEAVE_TIMEOUT);
         }
         None
     }
@@ -436,7 +439,7 @@ impl<'a> Attachment<'a> {
         self.input_over = true;
         if self.keyboard.is_some() && self.tty {
             // The terminal is gone.
-            self.leaving = Some(Instant::now() + LEAVE_PATIENCE);
+            self.leaving = Some(Instant::now() + LEAVE_TIMEOUT);
         } else if !self.tty && self.progress.drives() {
             self.progress.typing.finish();
         }

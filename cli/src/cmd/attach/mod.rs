@@ -16,9 +16,9 @@ use clap::Args;
 use stratavore_proto::v1::{Epoch, Exit, GetRunnerRequest, ReadOptions, Runner, RunnerFilter, RunnerState};
 
 use self::attachment::{Attachment, End};
-use self::progress::{Progress, Wish};
+use self::progress::{AttachOptions, Progress};
 use self::wire::Wire;
-use super::again::{self, After};
+use super::next_start::{self, NextStart};
 use super::watch::Changes;
 use super::{OK, describe, logs, runners};
 use crate::app::App;
@@ -64,14 +64,20 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
     let raw = !std::io::stdout().is_terminal();
     // Without a terminal nobody types; bytes that are piped in are meant for the runner.
     let observe = args.observe || (raw && input::kind() != Kind::Stream);
-    let wish =
-        Wish { runner, observe, steal: args.steal, raw, from_start: args.from_start, ..Default::default() };
+    let options = AttachOptions {
+        runner,
+        observe,
+        steal: args.steal,
+        raw,
+        from_start: args.from_start,
+        ..Default::default()
+    };
     if args.from_start && !raw {
         return Err(Failure::usage("--from-start needs an output that is no terminal")
             .cause("a terminal gets the present screen; the bytes since the start would garble it")
             .next("stratavore logs, or redirect the output"));
     }
-    Box::pin(attachment(app, wish, args.detach_keys.as_deref())).await
+    Box::pin(attachment(app, options, args.detach_keys.as_deref())).await
 }
 
 /// Attaches to a runner by name or id, driving.
@@ -80,7 +86,12 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
 /// As [`run`].
 pub(crate) async fn to(app: &App, runner: &str) -> Result<ExitCode> {
     let keys = crate::session::variable("STRATAVORE_DETACH_KEYS");
-    Box::pin(attachment(app, Wish { runner: runner.to_owned(), ..Default::default() }, keys.as_deref())).await
+    Box::pin(attachment(
+        app,
+        AttachOptions { runner: runner.to_owned(), ..Default::default() },
+        keys.as_deref(),
+    ))
+    .await
 }
 
 /// Attaches to a runner just launched. The node waits for its start; while it is queued for a reason, we do.
@@ -132,79 +143,82 @@ async fn only_or_newest(app: &App) -> Result<String> {
 
 /// One start after the other: whoever looks at a terminal follows a restart, a pipe ends with the start it was opened
 /// for.
-async fn attachment(app: &App, mut wish: Wish, detach_keys: Option<&str>) -> Result<ExitCode> {
-    let name = wish.runner.clone();
-    if !wish.raw {
+async fn attachment(app: &App, mut options: AttachOptions, detach_keys: Option<&str>) -> Result<ExitCode> {
+    let name = options.runner.clone();
+    if !options.raw {
         // The attach itself says what is wrong.
         let request = || GetRunnerRequest { runner: name.clone(), read: Some(ReadOptions { stale: true }) };
         let asked = app.client()?.once(async |channel| client::runners(channel).get_runner(request()).await);
         let runner =
             Box::pin(tokio::time::timeout(GLANCE, asked)).await.ok().and_then(|answer| answer.ok()?.runner);
-        wish.asks_as = match &runner {
-            Some(runner) => again::has_session(runner).then(|| runner.id.clone()),
+        options.asks_as = match &runner {
+            Some(runner) => next_start::has_session(runner).then(|| runner.id.clone()),
             None => Some(name.clone()),
         };
-        wish.may_fork = runner.is_some_and(|runner| again::has_session(&runner));
+        options.may_fork = runner.is_some_and(|runner| next_start::has_session(&runner));
     }
     let mut greet = true;
     loop {
-        let (end, epoch) = match one_start(app, &wish, detach_keys, greet).await {
-            Err(failure) if failure.reason() == "no_terminal" && !wish.raw => {
+        let (end, epoch) = match one_start(app, &options, detach_keys, greet).await {
+            Err(failure) if failure.reason() == "no_terminal" && !options.raw => {
                 let waiting = describe::get(app, &name).await?.runner.unwrap_or_default();
-                if !again::waits(&waiting) {
+                if !next_start::waits(&waiting) {
                     return Err(failure);
                 }
                 // It was quicker than we: what it wrote is in its log.
                 if waiting.last_start.is_some() {
                     logs::print_all(app, &waiting.id).await?;
                 }
-                (Over { exit: Exit::default(), runner: waiting }, None)
+                (EndedStart { exit: Exit::default(), runner: waiting }, None)
             }
             Err(failure) => return Err(failure),
             Ok((End::Detached, _)) => {
-                if !wish.raw {
+                if !options.raw {
                     view::tell(&format!("detached from {name}; it goes on. next: stratavore attach {name}"));
                 }
                 return OK;
             }
             Ok((End::Exited(exit), epoch)) => {
                 let runner = describe::get(app, &name).await.ok().and_then(|answer| answer.runner);
-                (Over { exit, runner: runner.unwrap_or_default() }, epoch)
+                (EndedStart { exit, runner: runner.unwrap_or_default() }, epoch)
             }
             Ok((End::Refused(status), epoch)) => {
                 // The epoch we watched is over; its record says how it ended.
                 let runner = describe::get(app, &name).await?.runner.unwrap_or_default();
                 match runner.exit.clone() {
-                    Some(exit) if view::runner::is_ended(&runner) => (Over { exit, runner }, epoch),
-                    _ if again::waits(&runner) || (again::has_session(&runner) && runner.epoch != epoch) => {
-                        (Over { exit: Exit::default(), runner }, epoch)
+                    Some(exit) if view::runner::is_ended(&runner) => (EndedStart { exit, runner }, epoch),
+                    _ if next_start::waits(&runner)
+                        || (next_start::has_session(&runner) && runner.epoch != epoch) =>
+                    {
+                        (EndedStart { exit: Exit::default(), runner }, epoch)
                     }
                     _ => return Err(Failure::from_status(&status, &format!("attach to {name}"))),
                 }
             }
         };
-        if wish.raw || !(again::waits(&end.runner) || again::may_follow(&end.runner, &end.exit)) {
+        if options.raw || !(next_start::waits(&end.runner) || next_start::may_follow(&end.runner, &end.exit))
+        {
             return conclude(&name, &end.runner, &end.exit);
         }
-        match again::after(app, &end.runner.id, epoch).await? {
-            After::Over(runner) => {
+        match next_start::after(app, &end.runner.id, epoch).await? {
+            NextStart::Over(runner) => {
                 if runner.epoch.is_some() && runner.epoch != epoch {
                     logs::print_all(app, &runner.id).await?;
                 }
                 let gave_up = view::runner::gave_up(&runner);
                 let code = conclude(&name, &runner, runner.exit.as_ref().unwrap_or(&end.exit))?;
                 if gave_up {
-                    view::tell(&format!("its policy has given up; next: stratavore restart {name}"));
+                    view::tell(&format!("its restart policy has given up; next: stratavore restart {name}"));
                 }
                 return Ok(code);
             }
-            After::Started(_) => greet = false,
+            NextStart::Started(_) => greet = false,
         }
     }
 }
 
 /// A start that is over, and the runner as it is then.
-struct Over {
+struct EndedStart {
     exit: Exit,
     runner: Runner,
 }
@@ -212,7 +226,7 @@ struct Over {
 /// Attaches until that start is over, or the person leaves. With which epoch it was, where known.
 async fn one_start(
     app: &App,
-    wish: &Wish,
+    options: &AttachOptions,
     detach_keys: Option<&str>,
     greet: bool,
 ) -> Result<(End, Option<Epoch>)> {
@@ -222,19 +236,21 @@ async fn one_start(
             .cause(why)
             .next("stratavore attach --help")
     })?;
-    let name = &wish.runner;
-    let progress =
-        Progress::new(Wish { answers: !wish.raw && input::kind() == Kind::Terminal, ..wish.clone() });
+    let name = &options.runner;
+    let progress = Progress::new(AttachOptions {
+        answers: !options.raw && input::kind() == Kind::Terminal,
+        ..options.clone()
+    });
     let size = raw::window_size();
     let (wire, first) = Wire::open(app.client()?, &format!("attach to {name}"), progress.open(size)).await?;
-    let greeting =
-        (!wish.raw && greet).then(|| format!("attached to {name}; detach: {}", keys_for_people(detach_keys)));
+    let greeting = (!options.raw && greet)
+        .then(|| format!("attached to {name}; detach: {}", keys_for_people(detach_keys)));
     if let Some(greeting) = &greeting {
         view::tell(greeting);
     }
     let prefix = detach_keys.split_once(',').map(|(first, _)| keys_for_people(first));
-    let (questions, asking) = questions::open(app.client()?, wish.asks_as.clone(), prefix);
-    let mut attachment = Attachment::new(wish.clone(), wire, progress, parser, greeting, questions)?;
+    let (questions, asking) = questions::open(app.client()?, options.asks_as.clone(), prefix);
+    let mut attachment = Attachment::new(options.clone(), wire, progress, parser, greeting, questions)?;
     let end = tokio::select! {
         end = Box::pin(attachment.run(first)) => end,
         never = Box::pin(asking) => match never {},

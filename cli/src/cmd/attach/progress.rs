@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 /// What was asked for on the command line.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wish {
+pub(crate) struct AttachOptions {
     /// Id of the runner.
     pub(crate) runner: String,
     pub(crate) observe: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Wish {
 /// The state of one attachment, over all its connections.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    wish: Wish,
+    options: AttachOptions,
     epoch: Option<Epoch>,
     /// Offset of the first byte that has not been shown.
     next: Option<u64>,
@@ -56,7 +56,7 @@ pub(crate) enum Missing {
 
 /// What a message asks for.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum AttachAction {
     /// The stream stands.
     Ready(AttachReady),
     /// Draw a whole screen, in place of `skipped` bytes of output. Further pieces of a large one are shown like output.
@@ -78,10 +78,10 @@ pub(crate) enum Step {
 
 impl Progress {
     /// Nothing has been shown.
-    pub(crate) fn new(wish: Wish) -> Self {
+    pub(crate) fn new(options: AttachOptions) -> Self {
         let typing = Typing::new(Uuid::new_v4().to_string());
         Self {
-            wish,
+            options,
             epoch: None,
             next: None,
             drawing: None,
@@ -120,30 +120,30 @@ impl Progress {
     /// What opens the stream, the first time or again. Whoever drove takes the wheel back: it is still in the hands
     /// of the connection that was lost. Whoever was replaced goes on watching.
     pub(crate) fn open(&self, size: Option<WindowSize>) -> AttachOpen {
-        let from_start = (self.wish.raw && self.wish.from_start).then_some(0);
+        let from_start = (self.options.raw && self.options.from_start).then_some(0);
         let again = self.epoch.is_some();
         AttachOpen {
-            runner: self.wish.runner.clone(),
+            runner: self.options.runner.clone(),
             epoch: self.epoch,
-            observe: self.wish.observe || (again && !self.driver),
-            steal: if again { self.driver } else { self.wish.steal },
-            size: if self.wish.raw { None } else { size },
+            observe: self.options.observe || (again && !self.driver),
+            steal: if again { self.driver } else { self.options.steal },
+            size: if self.options.raw { None } else { size },
             from_offset: self.next.or(from_start).filter(|_| !self.damaged),
-            raw: self.wish.raw,
+            raw: self.options.raw,
             input_id: self.typing.id().to_owned(),
             scrollback: self.next.is_none(),
-            answers: self.wish.answers,
+            answers: self.options.answers,
         }
     }
 
     /// The screen was damaged from our side; the next open asks for a whole one. Streams of bytes go on as they were.
     /// False when that changes nothing.
     pub(crate) fn redraw(&mut self) -> bool {
-        !self.wish.raw && !std::mem::replace(&mut self.damaged, true)
+        !self.options.raw && !std::mem::replace(&mut self.damaged, true)
     }
 
     /// Takes a message.
-    pub(crate) fn on(&mut self, response: AttachResponse) -> Step {
+    pub(crate) fn on(&mut self, response: AttachResponse) -> AttachAction {
         use attach_response::Message;
         let drawing = self.drawing.take();
         match response.message {
@@ -153,28 +153,28 @@ impl Progress {
                     self.missing = Some(Missing::Perhaps);
                 }
                 self.drives_now(ready.driver, &ready.driver_name);
-                Step::Ready(ready)
+                AttachAction::Ready(ready)
             }
             Some(Message::Snapshot(snapshot)) => {
                 let shown = self.next.replace(snapshot.offset).unwrap_or(snapshot.offset);
                 (self.drawing, self.damaged) = (Some(snapshot.offset), false);
                 if drawing == self.drawing {
-                    return Step::Show { data: snapshot.data, stderr: false, lost: 0 };
+                    return AttachAction::Show { data: snapshot.data, stderr: false, lost: 0 };
                 }
-                Step::Draw { skipped: snapshot.offset.saturating_sub(shown), snapshot }
+                AttachAction::Draw { skipped: snapshot.offset.saturating_sub(shown), snapshot }
             }
-            Some(Message::Query(query)) => Step::Ask(query),
+            Some(Message::Query(query)) => AttachAction::Ask(query),
             Some(Message::Output(output)) => self.output(output),
             Some(Message::Driver(driver)) => {
                 self.drives_now(driver.driver, &driver.driver_name);
-                Step::Nothing
+                AttachAction::Nothing
             }
             Some(Message::Taken(taken)) => {
                 self.typing.taken(taken.offset);
-                Step::Nothing
+                AttachAction::Nothing
             }
-            Some(Message::Exit(exit)) => Step::Ended(exit.exit.unwrap_or_default()),
-            None => Step::Nothing,
+            Some(Message::Exit(exit)) => AttachAction::Ended(exit.exit.unwrap_or_default()),
+            None => AttachAction::Nothing,
         }
     }
 
@@ -186,7 +186,7 @@ impl Progress {
         }
     }
 
-    fn output(&mut self, output: AttachOutput) -> Step {
+    fn output(&mut self, output: AttachOutput) -> AttachAction {
         let AttachOutput { mut data, offset, stderr } = output;
         let end = offset.saturating_add(data.len() as u64);
         let next = self.next.unwrap_or(offset);
@@ -195,9 +195,9 @@ impl Progress {
         drop(data.split_to(usize::try_from(shown).unwrap_or(0)));
         self.next = Some(next.max(end));
         if data.is_empty() {
-            return Step::Nothing;
+            return AttachAction::Nothing;
         }
-        Step::Show { data, stderr, lost: offset.saturating_sub(next) }
+        AttachAction::Show { data, stderr, lost: offset.saturating_sub(next) }
     }
 }
 
@@ -215,8 +215,8 @@ mod tests {
         message(Message::Output(AttachOutput { data: data.into(), offset, stderr: false }))
     }
 
-    fn show(data: &'static str, lost: u64) -> Step {
-        Step::Show { data: data.into(), stderr: false, lost }
+    fn show(data: &'static str, lost: u64) -> AttachAction {
+        AttachAction::Show { data: data.into(), stderr: false, lost }
     }
 
     fn ready(driver: bool) -> AttachResponse {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     fn progress(raw: bool, from_start: bool) -> Progress {
-        Progress::new(Wish { runner: "r".to_owned(), raw, from_start, ..Default::default() })
+        Progress::new(AttachOptions { runner: "r".to_owned(), raw, from_start, ..Default::default() })
     }
 
     #[test]
@@ -249,9 +249,9 @@ mod tests {
         let mut progress = progress(false, false);
         assert!(progress.open(None).scrollback);
         let mut piece = |offset| progress.on(message(Message::Snapshot(at(offset))));
-        assert_eq!(piece(5), Step::Draw { snapshot: at(5), skipped: 0 });
+        assert_eq!(piece(5), AttachAction::Draw { snapshot: at(5), skipped: 0 });
         assert_eq!(piece(5), show("a", 0));
-        assert_eq!(piece(9), Step::Draw { snapshot: at(9), skipped: 4 });
+        assert_eq!(piece(9), AttachAction::Draw { snapshot: at(9), skipped: 4 });
         assert!(!progress.open(None).scrollback);
     }
 
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn an_empty_output_pins_where_now_is() {
         let mut progress = progress(true, false);
-        assert_eq!(progress.on(output(50, "")), Step::Nothing);
+        assert_eq!(progress.on(output(50, "")), AttachAction::Nothing);
         assert_eq!(progress.open(None).from_offset, Some(50));
     }
 
@@ -277,14 +277,14 @@ mod tests {
         let mut progress = progress(true, false);
         assert_eq!(progress.on(output(10, "abcd")), show("abcd", 0));
         assert_eq!(progress.on(output(12, "cdef")), show("ef", 0));
-        assert_eq!(progress.on(output(8, "xxab")), Step::Nothing);
+        assert_eq!(progress.on(output(8, "xxab")), AttachAction::Nothing);
         assert_eq!(progress.on(output(20, "z")), show("z", 4));
     }
 
     #[test]
     fn whoever_is_replaced_learns_what_is_missing_and_goes_on_watching() {
-        let wish = Wish { runner: "r".to_owned(), steal: true, ..Default::default() };
-        let mut progress = Progress::new(wish);
+        let options = AttachOptions { runner: "r".to_owned(), steal: true, ..Default::default() };
+        let mut progress = Progress::new(options);
         assert!(progress.open(None).steal);
         progress.on(ready(true));
         progress.typing.push(b"abc");
@@ -314,7 +314,7 @@ mod tests {
         let mut progress = progress(true, false);
         assert_eq!(
             progress.on(message(Message::Exit(AttachExit { exit: Some(exit.clone()) }))),
-            Step::Ended(exit)
+            AttachAction::Ended(exit)
         );
     }
 }

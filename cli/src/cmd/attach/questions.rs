@@ -133,7 +133,8 @@ impl Questions {
             body.truncate(room - 1);
             body.extend(wrapped(&format!("there is more: stratavore inbox show {}", question.id), "", width));
         }
-        let head = wrapped(&format!("{} {}:", question.session_name, view::inbox::wish(question)), "", width);
+        let head =
+            wrapped(&format!("{} {}:", question.session_name, view::inbox::options(question)), "", width);
         [head, body, how].concat().join("\n")
     }
 }

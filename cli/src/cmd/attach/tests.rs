@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use stratavore_certs::tls::Verdict;
+use stratavore_certs::tls::KeyStatus;
 use stratavore_proto::v1::attach_response::Message;
 use stratavore_proto::v1::terminal_service_server::{TerminalService, TerminalServiceServer};
 use stratavore_proto::v1::{self, AttachOpen, AttachResponse, attach_request};
@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::progress::{Progress, Step, Wish};
+use super::progress::{AttachAction, AttachOptions, Progress};
 use super::wire::{Event, Wire};
 use crate::client::Client;
 use crate::client::testing::{Cuttable, Pki, node};
@@ -124,14 +124,14 @@ async fn bench(taken: bool) -> Bench {
     let opens = Arc::default();
     let (wire, listener) = Cuttable::new().await;
     let terminal = Terminal { opens: Arc::clone(&opens), taken };
-    let address = node(&pki, Verdict::Admit, Routes::new(TerminalServiceServer::new(terminal))).await;
+    let address = node(&pki, KeyStatus::Admit, Routes::new(TerminalServiceServer::new(terminal))).await;
     wire.lead(listener, address);
     Bench { client: Client::new(pki.dialer(vec![wire.endpoint.clone()]), None, false), wire, opens }
 }
 
 /// Follows to the end; what was shown, and how it ended.
-async fn follow(bench: &Bench, wish: Wish) -> (Vec<u8>, v1::Exit) {
-    let mut progress = Progress::new(wish);
+async fn follow(bench: &Bench, options: AttachOptions) -> (Vec<u8>, v1::Exit) {
+    let mut progress = Progress::new(options);
     let (mut wire, first) = Wire::open(&bench.client, "attach", progress.open(None)).await.unwrap();
     let mut shown = Vec::new();
     let mut cut_at = CUT_AFTER;
@@ -142,30 +142,30 @@ async fn follow(bench: &Bench, wish: Wish) -> (Vec<u8>, v1::Exit) {
             cut_at += CUT_AFTER;
         }
         match step {
-            Step::Draw { snapshot, .. } => shown.extend_from_slice(&snapshot.data),
-            Step::Show { data, lost, .. } => {
+            AttachAction::Draw { snapshot, .. } => shown.extend_from_slice(&snapshot.data),
+            AttachAction::Show { data, lost, .. } => {
                 assert_eq!(lost, 0);
                 shown.extend_from_slice(&data);
             }
-            Step::Ended(exit) => return (shown, exit),
-            Step::Ready(_) | Step::Ask(_) | Step::Nothing => {}
+            AttachAction::Ended(exit) => return (shown, exit),
+            AttachAction::Ready(_) | AttachAction::Ask(_) | AttachAction::Nothing => {}
         }
         step = match wire.next(&progress.open(None)).await {
             Event::Message(message) => progress.on(message),
-            Event::Lost => Step::Nothing,
+            Event::Lost => AttachAction::Nothing,
             other => panic!("{other:?}"),
         };
     }
 }
 
-fn wish(raw: bool, from_start: bool) -> Wish {
-    Wish { runner: "r".to_owned(), raw, from_start, ..Default::default() }
+fn options(raw: bool, from_start: bool) -> AttachOptions {
+    AttachOptions { runner: "r".to_owned(), raw, from_start, ..Default::default() }
 }
 
 #[tokio::test]
 async fn no_byte_is_lost_or_doubled_when_the_wire_is_cut() {
     let bench = bench(false).await;
-    let (shown, exit) = follow(&bench, wish(true, true)).await;
+    let (shown, exit) = follow(&bench, options(true, true)).await;
     assert_eq!(exit.code, Some(3));
     assert_eq!(shown.len() as u64, OUTPUT_BYTES);
     assert!(shown.iter().enumerate().all(|(at, shown)| *shown == byte(at as u64)));
@@ -175,7 +175,7 @@ async fn no_byte_is_lost_or_doubled_when_the_wire_is_cut() {
 #[tokio::test]
 async fn a_terminal_goes_on_from_its_offset_after_one_snapshot() {
     let bench = bench(false).await;
-    let (shown, _) = follow(&bench, wish(false, false)).await;
+    let (shown, _) = follow(&bench, options(false, false)).await;
     assert_eq!(&shown[..6], b"screen");
     assert_eq!(shown.len() as u64, 6 + OUTPUT_BYTES - NOW);
     let opens = bench.opens.lock().unwrap();
@@ -188,8 +188,8 @@ async fn a_terminal_goes_on_from_its_offset_after_one_snapshot() {
 #[tokio::test]
 async fn a_refusal_is_said_at_once() {
     let bench = bench(true).await;
-    let refused = Wire::open(&bench.client, "attach", Progress::new(wish(false, false)).open(None)).await;
+    let refused = Wire::open(&bench.client, "attach", Progress::new(options(false, false)).open(None)).await;
     assert_eq!(refused.unwrap_err().exit(), Exit::Conflict);
-    let stolen = Wish { steal: true, ..wish(false, false) };
+    let stolen = AttachOptions { steal: true, ..options(false, false) };
     assert!(Wire::open(&bench.client, "attach", Progress::new(stolen).open(None)).await.is_ok());
 }

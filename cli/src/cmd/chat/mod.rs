@@ -24,7 +24,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 /// A terminal drops the rest of a longer line.
 const TERMINAL_LINE_BYTES_MAX: usize = 4095;
 /// For an election, and for the host to find another node.
-const TYPING_PATIENCE: Duration = Duration::from_secs(120);
+const TYPING_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Whether the same call may well succeed later.
@@ -116,7 +116,7 @@ pub(super) async fn order(app: &App, session: &Session, order: &Order) -> Result
             request_id: Some(Uuid::now_v7()),
         };
         while let Err(failure) = Box::pin(send::run(app, args.clone())).await {
-            if !is_passing(&failure) || began.elapsed() > TYPING_PATIENCE {
+            if !is_passing(&failure) || began.elapsed() > TYPING_TIMEOUT {
                 return Err(failure);
             }
             tokio::time::sleep(RETRY).await;

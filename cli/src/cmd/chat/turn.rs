@@ -7,9 +7,9 @@ use stratavore_proto::v1::Session;
 use crate::session::summary;
 
 /// So long a session has to be idle after a command or a cancellation, which need not count as a turn.
-const UNCOUNTED_PATIENCE: Duration = Duration::from_secs(5);
+const UNCOUNTED_TIMEOUT: Duration = Duration::from_secs(5);
 /// So long an idle session is given to take up a message, or to store its files.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether something is under way that ends without a new message.
 pub(crate) fn is_busy(session: &Session) -> bool {
@@ -47,11 +47,11 @@ impl Turn {
         let is_stored =
             told.checkpoint_turn >= told.turns || told.checkpoint.is_empty() || !told.problem.is_empty();
         !session.live
-            || idle >= PATIENCE
+            || idle >= TIMEOUT
             || if told.turns >= self.number {
                 is_stored
             } else {
-                self.may_go_uncounted && idle >= UNCOUNTED_PATIENCE
+                self.may_go_uncounted && idle >= UNCOUNTED_TIMEOUT
             }
     }
 }
@@ -91,10 +91,10 @@ mod tests {
     #[test]
     fn nobody_waits_for_ever_on_an_idle_session() {
         let (idle, now) = (row("idle", 1, 1), Instant::now());
-        for (message, patience) in [("/cost", UNCOUNTED_PATIENCE), ("work", PATIENCE)] {
+        for (message, max_wait) in [("/cost", UNCOUNTED_TIMEOUT), ("work", TIMEOUT)] {
             let mut turn = Turn::after(&idle, message);
-            assert!(!turn.is_over(&idle, now) && !turn.is_over(&idle, now + patience / 2));
-            assert!(turn.is_over(&idle, now + patience));
+            assert!(!turn.is_over(&idle, now) && !turn.is_over(&idle, now + max_wait / 2));
+            assert!(turn.is_over(&idle, now + max_wait));
         }
     }
 }

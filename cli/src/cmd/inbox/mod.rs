@@ -21,7 +21,7 @@ use crate::{complete, view};
 
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 /// How long `answer` waits for the program's receipt.
-const RECEIPT_PATIENCE: Duration = Duration::from_secs(2);
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InboxArgs {
@@ -123,12 +123,12 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
         app.client()?.mutate(&doing, args.request_id, call).await?.question.unwrap_or_default();
     let receipt = async {
         while question.state == "sent" {
-            tokio::time::sleep(RECEIPT_PATIENCE / 40).await;
+            tokio::time::sleep(RECEIPT_TIMEOUT / 40).await;
             let Ok(Some(now)) = look_up(app, &question).await else { return };
             question = now;
         }
     };
-    Box::pin(tokio::time::timeout(RECEIPT_PATIENCE, receipt)).await.ok();
+    Box::pin(tokio::time::timeout(RECEIPT_TIMEOUT, receipt)).await.ok();
     if question.state == "closed" || question.answered_through == "terminal" {
         return Err(Failure::new(Exit::Conflict, "your answer did not count")
             .cause(format!("question {} is {}", question.id, view::inbox::outcome(&question)))

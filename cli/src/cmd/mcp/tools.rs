@@ -13,7 +13,7 @@ use super::catalog::{WAIT_SECONDS, WAIT_SECONDS_MAX};
 use crate::app::App;
 use crate::cmd::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::errors::{Exit, Failure, Result};
-use crate::session::content::{self, Content, Said};
+use crate::session::content::{self, Content, TranscriptMessage};
 use crate::session::tree::Scratch;
 use crate::{session, view};
 
@@ -189,15 +189,15 @@ impl<'a> Tools<'a> {
     }
 
     async fn wait(&self, mut session: Session, seconds: Option<u64>) -> Result<Value> {
-        let patience = Duration::from_secs(seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS_MAX));
+        let max_wait = Duration::from_secs(seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS_MAX));
         let began = Instant::now();
         while !self.is_over(&session) {
-            if self.is_newly_stuck(&session) || began.elapsed() >= patience {
+            if self.is_newly_stuck(&session) || began.elapsed() >= max_wait {
                 return Ok(json!({"session": brief(&session), "done": false, "answer": null}));
             }
             tokio::time::sleep((began.elapsed() / 10).clamp(LOOK_MIN, LOOK_MAX)).await;
             match session::get(self.app, &session.id).await {
-                Err(failure) if chat::is_passing(&failure) && began.elapsed() < patience => {}
+                Err(failure) if chat::is_passing(&failure) && began.elapsed() < max_wait => {}
                 found => session = found?,
             }
         }
@@ -305,7 +305,7 @@ fn brief(session: &Session) -> Value {
 }
 
 /// The agent's last words since the last message to it.
-fn answer(said: &[Said]) -> Option<String> {
+fn answer(said: &[TranscriptMessage]) -> Option<String> {
     let last = said.iter().rev().take_while(|said| said.role != "person").find(|said| said.role == "agent");
     last.map(|said| cut(&said.text, TEXT_BYTES_MAX))
 }

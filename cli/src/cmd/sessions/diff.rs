@@ -45,7 +45,7 @@ pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
             "SessionDiff",
             json!({"session": session.id, "turn": args.turn, "files": files, "patch": String::from_utf8_lossy(&patch)}),
         )),
-        Output::Table if std::io::stdout().is_terminal() => view::print(&view::session::harmless(&patch)),
+        Output::Table if std::io::stdout().is_terminal() => view::print(&view::session::sanitized(&patch)),
         Output::Table => Ok(std::io::stdout().write_all(&patch)?),
     }
 }

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use stratavore_proto::v1::{DeleteSessionRequest, ListSessionsRequest, Session};
 
-use super::{OK, sure};
+use super::{OK, confirm_or_abort};
 use crate::app::App;
 use crate::args::Output;
 use crate::errors::Result;
@@ -138,7 +138,7 @@ async fn delete(app: &App, names: &[String], yes: bool) -> Result<()> {
             "Delete {} for good, with {} turns and {} changed files? [y/N] ",
             session.name, told.turns, told.files_changed
         );
-        sure(app, yes || session.live, &question)?;
+        confirm_or_abort(app, yes || session.live, &question)?;
         let call = async |channel, request_id| {
             client::sessions(channel)
                 .delete_session(DeleteSessionRequest { request_id, session_id: session.id.clone() })

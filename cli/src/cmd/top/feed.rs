@@ -26,7 +26,7 @@ use crate::session;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
 
 /// A node that says nothing for so long is left for another.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What has no stream is asked for this often, and less often where that takes long: see [`rest`].
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -71,7 +71,7 @@ impl Feed<'_> {
     }
 
     async fn connection(self, client: &Client) -> Once {
-        let channel = match timeout(PATIENCE, client.once(async |channel| Ok(Response::new(channel)))).await {
+        let channel = match timeout(TIMEOUT, client.once(async |channel| Ok(Response::new(channel)))).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(failed)) => return failed,
             Err(_) => return Once::Unreached("no node answers".into()),
@@ -93,7 +93,7 @@ impl Feed<'_> {
 
     async fn status(self, channel: &Channel) -> std::result::Result<(), Status> {
         let mut cluster = client::cluster(channel.clone());
-        let answer = timeout(PATIENCE, cluster.get_status(GetStatusRequest::default())).await;
+        let answer = timeout(TIMEOUT, cluster.get_status(GetStatusRequest::default())).await;
         let status = answer.map_err(|_| Status::deadline_exceeded("the node does not answer"))??.into_inner();
         let (quorum, node) = (status.quorum, status.answered_by);
         self.send(Message::Status(Box::new(status))).await;

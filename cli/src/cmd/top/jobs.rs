@@ -53,7 +53,7 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
 }
 
 async fn explanation(feed: Feed<'_>, runner: &str) -> Result<String> {
-    Ok(view::session::harmless(explain::text(&explain::get(feed.app, runner).await?).as_bytes()))
+    Ok(view::session::sanitized(explain::text(&explain::get(feed.app, runner).await?).as_bytes()))
 }
 
 async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {

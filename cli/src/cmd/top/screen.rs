@@ -9,7 +9,7 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Style};
 
-use crate::term::raw::{self, Left, LentTerminal};
+use crate::term::raw::{self, LentTerminal, TerminalState};
 
 /// The alternate screen, no cursor, pastes in brackets. No wrapping: where the terminal takes a letter for wider than we
 /// do, only that line suffers.
@@ -81,6 +81,7 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        self.terminal.give_back(&Left { alternate: !std::thread::panicking(), ..Left::default() });
+        self.terminal
+            .give_back(&TerminalState { alternate: !std::thread::panicking(), ..TerminalState::default() });
     }
 }

@@ -69,7 +69,7 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
                 .cause(error.to_string())
                 .next("choose another --port")
         })?;
-    let sockets = app.target()?.dialer()?.speaking(stratavore_certs::tls::ALPN_HTTP1);
+    let sockets = app.target()?.dialer()?.with_protocol(stratavore_certs::tls::ALPN_HTTP1);
     let proxy = Proxy { client, sockets, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
     let link = show_link(app, &proxy.gate)?;
     view::tell("the link admits one browser; Enter prints another, Ctrl-C ends the page");

@@ -29,7 +29,7 @@ type Response = http::Response<Body>;
 /// As the node's.
 const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// For a node to answer at all: a restart, or the way to the next one.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Cookies and origins are this proxy's business, and end here.
@@ -137,7 +137,7 @@ impl Proxy<'_> {
             return Ok(whole("application/json", "{}"));
         }
         if parts.headers.contains_key(header::UPGRADE) {
-            return tokio::time::timeout(PATIENCE, self.upgrade(parts)).await.ok().flatten().ok_or(UNREACHED);
+            return tokio::time::timeout(TIMEOUT, self.upgrade(parts)).await.ok().flatten().ok_or(UNREACHED);
         }
         // So that a change happens once, however often it is sent.
         if let Ok(id) = HeaderValue::from_str(&Uuid::new_v4().to_string()) {
@@ -162,7 +162,7 @@ impl Proxy<'_> {
                     return Ok(response);
                 }
                 Err(Once::Fatal(_)) => return Err(REMOVED),
-                Err(_) if failed_at.get_or_insert_with(Instant::now).elapsed() > PATIENCE => {
+                Err(_) if failed_at.get_or_insert_with(Instant::now).elapsed() > TIMEOUT => {
                     return Err(UNREACHED);
                 }
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,

@@ -6,7 +6,7 @@
 use stratavore_screen::{DEFAULT_SIZE, ERASE, Position, Screen, Size};
 
 use super::queries::QueryFilter;
-use super::raw::{self, Left};
+use super::raw::{self, TerminalState};
 
 /// So many bytes scroll fewer lines than the mirror keeps.
 const FEED_BYTES: usize = 1024;
@@ -227,10 +227,10 @@ impl Display {
     }
 
     /// How the runner's program has left the terminal.
-    pub(crate) fn left(&self) -> Left {
+    pub(crate) fn left(&self) -> TerminalState {
         match self.viewport {
-            Some(_) => Left::default(),
-            None => Left {
+            Some(_) => TerminalState::default(),
+            None => TerminalState {
                 alternate: self.mirror.is_alternate(),
                 origin: self.mirror.is_origin_mode(),
                 undo: self.mirror.undo(),

@@ -25,7 +25,7 @@ pub(super) fn mark_earlier(tx: &mut Tx<'_>, before: &HostRecord) {
 
 /// What has come of a runner, as far as the list says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Said {
+enum ListedState {
     /// Nothing, and the host had seen its placement.
     Missing,
     /// Nothing, and its order may not have come there yet.
@@ -40,22 +40,26 @@ impl HostConnect {
     /// P14: absence speaks only about epochs that the host had seen, and within a boot an absent runner is lost, never ended.
     pub(super) fn judge(&self, tx: &mut Tx<'_>) {
         let said = |observation: &Observation| match observation.rev {
-            0 if !observation.state.is_ended() => Said::Ordered,
-            _ => Said::Told,
+            0 if !observation.state.is_ended() => ListedState::Ordered,
+            _ => ListedState::Told,
         };
         let list: BTreeMap<_, _> = self.observations.iter().map(|o| ((o.runner, o.epoch), said(o))).collect();
         let runners: Vec<_> = tx.state().runners_on(self.host).filter(|r| r.is_live()).cloned().collect();
         for runner in runners {
             let Some(epoch) = runner.epoch else { continue };
-            let unnamed = if Some(epoch) <= self.seen { Said::Missing } else { Said::Unseen };
+            let unnamed = if Some(epoch) <= self.seen { ListedState::Missing } else { ListedState::Unseen };
             let starting = runner.state == RunnerState::Starting;
             match (runner.marks.boot, list.get(&(runner.id, epoch)).copied().unwrap_or(unnamed)) {
                 // Nobody has carried its order out, so the boot that is there now does.
-                (Some(_), Said::Ordered) if starting => unmark(tx, runner),
-                (Some(_), Said::Unseen) if starting && !is_missed(&runner) => place_in_boot(tx, runner),
+                (Some(_), ListedState::Ordered) if starting => unmark(tx, runner),
+                (Some(_), ListedState::Unseen) if starting && !is_missed(&runner) => {
+                    place_in_boot(tx, runner)
+                }
                 (Some(_), _) => lose_to_reboot(tx, runner),
-                (None, Said::Missing) => miss(tx, runner),
-                (None, Said::Unseen) if runner.lost == Some(Lost::HostUnreachable) => recover(tx, runner),
+                (None, ListedState::Missing) => miss(tx, runner),
+                (None, ListedState::Unseen) if runner.lost == Some(Lost::HostUnreachable) => {
+                    recover(tx, runner)
+                }
                 (None, _) => {}
             }
         }

@@ -25,8 +25,8 @@ const FILES_MAX: usize = 2000;
 const PATH_BYTES_MAX: usize = 512;
 /// Of both checkpoints with their history. More is work for a machine that has a clone.
 const PACK_BYTES_MAX: u64 = 512_000_000;
-const HOST_PATIENCE: Duration = Duration::from_secs(5);
-const QUEUE_PATIENCE: Duration = Duration::from_secs(30);
+const HOST_TIMEOUT: Duration = Duration::from_secs(5);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a node compares checkpoints, one pair at a time: git must not take the processor and the disk from raft.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl DiffDir {
     }
 
     async fn take(&self) -> Result<Taken, ApiError> {
-        let taken = tokio::time::timeout(QUEUE_PATIENCE, Arc::clone(&self.0).lock_owned()).await;
+        let taken = tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&self.0).lock_owned()).await;
         taken.map(Taken).map_err(|_| ApiError::Deadline("this node is busy with other diffs".into()))
     }
 }
@@ -71,7 +71,7 @@ impl Api {
         let mut response = GetDiffResponse::default();
         if request.fresh && session.live && !session.host.is_empty() {
             let stored =
-                tokio::time::timeout(HOST_PATIENCE, Box::pin(self.store_files(who, &session.id))).await;
+                tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.store_files(who, &session.id))).await;
             if stored != Ok(true) {
                 response
                     .notes

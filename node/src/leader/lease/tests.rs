@@ -84,7 +84,7 @@ fn fences(due: &[(u64, Command)]) -> Vec<(u64, FenceHost)> {
     due.iter().filter_map(fence).collect()
 }
 
-const GRANT: Answer = Answer::Grant { unbounded: false, phase: 0, widen_ms: 0 };
+const GRANT: RenewalAnswer = RenewalAnswer::Grant { unbounded: false, phase: 0, widen_ms: 0 };
 
 #[test]
 fn p7_a_host_is_unreachable_after_101_percent_of_its_lease_by_this_terms_clock() {
@@ -125,9 +125,9 @@ fn p7_no_answer_from_the_proposal_of_a_fence_to_its_application_whatever_the_err
     let mut leases = Leases::new(at(0));
     let due = fences(&run(&mut leases, &world, 0, 61_000));
     let fence = Command::FenceHost(due[0].1.clone());
-    assert_eq!(leases.on_renewal(&renewal(61_100)).0, Answer::Silence);
+    assert_eq!(leases.on_renewal(&renewal(61_100)).0, RenewalAnswer::Silence);
     leases.on_proposed(&fence, false);
-    assert_eq!(leases.on_renewal(&renewal(61_200)).0, Answer::Silence);
+    assert_eq!(leases.on_renewal(&renewal(61_200)).0, RenewalAnswer::Silence);
     leases.on_proposed(&fence, true);
     assert_eq!(leases.on_renewal(&renewal(61_300)).0, GRANT);
 }
@@ -145,10 +145,10 @@ fn p7_the_silence_of_an_open_fence_does_not_feed_the_clock() {
 fn p3_a_renewal_of_an_ended_epoch_is_told_so() {
     let mut leases = Leases::new(at(0));
     let ended = Renewal { terms: None, ..renewal(10) };
-    assert_eq!(leases.on_renewal(&ended).0, Answer::Fenced);
+    assert_eq!(leases.on_renewal(&ended).0, RenewalAnswer::Fenced);
     let other = Epoch { incarnation: 1, index: 77 };
     let newer = GrantTerms { host_epoch: other, ..terms(LeaseBound::Bounded, false) };
-    assert_eq!(leases.on_renewal(&Renewal { terms: Some(newer), ..renewal(10) }).0, Answer::Fenced);
+    assert_eq!(leases.on_renewal(&Renewal { terms: Some(newer), ..renewal(10) }).0, RenewalAnswer::Fenced);
     assert_eq!(leases.since(host(), EPOCH), None);
 }
 
@@ -168,7 +168,7 @@ fn p13_a_leader_that_was_away_restarts_all_clocks() {
 fn bounding(leases: &mut Leases, phase: u64, at: u64, bound: LeaseBound, lower: bool) -> (u64, bool) {
     let said = Renewal { bounded_phase: phase, at, terms: Some(terms(bound, lower)), ..renewal(10) };
     match leases.on_renewal(&said) {
-        (Answer::Grant { phase, .. }, due) => (phase, matches!(due, Some(Command::LeaseBounded(_)))),
+        (RenewalAnswer::Grant { phase, .. }, due) => (phase, matches!(due, Some(Command::LeaseBounded(_)))),
         (other, _) => panic!("{other:?}"),
     }
 }
@@ -202,7 +202,7 @@ fn p13_maintenance_travels_with_the_grant() {
     let mut leases = Leases::new(at(0));
     let wide = GrantTerms { widen_ms: 1_200_000, ..terms(LeaseBound::Bounded, false) };
     let (answer, _) = leases.on_renewal(&Renewal { terms: Some(wide), ..renewal(10) });
-    assert_eq!(answer, Answer::Grant { unbounded: false, phase: 0, widen_ms: 1_200_000 });
+    assert_eq!(answer, RenewalAnswer::Grant { unbounded: false, phase: 0, widen_ms: 1_200_000 });
 }
 
 #[test]

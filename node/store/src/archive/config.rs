@@ -97,7 +97,7 @@ impl ArchiveConfig {
     /// Blocks: it reads the system's certificates.
     pub(super) fn connect(&self) -> Result<Arc<dyn ObjectStore>> {
         if let Some(dir) = self.directory() {
-            let files = LocalFileSystem::new_with_prefix(dir).map_err(|error| self.trouble(&error))?;
+            let files = LocalFileSystem::new_with_prefix(dir).map_err(|error| self.archive_error(&error))?;
             return Ok(Arc::new(files.with_fsync(true).with_automatic_cleanup(true)));
         }
         let (service, bucket, prefix) = self.parse()?;
@@ -113,7 +113,7 @@ impl ArchiveConfig {
                     builder = builder.with_config(key, value);
                 }
                 let client = builder.$named(bucket).with_retry(retry).build();
-                Arc::new(PrefixStore::new(client.map_err(|error| self.trouble(&error))?, prefix))
+                Arc::new(PrefixStore::new(client.map_err(|error| self.archive_error(&error))?, prefix))
             }};
         }
         Ok(match service {
@@ -123,7 +123,7 @@ impl ArchiveConfig {
         })
     }
 
-    pub(super) fn trouble(&self, cause: &dyn fmt::Display) -> Error {
+    pub(super) fn archive_error(&self, cause: &dyn fmt::Display) -> Error {
         let cause = cause.to_string();
         // Past its message, a server's refusal repeats the request with its token.
         let mut cause = cause.split("</Message>").next().unwrap_or_default().replace(char::is_control, " ");

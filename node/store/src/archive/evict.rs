@@ -10,7 +10,7 @@ use crate::wire::{Entry, State};
 use crate::{Error, JOURNAL, Key, Result};
 
 /// Percent of the bound at which eviction begins, well before the alarm at 80, and at which it ends.
-pub(super) const TIGHT: u64 = 70;
+pub(super) const EVICTION_PERCENT: u64 = 70;
 const RELIEVED: u64 = 60;
 
 impl Node {
@@ -34,7 +34,7 @@ impl Node {
                 Err(away @ Error::Unavailable(_)) => return Err(away),
                 Err(error) => outcome = Err(error),
             }
-            if !self.work(|node| Ok(node.disk.is_tight(RELIEVED))).await? {
+            if !self.work(|node| Ok(node.disk.is_nearly_full(RELIEVED))).await? {
                 break;
             }
         }
@@ -43,7 +43,7 @@ impl Node {
 
     /// What could go if room is needed: blobs before journals, and the oldest first.
     fn spare(&self) -> Vec<Entry> {
-        if !self.disk.is_tight(TIGHT) {
+        if !self.disk.is_nearly_full(EVICTION_PERCENT) {
             return Vec::new();
         }
         let archived =

@@ -28,12 +28,12 @@ pub(crate) struct Archive {
     config: ArchiveConfig,
     cluster: Arc<dyn Cluster>,
     client: OnceCell<Arc<dyn ObjectStore>>,
-    notes: Mutex<Notes>,
+    notes: Mutex<ArchiveStatus>,
     recent: Mutex<VecDeque<Reading>>,
 }
 
 #[derive(Default)]
-struct Notes {
+struct ArchiveStatus {
     /// Since when this node waits for the archive in order to become whole.
     needed: Option<Instant>,
     answered: bool,
@@ -73,13 +73,13 @@ impl Archive {
     }
 
     /// Whether it has failed, or kept silent for half as long as operations wait.
-    pub(crate) fn is_away(&self, pace: Pace) -> bool {
+    pub(crate) fn is_unavailable(&self, pace: Pace) -> bool {
         let notes = lock(&self.notes);
-        let overdue = notes.needed.is_some_and(|since| since.elapsed() > pace.patience / 2);
+        let overdue = notes.needed.is_some_and(|since| since.elapsed() > pace.max_wait / 2);
         notes.upload_error.is_some() || (overdue && !notes.answered)
     }
 
-    pub(crate) fn hurry(&self, scope: &str) {
+    pub(crate) fn prioritize(&self, scope: &str) {
         lock(&self.notes).hurried.insert(scope.to_owned(), Instant::now());
     }
 
@@ -100,7 +100,7 @@ impl Archive {
     async fn client(&self) -> Result<&Arc<dyn ObjectStore>> {
         // A directory that is not mounted must not pass for an empty archive.
         if let Some(dir) = self.config.directory() {
-            tokio::fs::metadata(dir).await.map_err(|error| self.config.trouble(&error))?;
+            tokio::fs::metadata(dir).await.map_err(|error| self.config.archive_error(&error))?;
         }
         let config = self.config.clone();
         self.client.get_or_try_init(|| blocking(move || config.connect())).await
@@ -108,7 +108,7 @@ impl Archive {
 
     async fn list(&self, prefix: &str, mut each: impl FnMut(ObjectMeta)) -> Result<()> {
         let mut listing = self.client().await?.list(Some(&prefix.into()));
-        while let Some(meta) = listing.try_next().await.map_err(|error| self.config.trouble(&error))? {
+        while let Some(meta) = listing.try_next().await.map_err(|error| self.config.archive_error(&error))? {
             lock(&self.notes).answered = true;
             each(meta);
         }
@@ -149,7 +149,7 @@ impl Archive {
         self.newest_key()?;
         let client = self.client().await?;
         let bytes = async { client.get(&object.path(key)).await?.bytes().await }.await;
-        let bytes = bytes.map_err(|error| self.config.trouble(&error))?;
+        let bytes = bytes.map_err(|error| self.config.archive_error(&error))?;
         let (key, secrets) = (key.clone(), self.cluster.archive_keys());
         blocking(move || object.open(&key, &bytes, &secrets)).await
     }
@@ -158,7 +158,7 @@ impl Archive {
         let (name, secret) = (key.clone(), self.newest_key()?);
         let (object, bytes) = blocking(move || Object::seal(&name, &chunk, &secret)).await?;
         let put = self.client().await?.put(&object.path(key), bytes.into()).await;
-        put.map(|_| object).map_err(|error| self.config.trouble(&error))
+        put.map(|_| object).map_err(|error| self.config.archive_error(&error))
     }
 
     async fn remove(&self, paths: Vec<Path>) -> Result<()> {
@@ -166,18 +166,18 @@ impl Archive {
         while let Some(removal) = removals.next().await {
             match removal {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.config.trouble(&error)),
+                Err(error) => return Err(self.config.archive_error(&error)),
             }
         }
         Ok(())
     }
 
     /// Writes the tombstone of a stream or scope, then removes all that it stands for.
-    async fn bury(&self, key: &Key) -> Result<()> {
+    async fn set_tombstone(&self, key: &Key) -> Result<()> {
         let (objects, tombstones) = (format!("streams/{}", key.path()), format!("deleted/{}", key.path()));
         let tombstone = Path::from(format!("{tombstones}/gone"));
         let put = self.client().await?.put(&tombstone, "deleted\n".into()).await;
-        put.map_err(|error| self.config.trouble(&error))?;
+        put.map_err(|error| self.config.archive_error(&error))?;
         let mut paths = Vec::new();
         self.list(&objects, |meta| paths.push(meta.location)).await?;
         if key.is_scope() {
@@ -222,9 +222,9 @@ impl Archive {
 fn note(slot: &mut Option<String>, outcome: &Result<()>) {
     match (&slot, outcome) {
         (None, Err(error)) => {
-            tracing::warn!(%error, "trouble with the archive; the nodes keep what they have")
+            tracing::warn!(%error, "the archive cannot be used; the nodes keep their copies")
         }
-        (Some(_), Ok(())) => tracing::info!("the trouble with the archive is over"),
+        (Some(_), Ok(())) => tracing::info!("the archive works again"),
         _ => {}
     }
     *slot = outcome.as_ref().err().map(Error::to_string);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use tokio::time::Instant;
 
-use super::evict::TIGHT;
+use super::evict::EVICTION_PERCENT;
 use super::object::{BLOCK, Object, reach};
 use super::{Archive, Contents, note};
 use crate::disk::{make_dir, unless_deleted};
@@ -23,7 +23,7 @@ const RELIST: u32 = 6 * 3600;
 const OBJECTS_MAX: usize = 16;
 
 /// What the leader knows from one listing to the next.
-struct Plan {
+struct UploadPlan {
     contents: Contents,
     listed: Instant,
     cursor: u64,
@@ -39,9 +39,9 @@ impl Node {
     }
 
     async fn exchange(self: &Arc<Self>, archive: &Archive) {
-        let (mut plan, mut pause) = (None::<Plan>, 0.25);
+        let (mut plan, mut pause) = (None::<UploadPlan>, 0.25);
         loop {
-            let leads = self.cluster.is_leader() && self.disk.is_whole();
+            let leads = self.cluster.is_leader() && self.disk.is_caught_up();
             plan.take_if(|plan| !leads || plan.listed.elapsed() > self.pace.round * RELIST);
             let needed = {
                 let notes = lock(&archive.notes);
@@ -60,14 +60,16 @@ impl Node {
     }
 
     /// Lists the archive, and enters its tombstones and what no node has into this node's catalog.
-    async fn adopt(self: &Arc<Self>, archive: &Archive) -> Result<Plan> {
-        let is_first_use = self.disk.is_whole() && !self.disk.catalog().any(|state| state.archived > 0);
+    async fn adopt(self: &Arc<Self>, archive: &Archive) -> Result<UploadPlan> {
+        let is_first_use = self.disk.is_caught_up() && !self.disk.catalog().any(|state| state.archived > 0);
         if let (Some(dir), true) = (archive.config.directory(), is_first_use) {
-            blocking(move || Ok(make_dir(&dir))).await?.map_err(|error| archive.config.trouble(&error))?;
+            blocking(move || Ok(make_dir(&dir)))
+                .await?
+                .map_err(|error| archive.config.archive_error(&error))?;
         }
         let mut contents = archive.contents().await?;
         let tombstones = contents.tombstones.clone();
-        self.work(move |node| tombstones.iter().try_for_each(|key| node.disk.bury(key))).await?;
+        self.work(move |node| tombstones.iter().try_for_each(|key| node.disk.set_tombstone(key))).await?;
         for (key, objects) in &mut contents.streams {
             let end = reach(objects, Point::default());
             unless_deleted(self.adopt_stream(archive, key, end).await)?;
@@ -75,7 +77,7 @@ impl Node {
         }
         self.work(|node| node.disk.sync()).await?;
         lock(&archive.notes).adopted = true;
-        Ok(Plan {
+        Ok(UploadPlan {
             contents,
             listed: Instant::now(),
             cursor: 0,
@@ -88,7 +90,7 @@ impl Node {
         let own = self.disk.state(key)?;
         // A node that only lags gets the bytes themselves by repair.
         if own.end.offset >= end.offset
-            || (self.disk.is_whole() && self.look(key).await?.longest().end.offset >= end.offset)
+            || (self.disk.is_caught_up() && self.look(key).await?.longest().end.offset >= end.offset)
         {
             return Ok(());
         }
@@ -106,7 +108,7 @@ impl Node {
     }
 
     /// Enters what has changed into the plan, and gives the lengths in the archive that the catalog has wrong.
-    fn revise(&self, plan: &mut Plan) -> Vec<(Key, u64)> {
+    fn revise(&self, plan: &mut UploadPlan) -> Vec<(Key, u64)> {
         let (now, mut corrections) = (Instant::now(), Vec::new());
         for Entry { key, state } in self.disk.changes(&mut plan.cursor) {
             let streams = &mut plan.contents.streams;
@@ -130,7 +132,7 @@ impl Node {
     }
 
     /// Does what is due. Fails if nothing of that could be done.
-    async fn carry_out(self: &Arc<Self>, archive: &Archive, plan: &mut Plan) -> Result<()> {
+    async fn carry_out(self: &Arc<Self>, archive: &Archive, plan: &mut UploadPlan) -> Result<()> {
         loop {
             let corrections = self.revise(plan);
             if !corrections.is_empty() {
@@ -142,7 +144,7 @@ impl Node {
             if plan.due.is_empty() || !self.cluster.is_leader() || archive.newest_key().is_err() {
                 return Ok(());
             }
-            let tight = self.work(|node| Ok(node.disk.is_tight(TIGHT))).await?;
+            let tight = self.work(|node| Ok(node.disk.is_nearly_full(EVICTION_PERCENT))).await?;
             let jobs = choose(archive, plan, tight);
             let run = |(key, mut objects): (Key, Vec<Object>)| async move {
                 (self.bring_up(archive, &key, &mut objects).await, key, objects)
@@ -187,7 +189,10 @@ impl Node {
         }
         objects.clear();
         let scope = Key::of_scope(&key.scope);
-        archive.bury(if self.disk.state(&scope).is_err() { &scope } else { key }).await.map(|()| true)
+        archive
+            .set_tombstone(if self.disk.state(&scope).is_err() { &scope } else { key })
+            .await
+            .map(|()| true)
     }
 
     async fn upload(
@@ -234,7 +239,7 @@ impl Node {
 const JOBS_MAX: usize = 64;
 
 /// Those that have waited longest, with their objects.
-fn choose(archive: &Archive, plan: &mut Plan, tight: bool) -> Vec<(Key, Vec<Object>)> {
+fn choose(archive: &Archive, plan: &mut UploadPlan, tight: bool) -> Vec<(Key, Vec<Object>)> {
     let (now, hurried) = (Instant::now(), lock(&archive.notes).hurried.clone());
     let mut first = BTreeSet::new();
     for (key, at) in &mut plan.due {

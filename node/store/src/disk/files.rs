@@ -23,7 +23,7 @@ impl Disk {
         }
         let max = max.min(CHUNK_MAX as u64);
         let read = self.load(key, state, &mut table).and_then(|(file, table)| table.read(&file, offset, max));
-        match read.map_err(|error| self.blame(key, error)) {
+        match read.map_err(|error| self.mark_damaged(key, error)) {
             Err(Error::Unavailable(_)) => Ok(Chunk::default()),
             other => other,
         }
@@ -38,20 +38,20 @@ impl Disk {
             state = self.begin_at(key, base, &mut table)?;
         }
         if self.catalog().damaged.contains(key) {
-            return Err(self.blame(key, damage()));
+            return Err(self.mark_damaged(key, damage()));
         }
         if chunk.start.offset > state.end.offset {
             return Ok(state);
         }
         let new = chunk.part(state.end.offset, u64::MAX);
-        if !self.passes(key, state, &mut table, new.start).map_err(|error| self.blame(key, error))? {
+        if !self.passes(key, state, &mut table, new.start).map_err(|error| self.mark_damaged(key, error))? {
             return Err(conflict(key));
         }
         if new.bytes.is_empty() {
             return Ok(state);
         }
         self.check_room(key, new.bytes.len() as u64)?;
-        let added = self.add(key, state, &mut table, &new).map_err(|error| self.blame(key, error));
+        let added = self.add(key, state, &mut table, &new).map_err(|error| self.mark_damaged(key, error));
         let result =
             added.and_then(|(end, size, pieces)| self.update(key, |old| State { end, size, pieces, ..old }));
         if result.is_err() {
@@ -114,7 +114,7 @@ impl Disk {
     }
 
     /// Notes damage for the loop that mends it. The length stays known, so the node still counts for reading.
-    pub(super) fn blame(&self, key: &Key, error: io::Error) -> Error {
+    pub(super) fn mark_damaged(&self, key: &Key, error: io::Error) -> Error {
         let mut catalog = self.catalog();
         match catalog.state(key) {
             Err(deleted) => deleted,
@@ -122,7 +122,7 @@ impl Disk {
                 if catalog.damaged.insert(key.clone()) {
                     tracing::warn!(%key, %error, "this node's copy is damaged and will be fetched again");
                 }
-                Error::Unavailable(format!("the copy of {key} is damaged and being mended; try again"))
+                Error::Unavailable(format!("the copy of {key} is damaged and being repaired; try again"))
             }
             Ok(_) => error.into(),
         }
@@ -155,13 +155,13 @@ impl Disk {
     }
 
     /// Gives up bytes that a majority contradicts. Theirs are then fetched as for any damage.
-    pub(crate) fn yield_to(&self, key: &Key, theirs: State) -> Result<()> {
+    pub(crate) fn discard_diverged(&self, key: &Key, theirs: State) -> Result<()> {
         let slot = self.slot(key);
         let mut table = lock(&slot);
         *table = None;
         unless_missing(fs::remove_file(self.path(key)))?;
         self.update(key, |_| theirs)?;
-        self.blame(key, damage());
+        self.mark_damaged(key, damage());
         Ok(())
     }
 

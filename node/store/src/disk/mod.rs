@@ -74,7 +74,7 @@ impl Disk {
         self.catalog().state(key)
     }
 
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_caught_up(&self) -> bool {
         self.catalog().whole
     }
 
@@ -115,9 +115,9 @@ impl Disk {
         Ok(())
     }
 
-    pub(crate) fn make_whole(&self) -> Result<()> {
+    pub(crate) fn mark_caught_up(&self) -> Result<()> {
         let mut ledger = lock(&self.ledger);
-        if !self.is_whole() {
+        if !self.is_caught_up() {
             ledger.add(&Record::Whole)?;
             self.catalog().whole = true;
         }
@@ -126,7 +126,7 @@ impl Disk {
     }
 
     /// Sets the tombstone of a stream or scope.
-    pub(crate) fn bury(&self, key: &Key) -> Result<()> {
+    pub(crate) fn set_tombstone(&self, key: &Key) -> Result<()> {
         unless_deleted(self.update(key, |_| State { deleted: true, ..State::default() }))
     }
 
@@ -137,7 +137,7 @@ impl Disk {
     fn renew_ledger(&self) -> io::Result<()> {
         let (mut ledger, mut cursor) = (lock(&self.ledger), 0);
         let states = self.changes(&mut cursor).map(|entry| Record::Set(entry.key, entry.state));
-        ledger.replace(states.chain(self.is_whole().then_some(Record::Whole)))
+        ledger.replace(states.chain(self.is_caught_up().then_some(Record::Whole)))
     }
 
     /// Forgets the tables of resting streams, and lines of the ledger that later ones have replaced.
@@ -164,7 +164,7 @@ impl Disk {
     pub(crate) fn check_room(&self, key: &Key, more: u64) -> Result<()> {
         let (bytes, max) = (self.catalog().bytes, self.bytes_max);
         // Together the others may have more than the bound, and a leader makes no room before it is whole.
-        let whole = self.is_whole();
+        let whole = self.is_caught_up();
         let favoured = key.file == JOURNAL || !whole;
         if whole && bytes + more > max.saturating_add(if favoured { max / 8 } else { 0 }) {
             return Err(Error::Full(format!(
@@ -192,7 +192,7 @@ impl Disk {
     }
 
     /// True if more than `percent` of the bound are used, or the file system will soon refuse.
-    pub(crate) fn is_tight(&self, percent: u64) -> bool {
+    pub(crate) fn is_nearly_full(&self, percent: u64) -> bool {
         let bytes = self.catalog().bytes;
         bytes > self.bytes_max / 100 * percent || self.check_free(0, 200).is_err()
     }

@@ -54,7 +54,7 @@ impl Disk {
             let loaded = self.load(key, state, &mut table);
             let read =
                 loaded.and_then(|(file, table)| table.read(&file, draft.end().offset, CHUNK_MAX as u64));
-            draft.add(key, &read.map_err(|error| self.blame(key, error))?)?;
+            draft.add(key, &read.map_err(|error| self.mark_damaged(key, error))?)?;
         }
         if cut {
             unless_missing(fs::remove_file(self.path_aside(key)))?;

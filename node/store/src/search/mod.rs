@@ -27,11 +27,11 @@ const WORDS_MAX: usize = 100;
 pub(crate) struct Search {
     /// Made with the first line. Locked before `known`, and only off the async threads.
     index: Mutex<Option<Index>>,
-    known: Mutex<Known>,
+    known: Mutex<Indexed>,
 }
 
 #[derive(Default)]
-struct Known {
+struct Indexed {
     journals: HashMap<u64, Journal>,
     searcher: Option<Searcher>,
     /// Whether each lane has once had nothing left to do on a whole node.
@@ -59,7 +59,7 @@ enum Lane {
 impl Search {
     pub(crate) fn close(&self) {
         let mut index = lock(&self.index);
-        *lock(&self.known) = Known::default();
+        *lock(&self.known) = Indexed::default();
         index.take().into_iter().for_each(Index::close);
     }
 }
@@ -82,7 +82,7 @@ impl Node {
             return Ok(Vec::new());
         }
         let is_complete = || lock(&self.search.known).complete == [true; 2];
-        let deadline = Instant::now() + self.pace.patience;
+        let deadline = Instant::now() + self.pace.max_wait;
         while !is_complete() && Instant::now() < deadline {
             self.rest(0.05).await;
         }
@@ -151,7 +151,7 @@ impl Node {
     async fn lane(self: &Arc<Self>, lane: Lane) -> Result<()> {
         let (mut cursor, mut due, mut committed) = (0, BTreeMap::new(), Instant::now());
         loop {
-            let (whole, now) = (self.disk.is_whole(), Instant::now());
+            let (whole, now) = (self.disk.is_caught_up(), Instant::now());
             let (mut deletions, mut more) = (false, false);
             for Entry { key, state } in self.disk.changes(&mut cursor) {
                 if state.deleted {

@@ -138,7 +138,7 @@ impl Farm {
             archive: None,
             pace: Pace {
                 round: Duration::from_millis(40),
-                patience: Duration::from_millis(200),
+                max_wait: Duration::from_millis(200),
                 ..Pace::default()
             },
             loops: BTreeMap::new(),

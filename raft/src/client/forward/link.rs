@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{Answer, Item};
+use super::{ForwardResult, Item};
 use crate::network::client::Client;
 
 /// Requests and bytes of one frame: what one sync of the leader's log covers anyway, and small beside the largest
@@ -58,7 +58,7 @@ pub(super) async fn run(mut client: Client, me: NodeId, mut queue: mpsc::Receive
                     lost.tell();
                 }
                 for item in batch.drain(..) {
-                    answer(item.into_answer(), Answer::NotSent(reason.clone()));
+                    answer(item.into_answer(), ForwardResult::NotSent(reason.clone()));
                 }
                 tokio::time::sleep(OPEN_PAUSE).await;
             }
@@ -72,7 +72,7 @@ async fn take(queue: &mut mpsc::Receiver<Item>, batch: &mut Vec<Item>) -> bool {
 }
 
 /// Whoever gave up waiting does not need the answer.
-fn answer(to: oneshot::Sender<Answer>, answer: Answer) {
+fn answer(to: oneshot::Sender<ForwardResult>, answer: ForwardResult) {
     drop(to.send(answer));
 }
 
@@ -81,7 +81,7 @@ struct Exchange {
     frames: mpsc::Sender<pb::ForwardRequest>,
     answers: Streaming<pb::ForwardResponse>,
     next_id: u64,
-    sent: BTreeMap<u64, Vec<oneshot::Sender<Answer>>>,
+    sent: BTreeMap<u64, Vec<oneshot::Sender<ForwardResult>>>,
 }
 
 impl Exchange {
@@ -117,7 +117,7 @@ impl Exchange {
             }
         };
         for waiter in self.sent.into_values().flatten() {
-            answer(waiter, Answer::Unknown(reason.clone()));
+            answer(waiter, ForwardResult::Unknown(reason.clone()));
         }
     }
 
@@ -152,7 +152,7 @@ impl Exchange {
         frame
     }
 
-    fn take_id(&mut self, waiters: Vec<oneshot::Sender<Answer>>) -> u64 {
+    fn take_id(&mut self, waiters: Vec<oneshot::Sender<ForwardResult>>) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
         self.sent.insert(id, waiters);
@@ -161,7 +161,7 @@ impl Exchange {
 
     fn settle(&mut self, outcome: pb::ForwardOutcome) {
         let Some(waiters) = self.sent.remove(&outcome.id) else {
-            return tracing::warn!(id = outcome.id, "an answer to nothing that was asked");
+            return tracing::warn!(id = outcome.id, "an answer without a matching request");
         };
         for waiter in waiters {
             answer(waiter, load(outcome.outcome.clone()));
@@ -169,16 +169,18 @@ impl Exchange {
     }
 }
 
-fn load(outcome: Option<Outcome>) -> Answer {
+fn load(outcome: Option<Outcome>) -> ForwardResult {
     match outcome {
-        Some(Outcome::Applied(pb::ForwardApplied { index, term })) => Answer::Applied { index, term },
-        Some(Outcome::Read(pb::ForwardRead { index, member })) => Answer::Read { index, member },
+        Some(Outcome::Applied(pb::ForwardApplied { index, term })) => ForwardResult::Applied { index, term },
+        Some(Outcome::Read(pb::ForwardRead { index, member })) => ForwardResult::Read { index, member },
         Some(Outcome::NotLeader(pb::ForwardNotLeader { leader })) => {
-            Answer::NotLeader { leader: leader.map(NodeId) }
+            ForwardResult::NotLeader { leader: leader.map(NodeId) }
         }
-        Some(Outcome::Unknown(reason)) => Answer::Unknown(reason),
-        Some(Outcome::Refused(reason)) => Answer::Refused(reason),
-        Some(Outcome::Unavailable(reason)) => Answer::Unavailable(reason),
-        None => Answer::Unknown("the leader runs a newer version, its answer is not understood".into()),
+        Some(Outcome::Unknown(reason)) => ForwardResult::Unknown(reason),
+        Some(Outcome::Refused(reason)) => ForwardResult::Refused(reason),
+        Some(Outcome::Unavailable(reason)) => ForwardResult::Unavailable(reason),
+        None => {
+            ForwardResult::Unknown("the leader runs a newer version, its answer is not understood".into())
+        }
     }
 }

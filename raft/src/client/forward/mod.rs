@@ -24,7 +24,7 @@ const QUEUE_MAX: usize = 4096;
 
 /// What came of a request.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum ForwardResult {
     /// Committed, and applied by the leader.
     Applied { index: u64, term: u64 },
     /// Whoever has applied `index` has seen everything committed before the request.
@@ -44,12 +44,12 @@ pub(crate) enum Answer {
 /// One request on its way to the task that owns the stream.
 #[derive(Debug)]
 enum Item {
-    Propose(Bytes, oneshot::Sender<Answer>),
-    Read(oneshot::Sender<Answer>),
+    Propose(Bytes, oneshot::Sender<ForwardResult>),
+    Read(oneshot::Sender<ForwardResult>),
 }
 
 impl Item {
-    fn into_answer(self) -> oneshot::Sender<Answer> {
+    fn into_answer(self) -> oneshot::Sender<ForwardResult> {
         match self {
             Self::Propose(_, answer) | Self::Read(answer) => answer,
         }
@@ -112,23 +112,23 @@ impl Forwarder {
         &self,
         node: NodeId,
         member: &Member,
-        item: impl FnOnce(oneshot::Sender<Answer>) -> Item,
-    ) -> Answer {
+        item: impl FnOnce(oneshot::Sender<ForwardResult>) -> Item,
+    ) -> ForwardResult {
         let queue = self.queue(node, member);
         let (sender, answer) = oneshot::channel();
         if queue.send(item(sender)).await.is_err() {
-            return Answer::NotSent("the stream to the leader was closed".into());
+            return ForwardResult::NotSent("the stream to the leader was closed".into());
         }
-        answer.await.unwrap_or_else(|_| Answer::Unknown("the stream to the leader ended".into()))
+        answer.await.unwrap_or_else(|_| ForwardResult::Unknown("the stream to the leader ended".into()))
     }
 
     /// Asks `node` to write an encoded entry.
-    pub(crate) async fn propose(&self, node: NodeId, member: &Member, entry: Bytes) -> Answer {
+    pub(crate) async fn propose(&self, node: NodeId, member: &Member, entry: Bytes) -> ForwardResult {
         self.ask(node, member, |answer| Item::Propose(entry, answer)).await
     }
 
     /// Asks `node` to confirm that it leads.
-    pub(crate) async fn read(&self, node: NodeId, member: &Member) -> Answer {
+    pub(crate) async fn read(&self, node: NodeId, member: &Member) -> ForwardResult {
         self.ask(node, member, Item::Read).await
     }
 }

@@ -124,7 +124,7 @@ fn load(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<Command, Strin
 /// Whether node `from` may bring this.
 fn check(from: NodeId, entry: &Entry) -> Result<(), String> {
     if entry.term.is_some() {
-        return Err("an entry of one term is only proposed by its leader (P7)".into());
+        return Err("an entry that names a term can only be proposed by the leader of that term".into());
     }
     let may = match (&entry.command, &entry.actor) {
         // Nodes gather reports. The whole does nothing by itself, so it does not matter whose it is.

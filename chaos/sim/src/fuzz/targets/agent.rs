@@ -7,7 +7,7 @@ use stratavore_agent::supervisor::{
     Core, Effect, Identity, Inventory, LinkEvent, Out, RunnerEvent, blank_report, on_link, on_message,
     on_runner, on_tick,
 };
-use stratavore_node::cores::{Arrival, Desk, Periods};
+use stratavore_node::sans_io::{Arrival, Periods, SentState};
 use stratavore_proto::frame::FRAME_BYTES_MAX;
 use stratavore_proto::v1::{self, node_message};
 
@@ -55,7 +55,7 @@ fn run(input: &[u8]) -> u64 {
             message => on_message(&mut core, message, now_ns, &mut out),
         }
         on_tick(&mut core, now_ns, &mut out);
-        kind ^= carry_out(&mut core, out, now_ns);
+        kind ^= execute(&mut core, out, now_ns);
         while let Some(observed) = core.take_observed() {
             assert!(observed.encoded_len() <= FRAME_BYTES_MAX, "a report fits no frame");
         }
@@ -65,7 +65,7 @@ fn run(input: &[u8]) -> u64 {
 }
 
 /// Tells kinds of effects apart.
-fn carry_out(core: &mut Core, mut effects: Out, now_ns: u64) -> u64 {
+fn execute(core: &mut Core, mut effects: Out, now_ns: u64) -> u64 {
     let (mut kind, mut done) = (0, 0);
     while !effects.is_empty() && done < EFFECTS_MAX {
         let mut out = Out::new();
@@ -119,7 +119,7 @@ pub(super) fn conversation() -> Vec<node_message::Message> {
     let arrival =
         Arrival { host: host.id, serial: 1, host_epoch, known: Default::default(), acknowledged: Vec::new() };
     let periods = Periods { resync: Duration::from_secs(30), load_report: Duration::from_secs(10) };
-    let mut messages = Desk::default().welcome(&CLUSTER.state, CLUSTER.index, arrival, periods);
+    let mut messages = SentState::default().welcome(&CLUSTER.state, CLUSTER.index, arrival, periods);
     let orders = messages.iter().find_map(|message| match message {
         node_message::Message::Welcome(welcome) => welcome.desired.clone(),
         _ => None,

@@ -2,7 +2,7 @@
 
 use prost::{Message, Oneof};
 use stratavore_model::{Actor, Command, Entry, NodeId, Rejected};
-use stratavore_node::cores::requests;
+use stratavore_node::sans_io::requests;
 use stratavore_proto::v1;
 
 use super::cluster::{CLUSTER, kind_of};

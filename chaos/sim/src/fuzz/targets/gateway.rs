@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use prost::Message;
 use stratavore_model::{Epoch, NodeId, RunnerRecord};
-use stratavore_node::cores::{Leases, Word, check_cluster, hello_entry, judge, known, outcome, report_entry};
+use stratavore_node::sans_io::{
+    Leases, RenewalReply, check_cluster, hello_entry, judge, known, outcome, report_entry,
+};
 use stratavore_proto::v1::{self, agent_message};
 
 use super::cluster::{CLUSTER, Cluster, TERM, kind_of};
@@ -59,12 +61,12 @@ fn kind_of_answer(cluster: &mut Cluster, leases: &mut Leases, message: agent_mes
             let index = cluster.index;
             let verdict =
                 judge(leases, &cluster.state, index, host.id, renewal, Duration::from_secs(TERM), 0);
-            if matches!(verdict.word, Some(Word::Grant(_))) {
+            if matches!(verdict.word, Some(RenewalReply::Grant(_))) {
                 let now = cluster.state.host(host.id).map(|host| (host.host_epoch, host.boot_id.as_str()));
                 let named = named.map(|epoch| Epoch { incarnation: epoch.incarnation, index: epoch.index });
                 assert_eq!(now, Some((named, boot.as_str())), "P3: granted to another host epoch or boot");
             }
-            u64::from(matches!(verdict.word, Some(Word::Grant(_))))
+            u64::from(matches!(verdict.word, Some(RenewalReply::Grant(_))))
         }
         agent_message::Message::Observed(observed) => {
             let now = cluster.state.host(host.id);

@@ -9,7 +9,7 @@ use stratavore_agent::supervisor::{Granted, Terms};
 use stratavore_model::command::{ConfirmReboot, FenceHost};
 use stratavore_model::query::GrantTerms;
 use stratavore_model::{Command, LeaseBound};
-use stratavore_node::cores::{Answer, Leases, Renewal};
+use stratavore_node::sans_io::{Leases, Renewal, RenewalAnswer};
 
 use super::world::{
     HOSTS, Host, HostRow, LEASE_MS, LEASE_STEPS, NODES, Node, Proposal, State, World, epoch, host_clock_ns,
@@ -174,7 +174,7 @@ impl Protocol {
         if let Some(before) = before {
             *leases = before;
         }
-        matches!(answer, Answer::Grant { .. }).then(|| world.hosts[host].under_way = Some(world.now))
+        matches!(answer, RenewalAnswer::Grant { .. }).then(|| world.hosts[host].under_way = Some(world.now))
     }
 
     fn granted(&self, world: &mut World, host: usize) -> Option<()> {

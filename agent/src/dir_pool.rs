@@ -1,0 +1,106 @@
+//! Blank runner directories made while nothing else was to be done: an order then costs one rename.
+
+use std::path::{Path, PathBuf};
+
+use tracing::debug;
+
+use crate::runner;
+use crate::shim::prepared_dir;
+
+/// Directories kept ready: a burst of starts larger than that pays for its own files. Each takes 20 KiB of disk.
+const DIR_POOL_MAX: usize = 16;
+
+/// The ready ones, below a directory of their own on the same file system as the runners.
+#[derive(Debug)]
+pub(crate) struct DirPool {
+    root: PathBuf,
+    ready: Vec<PathBuf>,
+    /// Names the next one.
+    made: u64,
+}
+
+impl DirPool {
+    /// Of an agent that has just started, which a full disk must not prevent. What an earlier one left is removed.
+    pub(crate) fn open(root: PathBuf) -> Self {
+        if let Err(error) = runner::forget(&root) {
+            debug!(%error, "old prepared directories cannot be removed");
+        }
+        Self { root, ready: Vec::new(), made: 0 }
+    }
+
+    /// Whether another one should be made.
+    pub(crate) fn is_low(&self) -> bool {
+        self.ready.len() < DIR_POOL_MAX
+    }
+
+    /// Makes one more. A failure, which only makes the next start slower, returns false: trying again can wait.
+    pub(crate) fn fill(&mut self) -> bool {
+        if !self.is_low() {
+            return true;
+        }
+        self.made += 1;
+        let dir = self.root.join(self.made.to_string());
+        match std::fs::create_dir_all(&self.root).and_then(|()| prepared_dir::make(&dir)) {
+            Ok(()) => self.ready.push(dir),
+            Err(error) => {
+                debug!(%error, "cannot prepare a runner directory in advance");
+                // What is left of it is removed at the next start at the latest.
+                drop(runner::forget(&dir));
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Moves a ready one to `to`; false when there is none, or when something lies there already.
+    pub(crate) fn take(&mut self, to: &Path) -> bool {
+        let Some(dir) = self.ready.pop() else { return false };
+        let moved = std::fs::rename(&dir, to).is_ok();
+        if !moved {
+            self.ready.push(dir);
+        }
+        moved
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_fills_up_to_its_bound_and_gives_each_once() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut dir_pool = DirPool::open(temp.path().join("stock"));
+        assert!(!dir_pool.take(&temp.path().join("a")), "nothing is ready");
+        for _ in 0..2 * DIR_POOL_MAX {
+            assert!(dir_pool.fill());
+        }
+        assert!(!dir_pool.is_low());
+        for n in 0..DIR_POOL_MAX {
+            assert!(dir_pool.take(&temp.path().join(n.to_string())));
+        }
+        assert!(!dir_pool.take(&temp.path().join("a")));
+        assert_eq!(std::fs::read_dir(temp.path().join("stock")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn what_lies_at_the_destination_stays() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut dir_pool = DirPool::open(temp.path().join("stock"));
+        assert!(dir_pool.fill());
+        let used = temp.path().join("used");
+        std::fs::create_dir(&used).unwrap();
+        std::fs::write(used.join("exit"), "ended").unwrap();
+        assert!(!dir_pool.take(&used));
+        assert_eq!(std::fs::read(used.join("exit")).unwrap(), b"ended");
+        assert!(dir_pool.take(&temp.path().join("new")), "it is still there");
+    }
+
+    #[test]
+    fn leftovers_of_an_earlier_agent_are_removed() {
+        let temp = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(temp.path().join("stock/1/log")).unwrap();
+        DirPool::open(temp.path().join("stock"));
+        assert!(!temp.path().join("stock/1").exists());
+    }
+}

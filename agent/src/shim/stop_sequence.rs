@@ -1,0 +1,177 @@
+//! The stop ladder, as a pure state machine: interrupt, TERM, KILL, each with its grace period, until no process of
+//! the tree remains or patience ends. Time comes in as milliseconds of a clock that does not stop in suspend.
+
+/// After the interrupt: programs that save on Ctrl-C get this long before the whole tree gets TERM.
+pub(super) const INTERRUPT_GRACE_MS: u64 = 500;
+
+/// KILL is repeated this often: a process may have been forked between two looks at the tree.
+pub(super) const KILL_REPEAT_MS: u64 = 20;
+
+/// After this long of KILLs what still lives cannot be killed (uninterruptible sleep): it is reported, not hidden.
+pub(super) const KILL_TIMEOUT_MS: u64 = 5000;
+
+/// What to do now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StopAction {
+    /// SIGINT to the foreground process group.
+    Interrupt,
+    /// SIGTERM to the whole tree.
+    Terminate,
+    /// SIGKILL to the whole tree.
+    Kill,
+    /// Report what is left.
+    GiveUp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StopStage {
+    Idle,
+    Interrupted {
+        until: u64,
+    },
+    Terminated {
+        until: u64,
+    },
+    Killing {
+        since: u64,
+        next: u64,
+    },
+    /// The tree is gone, or given up.
+    Done,
+}
+
+/// Where one epoch stands on the ladder.
+#[derive(Debug, Clone, Copy)]
+pub struct StopSequence {
+    stage: StopStage,
+    kill_grace_ms: u64,
+}
+
+impl StopSequence {
+    /// Not stopping.
+    #[must_use]
+    pub const fn new(kill_grace_ms: u64) -> Self {
+        Self { stage: StopStage::Idle, kill_grace_ms }
+    }
+
+    /// Somebody wants it stopped; `force` goes straight to KILL. Asking again changes nothing, except to escalate.
+    pub const fn stop(&mut self, now: u64, force: bool) -> Option<StopAction> {
+        match (self.stage, force) {
+            (StopStage::Killing { .. } | StopStage::Done, _) => None,
+            (_, true) => Some(self.kill(now)),
+            (StopStage::Idle, false) => {
+                self.stage = StopStage::Interrupted { until: now + INTERRUPT_GRACE_MS };
+                Some(StopAction::Interrupt)
+            }
+            _ => None,
+        }
+    }
+
+    /// The command has ended but left processes behind (P15).
+    pub const fn sweep(&mut self, now: u64) -> Option<StopAction> {
+        match self.stage {
+            StopStage::Idle | StopStage::Interrupted { .. } => Some(self.terminate(now)),
+            _ => None,
+        }
+    }
+
+    /// Called at [`StopSequence::deadline`] or later.
+    pub const fn tick(&mut self, now: u64) -> Option<StopAction> {
+        match self.stage {
+            StopStage::Interrupted { until } if now >= until => Some(self.terminate(now)),
+            StopStage::Terminated { until } if now >= until => Some(self.kill(now)),
+            StopStage::Killing { since, .. } if now >= since + KILL_TIMEOUT_MS => {
+                self.stage = StopStage::Done;
+                Some(StopAction::GiveUp)
+            }
+            StopStage::Killing { since, next } if now >= next => {
+                self.stage = StopStage::Killing { since, next: now + KILL_REPEAT_MS };
+                Some(StopAction::Kill)
+            }
+            _ => None,
+        }
+    }
+
+    /// The tree is gone: nothing is left to climb for.
+    pub const fn done(&mut self) {
+        self.stage = StopStage::Done;
+    }
+
+    /// When it wants to be called again.
+    #[must_use]
+    pub const fn deadline(&self) -> Option<u64> {
+        match self.stage {
+            StopStage::Idle | StopStage::Done => None,
+            StopStage::Interrupted { until } | StopStage::Terminated { until } => Some(until),
+            StopStage::Killing { next, .. } => Some(next),
+        }
+    }
+
+    const fn terminate(&mut self, now: u64) -> StopAction {
+        self.stage = StopStage::Terminated { until: now + self.kill_grace_ms };
+        StopAction::Terminate
+    }
+
+    const fn kill(&mut self, now: u64) -> StopAction {
+        self.stage = StopStage::Killing { since: now, next: now + KILL_REPEAT_MS };
+        StopAction::Kill
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(stop_sequence: &mut StopSequence, mut now: u64) -> Vec<(u64, StopAction)> {
+        let mut steps = Vec::new();
+        while let Some(at) = stop_sequence.deadline() {
+            now = now.max(at);
+            steps.extend(stop_sequence.tick(now).map(|step| (now, step)));
+        }
+        steps
+    }
+
+    #[test]
+    fn a_stop_climbs_every_rung_in_time() {
+        let mut stop_sequence = StopSequence::new(3000);
+        assert_eq!(stop_sequence.stop(100, false), Some(StopAction::Interrupt));
+        assert_eq!(stop_sequence.stop(101, false), None, "asking twice is asking once");
+        let steps = run(&mut stop_sequence, 100);
+        assert_eq!(steps[0], (600, StopAction::Terminate));
+        assert_eq!(steps[1], (3600, StopAction::Kill));
+        assert_eq!(steps.last(), Some(&(3600 + KILL_TIMEOUT_MS, StopAction::GiveUp)));
+        assert!(steps[1..steps.len() - 1].iter().all(|(_, step)| *step == StopAction::Kill));
+    }
+
+    #[test]
+    fn force_kills_at_once_from_any_rung() {
+        for early in [0, 100, 700] {
+            let mut stop_sequence = StopSequence::new(3000);
+            stop_sequence.stop(0, false);
+            stop_sequence.tick(early);
+            assert_eq!(stop_sequence.stop(early, true), Some(StopAction::Kill));
+            assert_eq!(stop_sequence.stop(early, true), None);
+        }
+        assert_eq!(StopSequence::new(3000).stop(5, true), Some(StopAction::Kill));
+    }
+
+    #[test]
+    fn nothing_happens_after_the_end() {
+        let mut stop_sequence = StopSequence::new(50);
+        stop_sequence.stop(0, false);
+        stop_sequence.tick(600);
+        stop_sequence.done();
+        assert_eq!(
+            (stop_sequence.deadline(), stop_sequence.tick(99_999), stop_sequence.stop(99_999, true)),
+            (None, None, None)
+        );
+    }
+
+    #[test]
+    fn what_a_command_leaves_gets_term_first() {
+        let mut stop_sequence = StopSequence::new(50);
+        assert_eq!(stop_sequence.sweep(10), Some(StopAction::Terminate));
+        assert_eq!(stop_sequence.sweep(11), None);
+        assert_eq!(run(&mut stop_sequence, 10)[0], (60, StopAction::Kill));
+    }
+}

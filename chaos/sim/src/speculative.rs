@@ -1,0 +1,38 @@
+//! A launch takes its placements along, in one append, when the node that is asked leads and no other guess is under way.
+
+use stratavore_model::command::Assign;
+use stratavore_model::{Command, Entry};
+use stratavore_node::sans_io::placements;
+
+use super::node::Done;
+use super::world::World;
+
+impl World {
+    /// Proposes what a client asks for.
+    pub(super) fn propose_launch(&mut self, node: usize, entry: Entry, done: Done) {
+        let placements = self.guess(node, &entry);
+        self.propose(node, entry, done);
+        if let Some(lead) = self.nodes[node].lead.as_mut().filter(|_| !placements.is_empty()) {
+            lead.guessing = true;
+            let at = self.stamp(node);
+            let assign = Command::Assign(Assign { placements });
+            self.propose_as_leader(node, assign, Some(at), Done::Guess);
+        }
+    }
+
+    fn guess(&self, node: usize, entry: &Entry) -> Vec<stratavore_model::command::Placement> {
+        let subject = &self.nodes[node];
+        match &entry.command {
+            Command::Launch(launch) if subject.lead.as_ref().is_some_and(|lead| !lead.guessing) => {
+                placements(&subject.state, launch, self.stamp(node))
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) fn guess_done(&mut self, node: usize, entry: &Entry) {
+        if let Some(lead) = self.nodes[node].lead.as_mut().filter(|lead| Some(lead.term) == entry.term) {
+            lead.guessing = false;
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! What makes a launch a session: its adapter, and what travels with it from this machine.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, ValueEnum};
+use stratavore_adapter::{Kind, PROGRAMS, recognise};
+use stratavore_journal::trees::Trees;
+use stratavore_journal::{Record, names, remote};
+use stratavore_proto::v1::{self, RunnerSpec, SessionOrigin, SessionSpec};
+use uuid::Uuid;
+
+use super::launch::LaunchArgs;
+use super::new;
+use crate::app::App;
+use crate::args::value;
+use crate::errors::{Failure, Result};
+use crate::session::store::{Store, upload_settings};
+use crate::session::tree;
+use crate::{read, view};
+
+/// Where a session works.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Workspace {
+    Path,
+    Worktree,
+    Scratch,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SessionArgs {
+    /// The adapter; by default the one that knows the command. `command` runs it as it is.
+    #[arg(long, value_parser = value::agent())]
+    pub(crate) agent: Option<Kind>,
+    /// Lines of text instead of the agent's own screen: each typed line is a message.
+    #[arg(long)]
+    pub(crate) chat: bool,
+    /// The directory itself, a clone on its own branch, or an empty one; by default the first unless a session works there.
+    #[arg(long, value_enum, ignore_case = true, conflicts_with = "from")]
+    pub(crate) workspace: Option<Workspace>,
+    /// Take this directory along, uncommitted work included; the project is made if it is missing.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) from: Option<PathBuf>,
+}
+
+/// Gives `spec` its session, if it is to have one; the adapter.
+pub(crate) async fn complete(app: &App, launch: &LaunchArgs, spec: &mut RunnerSpec) -> Result<Kind> {
+    let (project, count, args) = (launch.project.as_str(), launch.count, &launch.session);
+    let from = args.from.as_deref().map(tree::source).transpose()?;
+    let has_tree = from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
+    let is_asked_for = has_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
+    if !is_asked_for
+        && (args.agent.is_some() || (!spec.command.is_empty() && recognise(&spec.command) == Kind::Command))
+    {
+        return Ok(Kind::Command);
+    }
+    if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
+        new::ensure(app, project, from, count, args.agent).await?;
+    }
+    // Whether there is such a project is for the launch to say.
+    let would_be_made = || from.as_ref().map(|_| v1::Project::default());
+    let Some(defaults) = read::project_for_launch(app, project).await?.or_else(would_be_made) else {
+        return Ok(Kind::Command);
+    };
+    let kind = adapter(args, &defaults, spec)?;
+    if kind == Kind::Command && !has_tree {
+        return Ok(kind);
+    }
+    let sent = match launch.dry_run {
+        true => Ok(String::new()),
+        false => upload_settings(app, project, kind, from.as_deref().unwrap_or_else(|| Path::new("."))).await,
+    };
+    let home = match sent {
+        Err(failure) if !is_asked_for && matches!(failure.reason(), "not_finalized" | "unknown_method") => {
+            view::tell(
+                "this cluster's version has no sessions, so it runs as a plain command; next: stratavore cluster finalize",
+            );
+            return Ok(Kind::Command);
+        }
+        Err(failure) if failure.reason() == "store_full" => {
+            view::tell("the store is full, so your own settings stay here; next: stratavore doctor");
+            String::new()
+        }
+        home => home?,
+    };
+    let origin = match from.filter(|_| !launch.dry_run) {
+        Some(from) => Some(Box::pin(seed(app, project, from)).await?),
+        None => None,
+    };
+    let workspace = match args.workspace {
+        None => v1::Workspace::Unspecified,
+        Some(Workspace::Path) => v1::Workspace::Path,
+        Some(Workspace::Worktree) => v1::Workspace::Worktree,
+        Some(Workspace::Scratch) => v1::Workspace::Scratch,
+    };
+    let (agent, program) = (kind.name().into(), program(spec));
+    spec.session = Some(SessionSpec {
+        agent,
+        chat: args.chat,
+        workspace: workspace.into(),
+        program,
+        home,
+        origin,
+        ..Default::default()
+    });
+    Ok(kind)
+}
+
+/// The typed one, else the project's, else the one that knows the command; which is filled in where none was typed.
+fn adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSpec) -> Result<Kind> {
+    let usual = Kind::parse(&project.agent);
+    let of_project = usual.unwrap_or_else(|| recognise(&project.command));
+    let kind = match (args.agent, spec.command.is_empty()) {
+        (Some(kind), _) => kind,
+        (None, true) => of_project,
+        (None, false) => {
+            usual.filter(|usual| *usual == Kind::Command).unwrap_or_else(|| recognise(&spec.command))
+        }
+    };
+    if kind == Kind::Command {
+        let failure = Failure::usage("--chat needs an agent")
+            .cause("a plain command has no messages")
+            .next("add --agent claude");
+        return if args.chat { Err(failure) } else { Ok(kind) };
+    }
+    if spec.command.is_empty() {
+        spec.command = if kind == of_project && !project.command.is_empty() {
+            project.command.clone()
+        } else {
+            kind.default_command()
+        };
+    }
+    Ok(kind)
+}
+
+/// The program that a host must have, where hosts can tell.
+pub(crate) fn program(spec: &RunnerSpec) -> String {
+    let is_known = |program: &&String| {
+        PROGRAMS.contains(&program.as_str()) && !spec.env.iter().any(|var| var.name == "PATH")
+    };
+    spec.command.first().filter(is_known).cloned().unwrap_or_default()
+}
+
+/// Sends a tree once, for all sessions of the launch to begin with.
+async fn seed(app: &App, project: &str, from: PathBuf) -> Result<SessionOrigin> {
+    let scope = format!("{}{}", names::SEED, Uuid::now_v7());
+    let mark = tree::send(app, Trees { scope: &scope, project }, from, 0).await?;
+    let mut journal = Vec::new();
+    [Record::Begin(Box::default()), Record::Checkpoint(Box::new(mark))]
+        .iter()
+        .for_each(|record| record.write(&mut journal));
+    remote::put(&Store::new(app, "send the files"), &names::journal(&scope, 0), &journal).await?;
+    Ok(SessionOrigin { scope, epoch: 0, offset: journal.len() as u64, turn: None })
+}

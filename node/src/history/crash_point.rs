@@ -1,0 +1,50 @@
+//! The steps between an event and its mark, so that tests of real processes can end the node between any two of them.
+
+/// What has just been done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CrashPoint {
+    CursorMoved,
+    Projected,
+    Committed,
+    Published,
+    Confirmed,
+    Marked,
+}
+
+/// In a debug build: ends the process as `kill -9` would, when the environment says so. Otherwise nothing.
+pub(crate) fn reached(step: CrashPoint) {
+    #[cfg(debug_assertions)]
+    death::at(step);
+    #[cfg(not(debug_assertions))]
+    let _ = step;
+}
+
+/// Not part of a release build.
+#[cfg(debug_assertions)]
+mod death {
+    use std::sync::LazyLock;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use rustix::process::{Signal, getpid, kill_process};
+
+    use super::CrashPoint;
+
+    /// `Committed:3`: dies when that step is reached for the third time.
+    const VARIABLE: &str = "STRATAVORE_TEST_DIE_AT_STEP";
+
+    static WANTED: LazyLock<Option<(String, u64)>> = LazyLock::new(|| {
+        let text = std::env::var(VARIABLE).ok()?;
+        let (step, times) = text.split_once(':')?;
+        Some((step.to_owned(), times.parse().ok()?))
+    });
+
+    static REACHED: AtomicU64 = AtomicU64::new(0);
+
+    pub(super) fn at(step: CrashPoint) {
+        let Some((wanted, times)) = WANTED.as_ref() else { return };
+        if format!("{crash_point:?}") == *wanted && REACHED.fetch_add(1, Ordering::Relaxed) + 1 == *times {
+            // Nothing can be done about a refusal, and there is none for one's own process.
+            kill_process(getpid(), Signal::KILL).ok();
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Proof that a row of history is the cluster's: an HMAC under a key that Postgres never sees.
+
+use hmac::{Hmac, Mac};
+use sha2::{Digest, Sha256};
+use stratavore_model::{EventId, Link, Millis, RecordedEvent, State, canonical};
+
+/// What the key is for, and its version.
+const PURPOSE: &[u8] = b"stratavore history rows, 1";
+
+/// Of SHA-256: a shorter key counts as filled up with zeros.
+const BLOCK_BYTES: usize = 64;
+
+/// A stretch of history that is lost.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Gap {
+    pub(crate) before: EventId,
+    pub(crate) at: Millis,
+    pub(crate) reason: String,
+    /// What the first event behind it follows.
+    pub(crate) link: Option<Link>,
+}
+
+/// The key. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct RowHmac(Hmac<Sha256>);
+
+impl RowHmac {
+    /// Derived from the key of the cluster's first CA, so it is the same on every node and after every restore, and no export
+    /// shows it. It stays when the CA changes: what is written must go on to verify.
+    pub(crate) fn of(state: &State) -> Self {
+        let secret = state.cluster().map_or(&[][..], |cluster| cluster.first_ca().1.reveal());
+        let mut key = [0; BLOCK_BYTES];
+        key[..32].copy_from_slice(&Sha256::new().chain_update(PURPOSE).chain_update(secret).finalize());
+        Self(Mac::new(&key.into()))
+    }
+
+    /// Of an event that has a link.
+    pub(crate) fn event(&self, event: &RecordedEvent) -> Option<Vec<u8>> {
+        event.link.map(|link| self.sealed(&link, &event.canonical()).finalize().into_bytes().to_vec())
+    }
+
+    /// Of a gap row, if what follows it has a link.
+    pub(crate) fn gap(&self, gap: &Gap) -> Option<Vec<u8>> {
+        gap.link.map(|link| self.sealed(&link, &canonical_gap(gap)).finalize().into_bytes().to_vec())
+    }
+
+    /// Whether the row of an event with a link is as it was written.
+    pub(crate) fn proves(&self, event: &RecordedEvent, hmac: &[u8]) -> bool {
+        event.link.is_some_and(|link| self.sealed(&link, &event.canonical()).verify_slice(hmac).is_ok())
+    }
+
+    /// The same of a gap row.
+    pub(crate) fn proves_gap(&self, gap: &Gap, hmac: &[u8]) -> bool {
+        gap.link.is_some_and(|link| self.sealed(&link, &canonical_gap(gap)).verify_slice(hmac).is_ok())
+    }
+
+    fn sealed(&self, link: &Link, row: &[u8]) -> Hmac<Sha256> {
+        self.0.clone().chain_update(link).chain_update(row)
+    }
+}
+
+fn canonical_gap(gap: &Gap) -> Vec<u8> {
+    canonical::bytes(&("gap", gap.before.incarnation, gap.before.index, gap.at, &gap.reason))
+}

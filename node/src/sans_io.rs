@@ -1,0 +1,38 @@
+//! What a node decides without I/O and without a clock, for whoever runs it in another time than the machine's: the
+//! simulation in `chaos/sim`. The node's own tasks call the same functions.
+
+pub use crate::health::clock::{Clocks, is_off};
+pub use crate::hosts::sent_state::{Arrival, SentState, Touched};
+pub use crate::hosts::welcome::Periods;
+pub use crate::leader::judge::{RenewalDecision, RenewalReply, judge};
+pub use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, World};
+pub use crate::leader::membership::{Members, MembershipChange};
+pub use crate::leader::planning_input::{FORGOTTEN_HOSTS_WAIT, PlanningInput, StateClock, planning_input};
+pub use crate::leader::speculative::placements;
+pub use crate::leader::trimming::Trimming;
+pub use crate::link::hello::{Refusal, check_cluster, hello_entry, known, outcome};
+pub use crate::link::ingest::{acknowledgement, report_entry};
+pub use stratavore_raft::MemberInfo;
+
+/// `cluster clock reset`.
+pub mod clock_reset {
+    pub use crate::api::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
+}
+
+/// Budgets and schedules.
+pub mod spending {
+    pub use crate::cron::next as next_time;
+    pub use crate::leader::schedules::due;
+    pub use crate::spending::calendar::{renewals, window};
+    pub use crate::spending::reports::Reports;
+}
+
+/// Requests of the API -> what is proposed, or looked for, and what is said of a refusal.
+pub mod requests {
+    pub use crate::convert::command::{
+        adopt, cordon, create_project, create_token, kill, label, launch, redeem, remove_host, restart,
+        revoke_token, set_quota,
+    };
+    pub use crate::convert::runner::filter_of;
+    pub use crate::grpc::status::refused;
+}
