@@ -56,6 +56,7 @@ export class Attachment {
   /** A snapshot comes in pieces that have the same offset. */
   private drawing?: number;
   private backlog = 0;
+  private tty = true;
   private drives = false;
   /** Somebody else had the keyboard: it is taken only when the person asks for it. */
   private observes = false;
@@ -142,10 +143,18 @@ export class Attachment {
     this.drawing = undefined;
     if (ready) {
       [goodWay, this.failures, this.epoch] = [this.way, 0, ready.epoch ?? this.epoch];
-      if (this.next === undefined) this.screen.clear(ready.tty);
+      this.tty = ready.tty;
+      if (this.next === undefined) {
+        this.screen.clear(ready.tty);
+        // Pipes have no snapshot, so what came before is read from the log. One that has ended, and has no driver, sends it unasked.
+        if (!ready.tty && (ready.driver || ready.driver_name)) {
+          this.next = 0;
+          return this.connect();
+        }
+      }
       if (this.typing.opened(ready.taken, ready.driver ? TYPING_PATIENCE_MS : 0))
         this.warning = "The last keys that you typed may not have arrived.";
-      if (!ready.driver && ready.size) this.screen.resize(ready.size);
+      if (!ready.driver) this.screen.resize(ready.size ?? this.screen.wanted());
       this.seat(ready.driver, ready.driver_name);
       this.fit();
       this.flush();
@@ -196,7 +205,7 @@ export class Attachment {
     });
     if (this.backlog > BACKLOG_MAX && this.drawing === undefined) {
       this.close();
-      this.next = undefined;
+      if (this.tty) this.next = undefined;
       this.connectWhenDrawn();
     }
   }
