@@ -40,6 +40,28 @@ impl Group {
     }
 }
 
+/// How a command has failed by itself, which the cluster records as a plain `runner.stopped`.
+pub(super) fn failure(state: &State, event: &RecordedEvent) -> Option<String> {
+    match event.reason.as_str() {
+        _ if event.kind != EventKind::RunnerStopped => None,
+        "signaled" => Some("a signal has ended it".into()),
+        "oom" => Some("it ran out of memory".into()),
+        "exited" => {
+            let runner = state.runner(event.runner?)?;
+            let earlier = runner.earlier.iter().find(|start| Some(start.epoch) == event.epoch);
+            let last = runner.exit.as_ref().filter(|_| runner.epoch == event.epoch);
+            let code = last.or_else(|| earlier.map(|start| &start.exit))?.code?;
+            (code != 0).then(|| format!("exit code {code}"))
+        }
+        _ => None,
+    }
+}
+
+/// The kind that says best to people what has happened.
+pub(super) fn meaning(state: &State, event: &RecordedEvent) -> EventKind {
+    failure(state, event).map_or(event.kind, |_| EventKind::RunnerFailed)
+}
+
 pub(super) const fn priority(kind: EventKind) -> Priority {
     use EventKind as Kind;
     match kind {
@@ -71,6 +93,7 @@ pub(super) fn question_id(event: &RecordedEvent) -> Option<&str> {
 pub(super) struct Happening {
     pub(super) event: RecordedEvent,
     group: Option<Group>,
+    priority: Priority,
     started_by: Option<Actor>,
 }
 
@@ -99,13 +122,14 @@ pub(super) fn judge(state: &State, events: Vec<RecordedEvent>, is_full: bool, no
         if event.kind == EventKind::SessionWaited && group.is_some() && is_recent {
             break;
         }
-        judged.push(Happening { event, group, started_by: origin.map(|(person, _)| person) });
+        let priority = priority(meaning(state, &event));
+        judged.push(Happening { event, group, priority, started_by: origin.map(|(person, _)| person) });
     }
     judged
 }
 
 fn group(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> Option<Group> {
-    match event.kind {
+    match meaning(state, event) {
         EventKind::QuestionOpened => {
             let answer = question_id(event).and_then(|id| state.question(id)?.answer.as_ref());
             (!answer.is_some_and(|answer| answer.through.starts_with(POLICY))).then_some(Group::Questions)
@@ -171,18 +195,18 @@ impl Person {
     /// What the channel has to be told of these.
     pub(super) fn select(&self, wants: &Preferences, happenings: &[Happening]) -> Vec<Waiting> {
         let patterns: Vec<_> = wants.events.iter().filter(|word| !Group::is_name(word)).cloned().collect();
-        let is_wanted = |Happening { event, group, started_by }: &&Happening| {
+        let is_wanted = |Happening { event, group, priority, started_by }: &&Happening| {
             let is_own =
                 wants.everybody || event.runner.is_none() || started_by.as_ref() == Some(&self.actor);
             is_own
                 && (group.is_some_and(|group| wants.events.iter().any(|word| word == group.name()))
                     || (!patterns.is_empty() && pattern::fits(event, &patterns)))
-                && priority(event.kind) >= wants.min_priority
+                && *priority >= wants.min_priority
                 && self.follows(wants, event.project.as_ref())
         };
-        let waiting = |Happening { event, .. }: &Happening| Waiting {
+        let waiting = |Happening { event, priority, .. }: &Happening| Waiting {
             event: event.id,
-            priority: priority(event.kind),
+            priority: *priority,
             question: question_id(event).map(str::to_owned),
         };
         happenings.iter().filter(is_wanted).map(waiting).collect()

@@ -131,11 +131,13 @@ impl Composer<'_> {
         let disclosure = self.disclosure(event.project.as_ref());
         let runner = event.runner.and_then(|id| self.state.runner(id));
         let name = runner.map(|row| row.name.to_string()).or_else(|| event.runner.map(|id| id.to_string()));
+        let meaning = happening::meaning(self.state, event);
+        let reason = happening::failure(self.state, event).unwrap_or_else(|| event.reason.clone());
         let mut fields = json!({
             "id": event.id.to_string(),
             "type": event.kind.as_str(),
             "time": timestamp(event.at),
-            "priority": happening::priority(event.kind).as_str(),
+            "priority": happening::priority(meaning).as_str(),
         });
         if disclosure >= Disclosure::Names {
             fields["project"] = json!(event.project.as_ref().map(ProjectName::as_str));
@@ -144,7 +146,7 @@ impl Composer<'_> {
             fields["host"] = json!(event.host_name.as_ref().map(ToString::to_string));
         }
         if disclosure == Disclosure::Full {
-            fields["reason"] = json!(event.reason);
+            fields["reason"] = json!(reason);
         }
         if let Some(question) = happening::question_id(event).and_then(|id| self.state.question(id)) {
             fields["question"] = self.question_fields(question);
@@ -158,13 +160,13 @@ impl Composer<'_> {
             (EventKind::SessionWaited | EventKind::SessionFailed, Some(summary)) => summary.detail.clone(),
             (EventKind::SessionTurnEnded, Some(summary)) => summary.last_sentence.clone(),
             (EventKind::RunnerStopped, Some(summary)) => {
-                format!("{}\n{}", event.reason, summary.last_sentence)
+                format!("{reason}\n{}", summary.last_sentence)
             }
-            _ => event.reason.clone(),
+            _ => reason,
         };
-        let title = title(event, name.as_deref(), disclosure);
+        let title = title(event, meaning, name.as_deref(), disclosure);
         let message =
-            Message::new(event.kind.as_str(), event.at, happening::priority(event.kind), &title, body.trim());
+            Message::new(event.kind.as_str(), event.at, happening::priority(meaning), &title, body.trim());
         let verb = if event.kind == EventKind::SessionWaited { "attach" } else { "describe" };
         let hint = event.runner.filter(|_| name.is_some()).map(|id| format!("stratavore {verb} {id}"));
         Message { hint: hint.unwrap_or_default(), events: vec![fields], ..message }
@@ -256,7 +258,7 @@ impl Composer<'_> {
 }
 
 /// `name` is the runner's, if it may be told.
-fn title(event: &RecordedEvent, name: Option<&str>, disclosure: Disclosure) -> String {
+fn title(event: &RecordedEvent, meaning: EventKind, name: Option<&str>, disclosure: Disclosure) -> String {
     let project = event.project.as_ref().filter(|_| disclosure >= Disclosure::Names);
     let host = event.host_name.as_ref().filter(|_| disclosure >= Disclosure::Names);
     let subject = match (name, project, host) {
@@ -265,7 +267,7 @@ fn title(event: &RecordedEvent, name: Option<&str>, disclosure: Disclosure) -> S
         (_, None, Some(host)) => Some(format!("host {host}")),
         _ => None,
     };
-    let predicate = match event.kind {
+    let predicate = match meaning {
         EventKind::QuestionOpened => "had a question",
         EventKind::SessionWaited => "waits for you at its terminal",
         EventKind::SessionTurnEnded => "has finished a turn",

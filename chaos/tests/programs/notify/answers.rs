@@ -81,6 +81,9 @@ fn a_reply_is_the_text_and_nobody_allows_what_they_have_not_seen() {
     );
     bot.reply(&message, "again");
     bot.message("Not answered: this answer does not count");
+    // The agent gets the text as its next message, which this one takes for a command.
+    let next = farm.await_question(&session, "but that");
+    farm.cli(&["inbox", "answer", &next, "deny"]).ok();
     farm.await_session(&session, "idle", |session| session["state"] == "idle");
 
     let id = ask_to_run(&farm, &session, &format!(": {}; echo unseen", "x".repeat(3500)));

@@ -22,18 +22,18 @@ fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sess
     let (names, nothing) =
         (webhook(&farm, "names", "--text names"), webhook(&farm, "nothing", "--text none"));
     let important = webhook(&farm, "important", "--min-priority high");
-    let finish = |name: &str, flags: &[&str], command: &str, state: &str| {
+    let finish = |name: &str, flags: &[&str], command: &str| {
         let runner = farm.launch("web", &[&["--name", name], flags].concat(), &[command]);
-        farm.await_runner(&text(&runner, "id"), state);
+        farm.await_runner(&text(&runner, "id"), "terminated");
     };
 
-    finish("no-session", &[], "true", "terminated");
+    finish("no-session", &[], "true");
     run(&mut farm
         .cli_command_as(&colleague, &words("launch web --detach --name theirs --workspace scratch -- true")))
     .ok();
     everybody.accepted("theirs in web has ended");
-    finish("good", &SESSION, "true", "terminated");
-    finish("bad", &SESSION, "false", "failed");
+    finish("good", &SESSION, "true");
+    finish("bad", &SESSION, "false");
     let moving = farm.running("web", &words("--name moving --workspace scratch"), &["cat"]);
     let other = if farm.runner(&moving)["host"] == "host-0" { "host-1" } else { "host-0" };
     farm.cli(&["move", "moving", "--to", other]).ok();
@@ -42,14 +42,14 @@ fn without_a_choice_people_hear_of_the_ends_failures_and_moves_of_their_own_sess
     });
     farm.cli(&words("kill moving")).ok();
 
-    let expected = ["runner.stopped", "runner.failed", "runner.restarted", "runner.stopped"];
+    let expected = ["runner.stopped", "runner.stopped", "runner.restarted", "runner.stopped"];
     for receiver in [&plain, &names, &nothing] {
         eventually_true("four events", SOON * 2, || receiver.events().len() >= 4);
         assert_eq!(column(&receiver.events(), "type"), expected, "{:#?}", receiver.events());
     }
     assert_eq!(column(&plain.events(), "name"), ["good", "bad", "moving", "moving"]);
     assert_eq!(column(&names.events(), "name"), column(&plain.events(), "name"));
-    assert!(plain.events()[1]["reason"].is_string() && names.events()[1]["reason"].is_null());
+    assert!(plain.events()[1]["reason"] == "exit code 1" && names.events()[1]["reason"].is_null());
     for request in nothing.requests() {
         assert!(
             !["web", "good", "moving", "host-", &moving].iter().any(|name| request.body.contains(name)),
@@ -81,7 +81,7 @@ fn quiet_hours_in_the_persons_zone_hold_messages_until_something_important_comes
 
     drop(farm.launch("web", &SESSION, &["false"]));
     assert_eq!(asleep.accepted("has failed").json()["data"]["priority"], "high");
-    assert_eq!(column(&asleep.events(), "type"), ["project.created", "runner.failed"]);
+    assert_eq!(column(&asleep.events(), "type"), ["project.created", "runner.stopped"]);
     assert!(morning.requests().is_empty());
     let line = format!(
         "notify add webhook --replace --name morning --url {} --events project.created,failures",

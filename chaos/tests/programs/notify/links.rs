@@ -44,7 +44,9 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
     farm.cli_with_input(&mail.add_arguments(), MailServer::PASSWORD).ok();
     let program = webhook(&farm, "program", "");
     let session = farm.asking_script();
-    let id = ask_to_run(&farm, &session, &format!("{HOSTILE}; : '{}'; echo one >>went-on", "<".repeat(5000)));
+    // Escaped it needs several of Slack's sections, and spelled out it is more than the inbox's row holds.
+    let long = "<".repeat(1000) + &"\u{202e}".repeat(500);
+    let id = ask_to_run(&farm, &session, &format!("{HOSTILE}; : '{long}'; echo one >>went-on"));
     let asked = text(&farm.question(&id), "text");
 
     let message = slack.accepted(&id).json();

@@ -53,7 +53,7 @@ fn compose(to: &Destination, message: &Message) -> Option<lettre::Message> {
         Priority::High | Priority::Urgent => "high",
     };
     let from: Address = to.from.parse().ok()?;
-    // The link comes first, so that no text of an agent can pose as it.
+    // The link comes before the agent's text, which could pose as one.
     let link = message.link.as_ref().map(|link| format!("See the question and answer:\n{link}\n\n"));
     lettre::Message::builder()
         .message_id(Some(format!("<{}@{}>", message.id, from.domain())))
@@ -63,7 +63,7 @@ fn compose(to: &Destination, message: &Message) -> Option<lettre::Message> {
         .header(ContentType::TEXT_PLAIN)
         .raw_header(header("Importance", importance))
         .raw_header(header("Auto-Submitted", "auto-generated"))
-        .body(format!("{}{}\n", link.unwrap_or_default(), message.text()))
+        .body(format!("{}\n\n{}{}\n", message.title, link.unwrap_or_default(), message.text()))
         .ok()
 }
 
