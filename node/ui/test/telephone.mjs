@@ -1,10 +1,10 @@
 // A telephone, admitted by the link of a QR code, starts a shell and reads awkward diffs until it is removed.
 
 import assert from "node:assert/strict";
-import { cli, enter, follow, NARROW, press, scenario, sees, shows, until, visit } from "./browser.mjs";
+import { cli, enter, follow, items, NARROW, press, scenario, sees, shows, until, visit } from "./browser.mjs";
 
 await scenario(async () => {
-  const { url, id } = JSON.parse(await cli("ui --phone -o json"));
+  const { url } = JSON.parse(await cli("ui --phone -o json"));
   const page = await visit(url, { viewport: NARROW, isMobile: true, hasTouch: true });
   await follow(page, "New session");
   await page.getByLabel("Shell").check();
@@ -33,6 +33,7 @@ await scenario(async () => {
   await sees(page, "6 files");
   assert.ok((await page.locator(".diff div").count()) < 2000);
 
+  const [{ id }] = await items("users devices");
   await cli(`users devices --remove ${id}`);
   await sees(page, "This browser is not signed in");
   assert.doesNotMatch(await page.innerText("body"), /huge/);
