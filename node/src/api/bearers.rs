@@ -71,7 +71,9 @@ fn device(key: &KeyRecord) -> Option<v1::Device> {
 /// The devices and links that a caller may see and remove: an admin everybody's.
 fn devices_for<'a>(state: &'a State, who: &'a Authorized<Know>) -> impl Iterator<Item = &'a KeyRecord> {
     let is_admin = who.roles(state).has(UserRole::Admin, None);
-    let all = bearer::all(state, BearerKind::Device).chain(bearer::all(state, BearerKind::Link));
+    // To remove a link that was used would look like success, and leave its device admitted.
+    let links = bearer::all(state, BearerKind::Link).filter(|(key, _)| !key.removed);
+    let all = bearer::all(state, BearerKind::Device).chain(links);
     all.map(|(key, _)| key).filter(move |key| is_admin || key.identity == *who.actor())
 }
 
@@ -202,7 +204,8 @@ impl Api {
             |state: &State| devices_for(state, &who).map(|key| key.spki).find(|key| bearer::id_of(key) == id);
         let command =
             self.raft.read(find).map(|key| Command::RevokeBearer(RevokeBearer { key })).ok_or_else(|| {
-                let next = "list them with `stratavore users devices`";
+                let next =
+                    "list them with `stratavore users devices`; a device has another id than its link had";
                 Rejected::new(Code::DeviceNotFound, format!("you have no device {id}"), next)
             });
         self.mutate(&who, &request.request_id, command, |_, _| Some(v1::RemoveDeviceResponse {})).await

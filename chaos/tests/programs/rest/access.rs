@@ -170,7 +170,9 @@ fn a_link_admits_one_device_which_ends_when_it_or_its_person_is_removed() {
     );
     is_out(&phone);
 
-    let leaves = nobody.admitted(&rest::device_link(&farm, &dev));
+    let invited = by(&dev, "ui --phone -o json").ok().json();
+    let leaves = nobody.admitted(&text(&invited, "url"));
+    by(&dev, &format!("users devices --remove {}", text(&invited, "id"))).refused(3, &["another id"]);
     leaves.post("logout", &json!({})).ok();
     is_out(&leaves);
 
