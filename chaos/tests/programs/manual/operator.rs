@@ -122,7 +122,7 @@ fn a_lost_node_and_a_lost_quorum() {
     farm.await_voters(3);
     page.finish(farm);
 
-    let mut page = Reader::open("docs/tasks/lost-quorum.md");
+    let page = Reader::open("docs/tasks/lost-quorum.md");
     farm.await_equal_states(&[0, 1, 2]);
     (1..3).for_each(|at| farm.kill_node_at(at));
     farm.nodes.truncate(1);

@@ -10,6 +10,14 @@ use super::{assert_none, files, pages, path, prose, read, shell_lines, spans};
 
 const PROGRAMS: [&str; 3] = ["stratavore", "stratavored", "stratavore-agent"];
 
+/// What the agent starts for itself; these have no parser.
+const INTERNAL: [&str; 4] = [
+    "stratavore-agent proxy",
+    "stratavore-agent session",
+    "stratavore-agent shim",
+    "stratavore-agent zygote",
+];
+
 /// The simple commands of a shell line, each as its words.
 fn commands(line: &str) -> Vec<Vec<String>> {
     let (mut commands, mut word, mut quote) = (vec![Vec::new()], String::new(), None);
@@ -98,6 +106,7 @@ fn every_command_of_every_page_parses() {
         let text = read(&page);
         // A sentence may name a command without its arguments.
         let mut lines: Vec<_> = spans(&prose(&text)).map(|span| (span.to_owned(), false)).collect();
+        lines.retain(|(span, _)| !INTERNAL.contains(&span.as_str()));
         lines.extend(shell_lines(&text).into_iter().map(|line| (line, true)));
         for (line, is_whole) in lines {
             found.extend(calls(&line).into_iter().map(|call| ((call, is_whole), page.clone())));

@@ -122,7 +122,7 @@ fn answering_from_the_telephone() {
 
     assert!(page.through(farm, "ui --phone").contains(&address));
     let link = device_link(farm, &farm.admin_context());
-    Rest::plain(&format!("http://{address}")).admitted(&link);
+    drop(Rest::plain(&format!("http://{address}")).admitted(&link));
     let devices = farm.cli(&["users", "devices", "-o", "name"]).ok().stdout;
     page.means("5f3a9c01", devices.lines().next().unwrap());
     page.finish(farm);
