@@ -117,7 +117,7 @@ async function behindProxies() {
 async function restartsAndEnds() {
   await cli(
     "launch web --detach --no-tty --name piped -- sh -c",
-    "echo one; echo start-$(ls | grep -c ^start); mktemp startXXX; read x; echo bye-$x; exit 4",
+    "n=$(ls | grep -c ^start); touch start; echo one; echo start-$n; read x; echo bye-$x; exit 4",
   );
   const page = await visit(await ui.link());
   await go(page, "#/sessions/piped");

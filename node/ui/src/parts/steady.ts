@@ -26,7 +26,8 @@ export function useSteady<E extends HTMLElement>() {
   useEffect(() => {
     isReady();
     const timer = setInterval(isReady, 100);
-    return () => clearInterval(timer);
+    addEventListener("resize", isReady);
+    return () => (clearInterval(timer), removeEventListener("resize", isReady));
   }, []);
   return { ref, ready, isReady };
 }

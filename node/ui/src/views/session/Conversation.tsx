@@ -11,6 +11,7 @@ import { resume } from "./resume";
 
 const STEP = 300;
 const POLL_MS = 1500;
+const ECHO_LOOKS_MAX = 100;
 /** A terminal takes no longer line. */
 const LINE_BYTES_MAX = 4000;
 const SPEAKERS: Record<string, string> = {
@@ -116,8 +117,11 @@ async function type(row: Item, session: Session, text: string): Promise<void> {
   const send = (text: string) => change("SendInput", { runner: row.runner, data: toBase64(encode(text)) });
   const plain = text.replace(/[\0-\x08\x0b-\x1f\x7f-\x9f]/g, "");
   if (hasScreen(session)) {
-    // Pasted, so that line ends stay in the message. An Enter right behind it would count as a part of the paste.
+    const screen = async () => (await call("GetScreen", { runner: row.runner })).rows.join();
+    const before = await screen();
+    // Pasted, so that line ends stay in the message. An Enter that comes before the program shows it counts as a part of the paste.
     await send(`\x1b[200~${plain}\x1b[201~`);
+    for (let looks = 0; looks < ECHO_LOOKS_MAX && (await screen()) === before; looks++) await sleep(100);
     await sleep(300);
     await send("\r");
     return;
