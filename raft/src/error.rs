@@ -25,13 +25,13 @@ pub enum OpenError {
     BelowHighWaterMark { dir: PathBuf, have: String, mark: String, way_out: String },
     /// A newer program wrote the directory.
     #[error(
-        "{} has storage format {found}, this program reads up to {inspect}; run the newer version",
+        "{} has storage format {found}, this program reads up to {known}; run the newer version",
         dir.display()
     )]
     UnknownFormat { dir: PathBuf, found: u32, known: u32 },
     /// The cluster was finalized to a version that this program does not know (P22).
     #[error(
-        "{} is of a cluster with version {found}, this program knows up to {inspect}: after `cluster finalize` there \
+        "{} is of a cluster with version {found}, this program knows up to {known}: after `cluster finalize` there \
          is no way back; run the newer version",
         dir.display()
     )]

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use stratavore_adapter::Kind;
 use stratavore_journal::names;
 use stratavore_proto::v1;
-pub use stratavore_proxy::keeper::ARGUMENT;
-use stratavore_proxy::{Dir, Provider, Route, Variables, choose_accounts, is_login, keeper, set_aside};
+pub use stratavore_proxy::watchdog::ARGUMENT;
+use stratavore_proxy::{Dir, Provider, Route, Variables, choose_accounts, is_login, set_aside, watchdog};
 
 use super::owner::Access;
 use super::{Error, Owner, Plan, Sessions, blocking, locked};
@@ -36,7 +36,7 @@ static STARTING: Mutex<()> = Mutex::new(());
 /// Entry of `stratavore-agent proxy`.
 #[must_use]
 pub fn main() -> ExitCode {
-    keeper::main(is_over)
+    watchdog::main(is_over)
 }
 
 /// S8: by what the shim writes, so it needs no agent. The copy of a directory has a deadline that nobody renews.
@@ -53,7 +53,7 @@ fn is_over(dir: &Dir, runner: &str) -> bool {
 /// Starts the proxy again if all of it was killed, and has it change to this agent's release.
 pub(super) fn tend(dir: &Dir) -> io::Result<()> {
     let _alone = locked(&STARTING);
-    if keeper::is_needed(dir, is_over) { keeper::ensure(dir, false).map(drop) } else { Ok(()) }
+    if watchdog::is_needed(dir, is_over) { keeper::ensure(dir, false).map(drop) } else { Ok(()) }
 }
 
 /// Removes the routes that need no last report, once their runner is gone; whether any is left.
@@ -205,7 +205,7 @@ impl Sessions {
         self.meter.wake.notify_one();
         if route.is_proxied() {
             let _alone = locked(&STARTING);
-            route.apply(&client.name, keeper::ensure(dir, true)?, &mut env, &of_host)?;
+            route.apply(&client.name, watchdog::ensure(dir, true)?, &mut env, &of_host)?;
         }
         env.extend(typed);
         Ok((

@@ -100,15 +100,16 @@ impl Drop for Place {
     fn drop(&mut self) {
         let Ok(Some(identity)) = Identity::read(&self.dir()) else { return };
         for _ in 0..50 {
-            let mut all = descend::descendants(identity.pid);
-            if descend::Stat::read(identity.pid).is_some_and(|stat| stat.start_ticks == identity.start_ticks)
+            let mut all = descendants::descendants(identity.pid);
+            if descendants::Stat::read(identity.pid)
+                .is_some_and(|stat| stat.start_ticks == identity.start_ticks)
             {
                 all.push(identity.pid);
             }
             if all.is_empty() {
                 return;
             }
-            descend::signal_all(&all, rustix::process::Signal::KILL);
+            descendants::signal_all(&all, rustix::process::Signal::KILL);
             std::thread::yield_now();
         }
     }
@@ -174,9 +175,9 @@ pub(crate) fn tagged(tag: &str) -> Vec<i32> {
     let has = |pid: &i32| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).any(|word| word == tag.as_bytes())
-            && descend::Stat::read(*pid).is_some_and(|stat| stat.alive())
+            && descendants::Stat::read(*pid).is_some_and(|stat| stat.alive())
     };
-    descend::all().into_iter().filter(has).collect()
+    descendants::all().into_iter().filter(has).collect()
 }
 
 /// A viewer that remembers what it was shown.

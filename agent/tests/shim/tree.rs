@@ -147,7 +147,7 @@ async fn the_death_of_the_shim_kills_a_fenced_tree() {
         let tag = tag();
         let client = place.start(shell(&format!("{}; exec sleep 1000", daemonise(&tag)), true)).await;
         until("the daemon runs", || !tagged(&tag).is_empty()).await;
-        descend::signal_all(&[place.identity().pid], rustix::process::Signal::KILL);
+        descendants::signal_all(&[place.identity().pid], rustix::process::Signal::KILL);
         // Nobody adopts: what happens now happens without any agent.
         until("the tree dies with its shim", || tagged(&tag).is_empty()).await;
         drop(client);
@@ -173,9 +173,9 @@ async fn p11_the_death_of_the_shim_kills_what_has_left_its_control_group() {
         eprintln!("skipped: this user cannot leave a control group");
         return;
     }
-    descend::signal_all(&[place.identity().pid], rustix::process::Signal::KILL);
+    descendants::signal_all(&[place.identity().pid], rustix::process::Signal::KILL);
     until("the tree dies with its shim", || {
-        let lives = descend::Stat::read(child).is_some_and(|stat| stat.alive());
+        let lives = descendants::Stat::read(child).is_some_and(|stat| stat.alive());
         tagged(&tag).is_empty() && !lives
     })
     .await;
@@ -206,10 +206,10 @@ async fn a_host_that_goes_down_ends_its_runners_and_is_named_as_the_cause() {
     let place = Place::new();
     let client = place.start(command(&["sleep", "1000"], true)).await;
     let shim = place.identity().pid;
-    descend::signal_all(&[shim], rustix::process::Signal::TERM);
+    descendants::signal_all(&[shim], rustix::process::Signal::TERM);
     let ended = end(&client).await;
     assert_eq!(ended.reason, "host_shutdown");
     // No agent comes for the end any more: it is on disk, and the shim holds up nobody's shutdown.
-    until("the shim has gone", || !descend::Stat::read(shim).is_some_and(|stat| stat.alive())).await;
+    until("the shim has gone", || !descendants::Stat::read(shim).is_some_and(|stat| stat.alive())).await;
     assert_eq!(stratavore_agent::shim::exit::read(&place.dir()).unwrap().unwrap().observation, Some(ended));
 }

@@ -26,10 +26,10 @@ pub(super) enum Word {
 }
 
 impl Word {
-    pub(super) fn of_leader(word: sans_io::Word) -> Self {
+    pub(super) fn of_leader(word: sans_io::RenewalReply) -> Self {
         match word {
-            sans_io::Word::Grant(grant) => Self::Down(node_message::Message::Grant(grant)),
-            sans_io::Word::Refused(refused) => Self::Down(node_message::Message::Refused(refused)),
+            sans_io::RenewalReply::Grant(grant) => Self::Down(node_message::Message::Grant(grant)),
+            sans_io::RenewalReply::Refused(refused) => Self::Down(node_message::Message::Refused(refused)),
         }
     }
 }

@@ -42,7 +42,7 @@ mod death {
 
     pub(super) fn at(step: CrashPoint) {
         let Some((wanted, times)) = WANTED.as_ref() else { return };
-        if format!("{crash_point:?}") == *wanted && REACHED.fetch_add(1, Ordering::Relaxed) + 1 == *times {
+        if format!("{step:?}") == *wanted && REACHED.fetch_add(1, Ordering::Relaxed) + 1 == *times {
             // Nothing can be done about a refusal, and there is none for one's own process.
             kill_process(getpid(), Signal::KILL).ok();
         }

@@ -212,7 +212,7 @@ mod tests {
     fn p27_older_than_what_is_kept_stops_and_names_the_rebuild() {
         let cut = LogFacts { oldest: id(1, 50), cut_upto: Some(id(1, 49)), has_cursor: false, ..whole() };
         let problem = stops(begin(&[row(1, id(1, 7))], "c", &cut));
-        assert!(problem.stalled && problem.next.contains("stratavore history rebuild"), "{error}");
+        assert!(problem.stalled && problem.next.contains("stratavore history rebuild"), "{problem}");
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };
         assert_eq!(begin(std::slice::from_ref(&asked), "c", &cut), Begin::Rebuild { gap: true });
         assert_eq!(begin(&[asked], "c", &whole()), Begin::Rebuild { gap: false });

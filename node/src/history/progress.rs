@@ -58,10 +58,10 @@ impl Progress {
             problem
                 .as_ref()
                 .filter(|problem| problem.stalled)
-                .map(|problem| format!("{what} has stopped: {error}"))
+                .map(|problem| format!("{what} has stopped: {problem}"))
         };
         let parked = self.full_queue().map(|problem| problem.to_string());
-        let month = self.next_month.as_ref().map(|problem| format!("{PROJECTION} will stop: {error}"));
+        let month = self.next_month.as_ref().map(|problem| format!("{PROJECTION} will stop: {problem}"));
         [stalled(PROJECTION, &self.projector), stalled(RELAY, &self.relay), parked, month]
             .into_iter()
             .flatten()
@@ -135,7 +135,7 @@ impl Shared {
     pub(crate) fn next_month(&self, problem: Option<HistoryError>) {
         let mut now = self.lock();
         if let (None, Some(problem)) = (&now.next_month, &problem) {
-            tracing::warn!("{PROJECTION} will stop: {error}");
+            tracing::warn!("{PROJECTION} will stop: {problem}");
         }
         now.next_month = problem;
     }
@@ -145,7 +145,7 @@ impl Shared {
         if std::mem::replace(&mut now.parked, count) == 0
             && let Some(problem) = now.full_queue()
         {
-            tracing::error!("{error}");
+            tracing::error!("{problem}");
         }
     }
 
@@ -171,9 +171,9 @@ impl Shared {
 
 fn say(what: &str, problem: &HistoryError) {
     if problem.stalled {
-        tracing::error!("{what} has stopped: {error}");
+        tracing::error!("{what} has stopped: {problem}");
     } else {
-        tracing::warn!("{what} waits: {error}");
+        tracing::warn!("{what} waits: {problem}");
     }
 }
 

@@ -61,7 +61,7 @@ async fn proposals_that_wait_share_entries_and_each_gets_its_own_answer() {
     let answers: Vec<_> = answers.into_iter().map(Result::unwrap).collect();
     for (n, pair) in answers.chunks(2).enumerate() {
         let refused = pair.iter().filter(|answer| answer.reply.rejected().is_some()).count();
-        assert_eq!(refused, 1, "project {n}: {speculative:?}");
+        assert_eq!(refused, 1, "project {n}: {pair:?}");
         assert!(knows(leader, 7000 + n));
     }
     let entries: std::collections::BTreeSet<u64> = answers.iter().map(|answer| answer.index).collect();

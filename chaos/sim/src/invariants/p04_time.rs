@@ -35,7 +35,7 @@ pub(super) fn check_written(world: &World, leader: usize, entry: &Entry, found: 
     let doubtful = world.voters().filter(|voter| world.is_doubtful(*voter)).count();
     if entry.term.is_none() && ahead > STAMP_AHEAD_MS && doubtful <= 1 && world.knows_clocks(leader) {
         let name = entry.command.name();
-        let what = format!("node {} stamps {name} {speculative} ms ahead, and knows better", leader + 1);
+        let what = format!("node {} stamps {name} {ahead} ms ahead, and knows better", leader + 1);
         found.push(("P4", what));
     }
 }

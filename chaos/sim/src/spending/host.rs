@@ -9,7 +9,7 @@ use stratavore_model::command::{JoinSession, NotePrograms, Observation};
 use stratavore_model::spending::scopes;
 use stratavore_model::{Command, Epoch, Exit, HostId, RunnerId, RunnerRecord, RunnerState};
 use stratavore_proto::v1::{self, UsageAnswer, UsageItem, UsageReports};
-use stratavore_proxy::sans_io::{Counter, Entry, Runner, Ticket, Tokens, Verdict};
+use stratavore_proxy::sans_io::{AdmitDecision, Counter, Entry, Runner, Ticket, Tokens};
 use stratavore_proxy::{Clocks, Dir, Reporter, Route};
 use uuid::Uuid;
 
@@ -257,10 +257,10 @@ impl World {
         let name = &start.spender.name;
         for ticket in std::mem::take(&mut start.waiting) {
             match ticket.admit(0)? {
-                Verdict::Go(_) if start.is_fenced => {
+                AdmitDecision::Go(_) if start.is_fenced => {
                     return broken("fence", format!("{name} sends after its fence"));
                 }
-                Verdict::Go(mut entry) => {
+                AdmitDecision::Go(mut entry) => {
                     let input = ticket.estimate.input;
                     self.note("request", format!("of {name}: {input} tokens"));
                     self.judge.request(
@@ -279,8 +279,8 @@ impl World {
                     let ends_at = self.now + self.random.below(start.program.answer_ms);
                     start.running.push(Running { entry, sent_at: self.now, ends_at });
                 }
-                Verdict::Refused(why) => self.note("request refused", format!("of {name}: {why}")),
-                Verdict::Parked | Verdict::Throttled(_) => start.waiting.push(ticket),
+                AdmitDecision::Refused(why) => self.note("request refused", format!("of {name}: {why}")),
+                AdmitDecision::Parked | Verdict::Throttled(_) => start.waiting.push(ticket),
             }
         }
         Ok(())

@@ -133,8 +133,7 @@ impl Questions {
             body.truncate(room - 1);
             body.extend(wrapped(&format!("there is more: stratavore inbox show {}", question.id), "", width));
         }
-        let head =
-            wrapped(&format!("{} {}:", question.session_name, view::inbox::options(question)), "", width);
+        let head = wrapped(&format!("{} {}:", question.session_name, view::inbox::wish(question)), "", width);
         [head, body, how].concat().join("\n")
     }
 }
