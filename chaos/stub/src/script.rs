@@ -79,6 +79,8 @@ fn play<'a>(
             answer.refusal =
                 Some((words.next()?.parse().ok()?, words.next().map(str::parse).transpose().ok()?));
         }
+        // Claude Code takes this call although its list of tools may lack it.
+        "plan" => answer.call = Some(Call { name: "ExitPlanMode".into(), namespace: None, input: json!({}) }),
         _ => {
             let offered = |(name, input): (&str, Value)| {
                 let (_, namespace) = conversation.tools.iter().find(|(tool, _)| *tool == name)?;
@@ -105,7 +107,6 @@ fn tools_for<'a>(verb: &str, text: &'a str, plan_file: &str) -> Vec<(&'a str, Va
             vec![("Bash", shell.clone()), ("bash", shell), ("exec_command", command), ("exec", code.into())]
         }
         "draft" => vec![("Write", json!({"file_path": plan_file, "content": text}))],
-        "plan" => vec![("ExitPlanMode", json!({}))],
         "agent" => {
             let task = |kind| json!({"description": "A part", "prompt": text, "subagent_type": kind});
             let spawn = json!({"task_name": "part", "message": text});

@@ -62,7 +62,7 @@ fn s7_a_question_closes_when_its_session_moves_or_ends() {
     let farm = SessionFarm::start(Plan::default(), 2);
     let name = farm.asking_script();
     let (before, to) = (farm.ask(&name, "one"), format!("host-{}", 1 - farm.host_of(&name)));
-    farm.cli(&["move", &name, "--to", &to]).ok();
+    farm.cli(&["move", &name, "--to", &to, "--now"]).ok();
     // It is told to continue, and asks whether it may run that.
     let after = farm.await_question(&name, "Continue");
     answer(&farm, &before, &["allow"]).refused(5, &["is closed"]);
