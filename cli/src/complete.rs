@@ -21,6 +21,9 @@ use crate::{client, filter, read, view};
 /// Longer than this and the person has typed on. `--timeout` on the line gives a far cluster more.
 const TIMEOUT: Duration = Duration::from_millis(300);
 
+/// A node that is connected gets longer, since its list may have ten thousand names.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
 const DESCRIPTION_CHARS_MAX: usize = 80;
 
 /// Nobody chooses among more.
@@ -192,10 +195,14 @@ fn offer(ask: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static) -> Ar
 fn asked(ask: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
     let app = App::new(typed_globals());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let max_wait = app.globals.timeout.unwrap_or(TIMEOUT);
-    let names = runtime.block_on(async { tokio::time::timeout(max_wait, ask(&app)).await });
+    let limit = |default| app.globals.timeout.unwrap_or(default);
+    let names = runtime.block_on(async {
+        let connected = app.client().ok()?.once(async |_| Ok(tonic::Response::new(())));
+        tokio::time::timeout(limit(TIMEOUT), connected).await.ok()?.ok()?;
+        tokio::time::timeout(limit(ANSWER_TIMEOUT), ask(&app)).await.ok()?.ok()
+    });
     runtime.shutdown_background();
-    names.ok()?.ok()
+    names
 }
 
 /// `--context` and `--cluster` as far as they have been typed; else the environment's.
