@@ -20,14 +20,24 @@ pub(crate) struct Arguments {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Make this host part of a cluster; then `run`
+    #[command(after_help = "Example:\n  \
+        stratavore-agent join --data-dir /var/lib/stratavore-agent --server node-1.example --token-file token")]
     Join(Join),
     /// Connect and supervise until SIGTERM, which leaves every runner alive
+    #[command(after_help = "Example:\n  \
+        stratavore-agent run --data-dir /var/lib/stratavore-agent")]
     Run(Run),
     /// End the agent; with --runners also everything it runs, even when no node can be reached
+    #[command(after_help = "Example:\n  \
+        stratavore-agent stop --data-dir /var/lib/stratavore-agent --runners")]
     Stop(Stop),
     /// Point this host at a restored cluster that it cannot find by itself
+    #[command(after_help = "Example:\n  \
+        stratavore-agent trust --data-dir /var/lib/stratavore-agent --node node-1.example")]
     Trust(Trust),
     /// Print the version
+    #[command(after_help = "Example:\n  \
+        stratavore-agent version")]
     Version,
 }
 

@@ -77,6 +77,8 @@ pub struct Ports {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Make a new cluster: its CA, this first node, and an admin whose context file is D/admin.yaml
+    #[command(after_help = "Example:\n  \
+        stratavored init --data-dir /var/lib/stratavore --advertise node-1.example")]
     Init {
         /// Directory for this node: a new one, or an empty one
         #[arg(long, value_name = "D")]
@@ -86,6 +88,8 @@ pub enum Command {
         advertise: Advertise,
     },
     /// Join a cluster with a token; then `run` makes this node part of it
+    #[command(after_help = "Example:\n  \
+        stratavored join --data-dir /var/lib/stratavore --server node-1.example --token-file token --advertise node-2.example")]
     Join {
         /// Directory for this node: a new one, or an empty one
         #[arg(long, value_name = "D")]
@@ -101,6 +105,9 @@ pub enum Command {
         advertise: Advertise,
     },
     /// Run the node in a data directory
+    #[command(after_help = "Examples:\n  \
+        stratavored run --data-dir /var/lib/stratavore\n  \
+        stratavored run --data-dir /var/lib/stratavore --advertise node-4.example   # after a move")]
     Run {
         /// Directory that `init`, `join` or `restore` made
         #[arg(long, value_name = "D")]
@@ -113,6 +120,8 @@ pub enum Command {
         peers: Vec<Advertise>,
     },
     /// Recover a node with a damaged log, or one survivor of a lost quorum
+    #[command(after_help = "Example:\n  \
+        stratavored recover --data-dir /var/lib/stratavore --accept-loss --lost-quorum")]
     Recover {
         /// Directory of the stopped node to recover
         #[arg(long, value_name = "D")]
@@ -125,6 +134,8 @@ pub enum Command {
         lost_quorum: bool,
     },
     /// Create a one-node cluster from a backup; the old nodes are not members of it
+    #[command(after_help = "Example:\n  \
+        stratavored restore --data-dir /var/lib/stratavore --from farm.backup")]
     Restore {
         /// Directory for the restored node: a new one, or an empty one
         #[arg(long, value_name = "D")]
@@ -143,11 +154,15 @@ pub enum Command {
         incarnation: u64,
     },
     /// Look at the configuration
+    #[command(after_help = "Example:\n  \
+        stratavored config show")]
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
     /// Print the version
+    #[command(after_help = "Example:\n  \
+        stratavored version")]
     Version,
 }
 
@@ -155,6 +170,8 @@ pub enum Command {
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
     /// Print every value
+    #[command(after_help = "Example:\n  \
+        stratavored config show --source")]
     Show {
         /// With where it comes from
         #[arg(long)]

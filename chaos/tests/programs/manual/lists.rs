@@ -113,15 +113,18 @@ fn exit_codes() {
     }
 }
 
+pub(super) fn commands_in(help: &str) -> Vec<&str> {
+    let lines = between(help, "Commands:\n", "\n\n").lines().filter(|line| !line.starts_with("   "));
+    lines.filter_map(|line| line.split_whitespace().next()).collect()
+}
+
 #[test]
 fn commands() {
     let (farm, page) = (LocalFarm::empty(), read("docs/commands.md"));
     let programs = farm.binaries();
     for program in [programs.cli(), programs.node(), programs.agent()] {
         let (name, help) = (program.file_name().unwrap().display(), printed(&farm, &program, &["--help"]));
-        let lines = between(&help, "Commands:\n", "\n\n").lines().filter(|line| !line.starts_with("   "));
-        let commands: Vec<_> = lines.filter_map(|line| line.split_whitespace().next()).collect();
         let listed = rows(between(&page, &format!("\n## {name}\n"), "\n## "));
-        compare(&format!("docs/commands.md, {name}"), &names(&listed), &commands);
+        compare(&format!("docs/commands.md, {name}"), &names(&listed), &commands_in(&help));
     }
 }

@@ -10,6 +10,8 @@ mod user;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use stratavore_chaos::farm::{self, LocalFarm};
+
 /// A path of the repository. Tests run in their package's directory.
 fn path(name: &str) -> PathBuf {
     Path::new("..").join(name)
@@ -54,6 +56,12 @@ fn prose(page: &str) -> String {
 /// What stands between backticks.
 fn spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
+}
+
+/// The id of the runner that a page calls by this name.
+#[track_caller]
+fn id_of(farm: &LocalFarm, name: &str) -> String {
+    farm::text(farm.runners().iter().find(|runner| runner["name"] == name).unwrap(), "id")
 }
 
 #[track_caller]

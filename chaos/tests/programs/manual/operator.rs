@@ -9,6 +9,7 @@ use stratavore_chaos::processes::is_alive;
 use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, SharedRabbitmq};
 use stratavore_chaos::sessions::SessionFarm;
 
+use super::id_of;
 use super::reader::Reader;
 
 const SLEEP: [&str; 2] = ["sleep", "1000000"];
@@ -23,8 +24,8 @@ fn at_work(plan: Plan) -> (LocalFarm, i32) {
 
 #[track_caller]
 fn still_works(farm: &LocalFarm, pid: i32) {
-    farm.await_runner("web-1", "running");
-    assert!(is_alive(pid) && farm.pid_of("web-1") == pid, "the runner was lost");
+    farm.await_runner(&id_of(farm, "web-1"), "running");
+    assert!(is_alive(pid) && farm.pid_of(&id_of(farm, "web-1")) == pid, "the runner was lost");
     farm.running("web", &[], &SLEEP);
 }
 
@@ -94,10 +95,10 @@ fn a_lost_host() {
     farm.running("web", &["--workdir", "/"], &SLEEP);
     farm.add_host();
     farm.destroy(0);
-    farm.await_runner("web-2", "lost");
+    farm.await_runner(&id_of(farm, "web-2"), "lost");
     assert!(page.through(farm, "--state lost").contains("web-2"));
     page.through(farm, "restart web-2");
-    assert_eq!(farm.await_runner("web-2", "running")["host"], "host-1");
+    assert_eq!(farm.await_runner(&id_of(farm, "web-2"), "running")["host"], "host-1");
     farm.await_session(&session, "elsewhere", |session| {
         session["host"] == "host-1" && session["state"] == "idle"
     });

@@ -4,6 +4,7 @@ use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::sessions::{KEY, SessionFarm};
 
+use super::id_of;
 use super::reader::Reader;
 use super::user::laptop;
 
@@ -21,7 +22,7 @@ fn pages_that_need_only_a_project() {
     follow("docs/configuration.md", 0, |_, _| {});
     follow("docs/placement.md", 1, |_, _| {});
     follow("docs/isolation.md", 0, |_, _| {});
-    follow("docs/quotas.md", 0, |_, _| {});
+    follow("docs/quotas.md", 0, |farm, _| drop(farm.cli(&["projects", "remove", "web"]).ok()));
 }
 
 #[test]
@@ -38,7 +39,7 @@ fn the_queue() {
 #[test]
 fn output_formats() {
     let farm = follow("docs/command-line.md", 0, |farm, _| drop(farm.launch("web", &[], &["true"])));
-    assert_ne!(farm.runner("web-1")["state"], "pending");
+    assert_ne!(farm.runner(&id_of(&farm, "web-1"))["state"], "pending");
 }
 
 #[test]
@@ -73,7 +74,7 @@ fn runners() {
     let (farm, mut page) = (&mut Plan::default().start(), Reader::open("docs/runners.md"));
     page.means("/srv/web", &farm.work().display().to_string());
     page.through(farm, "stratavore launch");
-    farm.await_runner("web-1", "running");
+    farm.await_runner(&id_of(farm, "web-1"), "running");
     page.through(farm, "stratavore send");
     eventually_true("the answer", SOON, || farm.cli(&["screen", "web-1"]).stdout.contains("42"));
     assert!(page.through(farm, "stratavore logs").contains("42"));

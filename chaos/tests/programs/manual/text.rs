@@ -6,6 +6,7 @@ use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::run;
 
+use super::lists::commands_in;
 use super::{assert_none, files, pages, path, prose, read, shell_lines, spans};
 
 const PROGRAMS: [&str; 3] = ["stratavore", "stratavored", "stratavore-agent"];
@@ -123,6 +124,24 @@ fn every_command_of_every_page_parses() {
         faults.extend(fault.map(|why| format!("{page}: `{}`: {why}", call.join(" "))));
     }
     assert_none(&faults);
+}
+
+/// The command line's own examples are tested in its crate.
+#[test]
+fn every_command_of_the_daemons_has_an_example_that_parses() {
+    let farm = LocalFarm::empty();
+    for program in &PROGRAMS[1..] {
+        let help = |words: &[&str]| {
+            run(farm.command(&Binaries::directory().join(program)).args(words).arg("--help")).ok().stdout
+        };
+        for command in commands_in(&help(&[])).into_iter().filter(|command| *command != "help") {
+            let help = help(&[command]);
+            let (_, examples) = help.split_once("\nExample").unwrap_or_else(|| panic!("no example: {help}"));
+            for example in examples.lines().skip(1).filter(|line| !line.is_empty()) {
+                assert_eq!(parse(&farm, &calls(example)[0], true), Ok(()), "{example}");
+            }
+        }
+    }
 }
 
 /// The targets of a page's links within the repository: the file, and the anchor or nothing.

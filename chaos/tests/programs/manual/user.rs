@@ -8,6 +8,7 @@ use stratavore_chaos::rest::{Rest, device_link};
 use stratavore_chaos::sessions::{KEY, SessionFarm, TIMEOUT};
 use stratavore_chaos::terminal::Terminal;
 
+use super::id_of;
 use super::reader::Reader;
 
 /// The laptop has a repository that is called `web`, with uncommitted work.
@@ -55,7 +56,7 @@ fn the_day_of_the_readme() {
     assert!(page.through(farm, "sessions diff").contains("+second"));
     page.finish(farm);
     assert_eq!(farm.laptop("git show stratavore/web-1:README"), "first\nsecond\n");
-    farm.await_runner("web-1", "terminated");
+    farm.await_runner(&id_of(farm, "web-1"), "terminated");
 }
 
 #[test]
@@ -107,11 +108,11 @@ fn a_budget() {
 }
 
 #[test]
-fn answering_from_the_telephone() {
+fn answering_from_the_phone() {
     let address = format!("127.0.0.1:{}", Ports::free().grpc);
     let plan =
         Plan::default().configured(&format!("web: {{listen: '{address}', url: 'http://{address}'}}\n"));
-    let (farm, mut page) = (&mut SessionFarm::start(plan, 1), Reader::open("docs/tasks/telephone.md"));
+    let (farm, mut page) = (&mut SessionFarm::start(plan, 1), Reader::open("docs/tasks/phone.md"));
     let bot = Telegram::start();
     page.means("--chat 123456789", &format!("--chat 42 --url {}", bot.url));
     page.typing(farm, "notify add telegram", Telegram::TOKEN);
