@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::Kind;
-use stratavore_adapter::questions::{Answer, Found, Question, Receipt, bell};
+use stratavore_adapter::questions::{Answer, Found, Question, Receipt, wakeup};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{HostQuestion, QuestionNews, QuestionReceipt, QuestionReply, Words};
 use tokio::net::UnixDatagram;
@@ -17,10 +17,10 @@ use tracing::warn;
 use super::journal::without;
 use super::{Error, Owner, SessionRun, Sessions, blocking, locked};
 
-/// Between two looks that no bell has asked for: while a question waits, and else.
+/// Between two looks that no wakeup has asked for: while a question waits, and else.
 const LOOK: Duration = Duration::from_millis(400);
 const IDLE_LOOK: Duration = Duration::from_secs(3);
-/// Whoever rings without pause costs little.
+/// A flood of wakeups costs little.
 const PAUSE: Duration = Duration::from_millis(5);
 const RETRY: Duration = Duration::from_millis(200);
 /// After the cluster has refused a question.
@@ -86,14 +86,15 @@ pub(super) async fn attend(session_run: &Arc<SessionRun>, over: &CancellationTok
     if session_run.plan.start.kind == Kind::Command {
         return;
     }
-    let mut clerk = Clerk { session_run, known: BTreeMap::new(), wake: Arc::default(), unasked_since: None };
-    over.run_until_cancelled(Box::pin(clerk.run())).await;
-    tokio::time::timeout(LAST_RECEIPTS, Box::pin(clerk.look())).await.ok();
+    let mut forwarder =
+        Forwarder { session_run, known: BTreeMap::new(), wake: Arc::default(), unasked_since: None };
+    over.run_until_cancelled(Box::pin(forwarder.run())).await;
+    tokio::time::timeout(LAST_RECEIPTS, Box::pin(forwarder.look())).await.ok();
     let mut waiting = locked(&session_run.sessions.inbox.waiting);
-    clerk.known.values().for_each(|known| drop(waiting.remove(&known.id)));
+    forwarder.known.values().for_each(|known| drop(waiting.remove(&known.id)));
 }
 
-struct Clerk<'a> {
+struct Forwarder<'a> {
     session_run: &'a Arc<SessionRun>,
     /// By key.
     known: BTreeMap<String, Known>,
@@ -106,12 +107,12 @@ struct Known {
     is_delivered: bool,
 }
 
-impl Clerk<'_> {
+impl Forwarder<'_> {
     async fn run(&mut self) {
-        let bell = bell::of_agent(&self.session_run.plan.start.dir)
-            .and_then(|bell| UnixDatagram::from_std(bell).ok());
-        let rung = async || match &bell {
-            Some(bell) => drop(bell.recv(&mut [0]).await),
+        let wakeup = wakeup::of_agent(&self.session_run.plan.start.dir)
+            .and_then(|wakeup| UnixDatagram::from_std(wakeup).ok());
+        let woken = async || match &wakeup {
+            Some(wakeup) => drop(wakeup.recv(&mut [0]).await),
             None => tokio::time::sleep(LOOK).await,
         };
         loop {
@@ -126,7 +127,7 @@ impl Clerk<'_> {
             };
             tokio::time::sleep(PAUSE).await;
             tokio::select! {
-                () = rung() => {}
+                () = woken() => {}
                 () = self.wake.notified() => {}
                 () = tokio::time::sleep(pause) => {}
             }

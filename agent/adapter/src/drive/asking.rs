@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::dialogue::{Part, PermissionAnswer, Question};
 use crate::questions::Receipt;
-use crate::questions::desk::{Desk, Ticket};
+use crate::questions::asker::{Asker, Posted};
 
 /// A question with the answers to its first parts.
 pub(super) struct Asking {
@@ -13,12 +13,12 @@ pub(super) struct Asking {
     pub(super) answers: Vec<String>,
     parts: Vec<Part>,
     /// Of the part that waits.
-    ticket: Option<Ticket>,
+    posted: Option<Posted>,
 }
 
 impl Asking {
     pub(super) fn new(Question { id, request, parts }: Question) -> Asking {
-        Asking { id, request, answers: Vec::new(), parts, ticket: None }
+        Asking { id, request, answers: Vec::new(), parts, posted: None }
     }
 
     /// None when all are answered.
@@ -27,15 +27,15 @@ impl Asking {
     }
 
     /// Puts the part that waits into the inbox. On a full disk the next call tries again.
-    pub(super) fn post(&mut self, desk: &mut Desk) {
-        if self.ticket.is_none() {
-            self.ticket = self.part().and_then(|part| desk.post(&part.asked, None).ok());
+    pub(super) fn post(&mut self, asker: &mut Asker) {
+        if self.posted.is_none() {
+            self.posted = self.part().and_then(|part| asker.post(&part.asked, None).ok());
         }
     }
 
     /// Takes the inbox's answer if it has come. Gives it as a line, and the reason of a denial.
     pub(super) fn collect(&mut self) -> Option<(String, Option<String>)> {
-        let (answer, asked) = (self.ticket.as_ref()?.answer()?, &self.part()?.asked);
+        let (answer, asked) = (self.posted.as_ref()?.answer()?, &self.part()?.asked);
         let line = asked.as_typed(&answer);
         let reason = Some(answer.text).filter(|text| !asked.has_options() && !text.trim().is_empty());
         self.take(line.clone(), &Receipt::Taken);
@@ -58,7 +58,7 @@ impl Asking {
     }
 
     fn take(&mut self, answer: String, receipt: &Receipt) {
-        self.ticket.take().into_iter().for_each(|ticket| ticket.settle(receipt));
+        self.posted.take().into_iter().for_each(|posted| posted.settle(receipt));
         self.answers.push(answer);
     }
 }

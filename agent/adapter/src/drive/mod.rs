@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::Order;
 use crate::dialogue::{Dialogue, Effect, Part};
-use crate::questions::desk::Desk;
+use crate::questions::asker::Asker;
 use crate::{Activity, Mode, Start, Status, TranscriptEntry, files, said, status};
 use asking::Asking;
 use lines::Lines;
@@ -54,7 +54,7 @@ struct Driver<'a> {
     /// The first one is shown.
     questions: VecDeque<Asking>,
     /// The way to the inbox, if there is one.
-    desk: Option<Desk>,
+    asker: Option<Asker>,
     /// Apart from questions.
     status: Status,
     saved: Status,
@@ -83,7 +83,7 @@ pub(crate) fn drive(
         first,
         unsent: VecDeque::new(),
         questions: VecDeque::new(),
-        desk: start.hook.as_ref().and_then(|_| Desk::open(&start.dir).ok()),
+        asker: start.hook.as_ref().and_then(|_| Asker::open(&start.dir).ok()),
         status: Status { activity: Activity::Working, ..saved.clone() },
         saved,
         ready: false,
@@ -139,7 +139,7 @@ impl Driver<'_> {
                     .as_ref()
                     .filter(|_| !self.unsent.is_empty())
                     .map(|pipe| (pipe.as_fd(), PollFlags::OUT)),
-                self.desk.as_ref().and_then(Desk::bell).map(|bell| (bell, PollFlags::IN)),
+                self.asker.as_ref().and_then(Asker::wakeup).map(|wakeup| (wakeup, PollFlags::IN)),
             ];
             let mut polled: Vec<_> =
                 wanted.iter().flatten().map(|(fd, flags)| PollFd::new(fd, *flags)).collect();
@@ -195,7 +195,7 @@ impl Driver<'_> {
     fn show_part(&self) {
         let Some(part) = self.part() else { return };
         print(self.start, &part.shown);
-        if self.keyboard.lines.ended && self.desk.is_some() {
+        if self.keyboard.lines.ended && self.asker.is_some() {
             print(
                 self.start,
                 TranscriptEntry::note("The input has ended, so this waits in `stratavore inbox`."),
@@ -230,8 +230,8 @@ impl Driver<'_> {
 
     /// Takes the answers that have come from the inbox, and posts what waits.
     fn exchange(&mut self) {
-        let Some(desk) = &mut self.desk else { return };
-        desk.silence();
+        let Some(asker) = &mut self.asker else { return };
+        asker.clear_wakeup();
         for (at, question) in self.questions.iter_mut().enumerate() {
             let what = question.part().map(|part| part.what.clone()).unwrap_or_default();
             if let Some((answer, reason)) = question.collect() {
@@ -244,14 +244,14 @@ impl Driver<'_> {
                     .for_each(|part| print(self.start, &part.shown));
                 self.keyboard.waiting.extend(reason.filter(|_| !self.dialogue.takes_reasons()));
             }
-            question.post(desk);
+            question.post(asker);
         }
     }
 
     /// Does what needs no further input.
     fn advance(&mut self) {
         self.exchange();
-        let is_alone = self.keyboard.lines.ended && self.desk.is_none();
+        let is_alone = self.keyboard.lines.ended && self.asker.is_none();
         while let Some(at) = self.questions.iter().position(|question| is_alone || question.part().is_none())
         {
             let Some(mut question) = self.questions.remove(at) else { break };

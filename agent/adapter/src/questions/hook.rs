@@ -8,7 +8,7 @@ use std::path::Path;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
-use super::desk::{Desk, Ticket};
+use super::asker::{Asker, Posted};
 use super::{Answer, Question, Receipt};
 use crate::dialogue::PermissionAnswer;
 use crate::said::Loose;
@@ -54,12 +54,12 @@ fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Opt
     } else {
         vec![Question::permission(tool, input, false)]
     };
-    let (mut desk, mut answers) = (Desk::open(dir).ok()?, Vec::new());
+    let (mut asker, mut answers) = (Asker::open(dir).ok()?, Vec::new());
     for part in parts {
         let part = Question { hidden, ..part };
-        let ticket = desk.post(&part, call.as_ref()).ok()?;
-        answers.push(part.as_typed(&wait(&desk, &ticket)?));
-        ticket.settle(&Receipt::Taken);
+        let posted = asker.post(&part, call.as_ref()).ok()?;
+        answers.push(part.as_typed(&wait(&asker, &posted)?));
+        posted.settle(&Receipt::Taken);
     }
     if answers.is_empty() {
         return None;
@@ -73,16 +73,16 @@ fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Opt
     })
 }
 
-fn wait(desk: &Desk, ticket: &Ticket) -> Option<Answer> {
+fn wait(asker: &Asker, posted: &Posted) -> Option<Answer> {
     loop {
-        desk.silence();
-        if let Some(answer) = ticket.answer() {
+        asker.clear_wakeup();
+        if let Some(answer) = posted.answer() {
             return Some(answer);
-        } else if ticket.is_over() {
+        } else if posted.is_over() {
             return None;
         }
-        let bell = desk.bell();
-        let mut polled = Vec::from_iter(bell.as_ref().map(|bell| PollFd::new(bell, PollFlags::IN)));
+        let wakeup = asker.wakeup();
+        let mut polled = Vec::from_iter(wakeup.as_ref().map(|wakeup| PollFd::new(wakeup, PollFlags::IN)));
         poll(&mut polled, Some(&LOOK)).ok();
     }
 }

@@ -7,13 +7,13 @@
 //!               KEY.receipt   from whoever asked
 //! ```
 //!
-//! A datagram without content tells the other side to look. `desk` is the side that asks, `survey` the agent's.
+//! A datagram without content tells the other side to look. `asker` is the side that asks, `survey` the agent's.
 
-pub mod bell;
-pub(crate) mod desk;
+pub(crate) mod asker;
 pub(crate) mod hook;
 mod question;
 mod survey;
+pub mod wakeup;
 
 use std::path::{Path, PathBuf};
 

@@ -6,7 +6,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::question::AT_TERMINAL;
-use super::{Answer, Call, FOLDER, Question, Receipt, bell, load, path, save};
+use super::{Answer, Call, FOLDER, Question, Receipt, load, path, save, wakeup};
 use crate::{Activity, Kind, Result, claude, files, status};
 
 /// Of one session at a time; further ones wait for their turn.
@@ -73,7 +73,7 @@ pub fn note_wait(dir: &Path, what: &str) -> Result<()> {
 
 pub fn deliver(dir: &Path, key: &str, answer: &Answer) -> Result<()> {
     save(dir, key, "answer", answer)?;
-    ring(key);
+    wake(key);
     Ok(())
 }
 
@@ -82,9 +82,9 @@ pub fn forget(dir: &Path, key: &str) {
     for part in ["json", "answer", "receipt", "lock"] {
         std::fs::remove_file(path(dir, key, part)).ok();
     }
-    ring(key);
+    wake(key);
 }
 
-fn ring(key: &str) {
-    bell::ring(key.split('-').next().unwrap_or(key));
+fn wake(key: &str) {
+    wakeup::wake(key.split('-').next().unwrap_or(key));
 }

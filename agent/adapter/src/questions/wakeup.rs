@@ -1,16 +1,16 @@
-//! Wakes another process of this host. Anybody can ring, and a ring may be lost, so it only ever means "look at the files".
+//! Wakes another process of this host. Anybody can send the datagram, and it may be lost, so it only ever means "look at the files".
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
-/// The agent's bell for a program's private home. It does not block.
+/// The socket that wakes the agent for a program's private home. It does not block.
 pub fn of_agent(dir: &Path) -> Option<UnixDatagram> {
     listen(&name_of(dir))
 }
 
-pub(super) fn ring_agent(dir: &Path) {
-    ring(&name_of(dir));
+pub(super) fn wake_agent(dir: &Path) {
+    wake(&name_of(dir));
 }
 
 fn name_of(dir: &Path) -> String {
@@ -22,7 +22,7 @@ pub(super) fn listen(name: &str) -> Option<UnixDatagram> {
     socket.set_nonblocking(true).ok().map(|()| socket)
 }
 
-pub(super) fn ring(name: &str) {
+pub(super) fn wake(name: &str) {
     let send = |socket: UnixDatagram| {
         socket.set_nonblocking(true)?;
         socket.send_to_addr(&[0], &address(name)?)

@@ -8,44 +8,44 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::{Answer, Call, FOLDER, Question, Receipt, bell, load, path, save};
+use super::{Answer, Call, FOLDER, Question, Receipt, load, path, save, wakeup};
 use crate::{Error, Result, files};
 
-pub(crate) struct Desk {
+pub(crate) struct Asker {
     dir: PathBuf,
-    /// Random. It begins the keys of its questions, and names its bell.
+    /// Random. It begins the keys of its questions, and names its wakeup socket.
     name: String,
-    bell: Option<UnixDatagram>,
+    wakeup: Option<UnixDatagram>,
     posted: u32,
 }
 
 /// A question that waits. To drop it without a receipt takes the question back.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct Posted {
     dir: PathBuf,
     key: String,
     lock: Option<File>,
 }
 
-impl Desk {
-    pub(crate) fn open(dir: &Path) -> Result<Desk> {
+impl Asker {
+    pub(crate) fn open(dir: &Path) -> Result<Asker> {
         let mut random = [0; 8];
         getrandom::fill(&mut random)
             .map_err(|why| Error::Invalid(format!("there is no randomness: {why}")))?;
         let name = data_encoding::HEXLOWER.encode(&random);
-        Ok(Desk { dir: dir.into(), bell: bell::listen(&name), name, posted: 0 })
+        Ok(Asker { dir: dir.into(), wakeup: wakeup::listen(&name), name, posted: 0 })
     }
 
     /// Readable when an answer may have come.
-    pub(crate) fn bell(&self) -> Option<BorrowedFd<'_>> {
-        self.bell.as_ref().map(AsFd::as_fd)
+    pub(crate) fn wakeup(&self) -> Option<BorrowedFd<'_>> {
+        self.wakeup.as_ref().map(AsFd::as_fd)
     }
 
-    pub(crate) fn silence(&self) {
-        self.bell.iter().for_each(|bell| drop(bell.recv(&mut [0])));
+    pub(crate) fn clear_wakeup(&self) {
+        self.wakeup.iter().for_each(|wakeup| drop(wakeup.recv(&mut [0])));
     }
 
-    pub(crate) fn post(&mut self, question: &Question, call: Option<&Call>) -> Result<Ticket> {
+    pub(crate) fn post(&mut self, question: &Question, call: Option<&Call>) -> Result<Posted> {
         self.posted += 1;
         let key = format!("{}-{}", self.name, self.posted);
         files::make_folder(&self.dir.join(FOLDER))?;
@@ -56,12 +56,12 @@ impl Desk {
         });
         let lock = locked.map_err(files::failed("write", &lock_path))?;
         save(&self.dir, &key, "json", question)?;
-        bell::ring_agent(&self.dir);
-        Ok(Ticket { dir: self.dir.clone(), key, lock: Some(lock) })
+        wakeup::wake_agent(&self.dir);
+        Ok(Posted { dir: self.dir.clone(), key, lock: Some(lock) })
     }
 }
 
-impl Ticket {
+impl Posted {
     pub(crate) fn answer(&self) -> Option<Answer> {
         load(&self.dir, &self.key, "answer")
     }
@@ -77,9 +77,9 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for Posted {
     fn drop(&mut self) {
         self.lock = None;
-        bell::ring_agent(&self.dir);
+        wakeup::wake_agent(&self.dir);
     }
 }
