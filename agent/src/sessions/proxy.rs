@@ -53,7 +53,7 @@ fn is_over(dir: &Dir, runner: &str) -> bool {
 /// Starts the proxy again if all of it was killed, and has it change to this agent's release.
 pub(super) fn tend(dir: &Dir) -> io::Result<()> {
     let _alone = locked(&STARTING);
-    if watchdog::is_needed(dir, is_over) { keeper::ensure(dir, false).map(drop) } else { Ok(()) }
+    if watchdog::is_needed(dir, is_over) { watchdog::ensure(dir, false).map(drop) } else { Ok(()) }
 }
 
 /// Removes the routes that need no last report, once their runner is gone; whether any is left.

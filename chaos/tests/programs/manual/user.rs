@@ -80,8 +80,10 @@ fn from_a_laptop_to_the_farm_and_back() {
         farm.laptop("git show stratavore/web-1:README stratavore/web-1:draft"),
         "first\nsecond\nuncommitted\n"
     );
-    page.through(farm, "sessions import");
-    assert!(farm.said("web-2", "transcript", "person").iter().any(|said| said.contains("hello farm")));
+    let printed = page.through(farm, "sessions import");
+    let imported = printed.split_whitespace().find(|word| word.starts_with("web-")).unwrap();
+    page.means("web-3f2a", imported);
+    assert!(farm.said(imported, "transcript", "person").iter().any(|said| said.contains("hello farm")));
     page.finish(farm);
 }
 
