@@ -128,3 +128,20 @@ fn the_hook_of_an_isolated_session_reaches_the_inbox() {
     answer(&farm, &id, &["allow"]).ok();
     assert_eq!(farm.went_on_once("web-1", &id, "one")["answered_through"], "cli");
 }
+
+/// The stub has no safety check, so auto mode opens a dialog, and runs no hook for it.
+#[test]
+fn a_dialog_that_no_hook_hears_of_is_listed_until_the_terminal_answers_it() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.project("web");
+    farm.running(
+        "web",
+        &["--workspace", "scratch"],
+        &["claude", "--permission-mode", "auto", "run: mkfifo a"],
+    );
+    let id = farm.await_question("web-1", "mkfifo a");
+    assert_eq!(farm.question(&id)["kind"], "terminal");
+    answer(&farm, &id, &["--text", "no"]).refused(2, &["stratavore attach web-1"]);
+    press(&farm, "web-1", &id, "\x1b");
+    assert_eq!(farm.await_receipt(&id)["answered_through"], "terminal");
+}
