@@ -280,7 +280,7 @@ impl World {
                     start.running.push(Running { entry, sent_at: self.now, ends_at });
                 }
                 AdmitDecision::Refused(why) => self.note("request refused", format!("of {name}: {why}")),
-                AdmitDecision::Parked | Verdict::Throttled(_) => start.waiting.push(ticket),
+                AdmitDecision::Parked | AdmitDecision::Throttled(_) => start.waiting.push(ticket),
             }
         }
         Ok(())
