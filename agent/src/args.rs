@@ -21,7 +21,7 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Make this host part of a cluster; then `run`
     #[command(after_help = "Example:\n  \
-        stratavore-agent join --data-dir /var/lib/stratavore-agent --server node-1.example --token-file token")]
+        stratavore-agent join --data-dir ~/host --server node-1.example --token-file token")]
     Join(Join),
     /// Connect and supervise until SIGTERM, which leaves every runner alive
     #[command(after_help = "Example:\n  \

@@ -89,7 +89,7 @@ pub enum Command {
     },
     /// Join a cluster with a token; then `run` makes this node part of it
     #[command(after_help = "Example:\n  \
-        stratavored join --data-dir /var/lib/stratavore --server node-1.example --token-file token --advertise node-2.example")]
+        stratavored join --data-dir ~/node --server node-1 --token-file token --advertise node-2")]
     Join {
         /// Directory for this node: a new one, or an empty one
         #[arg(long, value_name = "D")]
