@@ -156,7 +156,15 @@ impl<'a> Tools<'a> {
 
     async fn ask(&self, wish: Ask) -> Result<Value> {
         check_message(&wish.message)?;
-        let session = session::get(self.app, &wish.session).await?;
+        let (mut session, began) = (session::get(self.app, &wish.session).await?, Instant::now());
+        // A host whose agent has just restarted reports an idle chat as `running` until it has looked at it.
+        while session.state == "running"
+            && session::kind(&session) != stratavore_adapter::Kind::Command
+            && began.elapsed().as_secs() < wish.wait_seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS)
+        {
+            tokio::time::sleep(LOOK_MIN).await;
+            session = session::get(self.app, &session.id).await?;
+        }
         if chat::is_busy(&session) || !self.is_over(&session) {
             let cause = format!("its last turn is not over; it is {}", session.state);
             return Err(Failure::new(Exit::Conflict, format!("cannot ask {} now", session.name))
