@@ -6,13 +6,16 @@ use std::collections::BTreeMap;
 use stratavore_model::channel::{ChannelRecord, Preferences, Priority};
 use stratavore_model::inbox::{POLICY, QuestionRecord};
 use stratavore_model::role::{Roles, UserRole};
-use stratavore_model::{Actor, EventKind, Millis, ProjectName, RecordedEvent, RunnerId, State, session};
+use stratavore_model::{
+    Actor, EventKind, Millis, ProjectName, RecordedEvent, RunnerId, RunnerState, State, session,
+};
 
 use super::outbox::Waiting;
 use crate::history::pattern;
 
-/// A host reports that a session waits and what it asks apart from each other, and within this time.
-const QUESTION_FOLLOWS_MS: u64 = 3000;
+/// A host reports apart from each other, and within this time, that a session waits and what it asks, or that it has
+/// failed and that its runner has ended.
+const REPORTS_APART_MS: u64 = 3000;
 
 /// What people hear of their sessions unless they choose otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,8 +121,11 @@ pub(super) fn judge(state: &State, events: Vec<RecordedEvent>, is_full: bool, no
         });
         let group =
             origin.as_ref().filter(|(_, is_session)| *is_session).and_then(|_| group(state, &event, next));
-        let is_recent = (event.at..event.at.plus(QUESTION_FOLLOWS_MS)).contains(&now);
-        if event.kind == EventKind::SessionWaited && group.is_some() && is_recent {
+        let is_recent = (event.at..event.at.plus(REPORTS_APART_MS)).contains(&now);
+        if matches!(event.kind, EventKind::SessionWaited | EventKind::SessionFailed)
+            && group.is_some()
+            && is_recent
+        {
             break;
         }
         let priority = priority(meaning(state, &event));
@@ -142,10 +148,21 @@ fn group(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> 
             };
             (!next.is_some_and(goes_on)).then_some(Group::Ends)
         }
+        EventKind::SessionFailed if is_told_by_its_end(state, event) => None,
         EventKind::RunnerFailed | EventKind::RunnerLost | EventKind::SessionFailed => Some(Group::Failures),
         EventKind::RunnerRestarted => Some(Group::Moves),
         _ => None,
     }
+}
+
+/// A session whose command has ended with an error fails too, and one message is enough.
+fn is_told_by_its_end(state: &State, event: &RecordedEvent) -> bool {
+    event.runner.and_then(|id| state.runner(id)).is_some_and(|runner| {
+        let has_failed = runner.state == RunnerState::Failed
+            || (runner.reason == "exited"
+                && runner.exit.as_ref().is_some_and(|exit| exit.code.is_some_and(|code| code != 0)));
+        has_failed && runner.ended_at.is_some_and(|ended| ended <= event.at.plus(REPORTS_APART_MS))
+    })
 }
 
 /// A dialog that only the session's terminal has, such as that of a login.
@@ -153,7 +170,7 @@ fn waits_without_question(state: &State, event: &RecordedEvent) -> bool {
     let Some(runner) = event.runner.and_then(|id| state.runner(id)) else { return false };
     let explains = |question: &QuestionRecord| {
         question.runner == runner.id
-            && question.closed.as_ref().is_none_or(|closed| closed.at.plus(QUESTION_FOLLOWS_MS) >= event.at)
+            && question.closed.as_ref().is_none_or(|closed| closed.at.plus(REPORTS_APART_MS) >= event.at)
     };
     session::of_runner(state, runner).is_some_and(|row| row.shown_state(state) == "waiting")
         && !state.questions().any(explains)
