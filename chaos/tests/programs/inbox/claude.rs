@@ -139,9 +139,13 @@ fn a_dialog_that_no_hook_hears_of_is_listed_until_the_terminal_answers_it() {
         &["--workspace", "scratch"],
         &["claude", "--permission-mode", "auto", "run: mkfifo a"],
     );
-    let id = farm.await_question("web-1", "mkfifo a");
+    let id = farm.await_question("web-1", "only in its own terminal");
     assert_eq!(farm.question(&id)["kind"], "terminal");
     answer(&farm, &id, &["--text", "no"]).refused(2, &["stratavore attach web-1"]);
-    press(&farm, "web-1", &id, "\x1b");
+    eventually_true("Esc to end the dialogs", TIMEOUT, || {
+        farm.cli(&["send", "web-1", "--key", "esc"]).ok();
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        farm.question(&id)["state"] != "open"
+    });
     assert_eq!(farm.await_receipt(&id)["answered_through"], "terminal");
 }
