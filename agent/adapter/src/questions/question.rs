@@ -78,7 +78,7 @@ impl Question {
     }
 
     pub(super) fn at_terminal(what: &str) -> Question {
-        let text = format!("It waits for {what}\nThe program takes this answer only in its own terminal.");
+        let text = format!("Waiting: {what}\nThe program takes this answer only in its own terminal.");
         Question { kind: AT_TERMINAL.into(), text, ..Question::default() }
     }
 
