@@ -2,6 +2,7 @@
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::Plan;
+use stratavore_chaos::receivers::{MailServer, Ntfy, Telegram, Webhook};
 use stratavore_chaos::sessions::{KEY, SessionFarm};
 
 use super::id_of;
@@ -109,5 +110,30 @@ fn the_inbox() {
         page.through(farm, "policy list");
         let policies = farm.cli(&["inbox", "policy", "list", "-o", "name"]).ok().stdout;
         page.means("9d4e", policies.lines().next().unwrap());
+    });
+}
+
+#[test]
+fn notifications() {
+    let (bot, ntfy, mail, hook) = (Telegram::start(), Ntfy::start(), MailServer::start(), Webhook::start());
+    follow("docs/notifications.md", 0, |farm, page| {
+        page.means("--chat 123456789", &format!("--chat 42 --url {}", bot.url));
+        page.means("https://ntfy.example.org/farm", &ntfy.url);
+        page.means("smtps://mail.example.org", &format!("'{}'", mail.url));
+        page.means("https://example.org/hook", &hook.url);
+        page.typing(farm, "add telegram", Telegram::TOKEN);
+        page.typing(farm, "add ntfy", Ntfy::TOKEN);
+        page.typing(farm, "add slack", &hook.url);
+        page.typing(farm, "add email", MailServer::PASSWORD);
+    });
+    assert!(!bot.messages().is_empty());
+}
+
+#[test]
+fn the_dashboard() {
+    follow("docs/top.md", 0, |farm, page| {
+        drop(farm.launch("web", &[], &["true"]));
+        page.on_terminal(farm, "stratavore top").shows("web-1");
+        page.on_terminal(farm, "stratavore top web").shows("web-1");
     });
 }
