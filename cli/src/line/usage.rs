@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_wrong_value_names_the_possible_ones() {
-        let text = rendered("runners -o xml");
+        let text = rendered("runners -o pdf");
         assert!(text.contains("cause: possible values: table, wide, json, yaml, name, csv\n"), "{text}");
     }
 

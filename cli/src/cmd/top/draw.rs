@@ -59,7 +59,7 @@ fn is_stale(state: &State) -> bool {
 fn too_small(state: &State) -> Lines {
     let stale = if is_stale(state) { " (stale)" } else { "" };
     let text = format!("{} waiting{stale}. Too small; q quits.", state.count(Group::Waits));
-    wrapped(&text, Tone::Plain, state.size.0, state.size.1)
+    wrap(&text, state.size.0).into_iter().map(Line::from).collect()
 }
 
 fn screen(state: &mut State) -> Lines {
