@@ -97,12 +97,17 @@ impl Web {
         let (parts, body) = request.into_parts();
         if is_grpc(&parts.headers) {
             let next = "call the API port with a certificate (`stratavore login`); tokens are for /api/v1/";
-            return Err(Problem::new(
-                Kind::Unauthenticated,
-                "unauthenticated",
-                "gRPC needs a certificate",
-                next,
-            ));
+            let mut response =
+                Problem::new(Kind::Unauthenticated, "unauthenticated", "gRPC needs a certificate", next)
+                    .into_response();
+            // A gRPC client reads these, and without them would take the answer for the start of a stream.
+            response
+                .headers_mut()
+                .insert("grpc-status", HeaderValue::from(tonic::Code::Unauthenticated as i32));
+            response
+                .headers_mut()
+                .insert("grpc-message", HeaderValue::from_static("gRPC needs a certificate"));
+            return Ok(response);
         }
         if let Some(site) = &self.site {
             site.check_host(&parts)?;
