@@ -46,7 +46,8 @@ async function keystrokes(page) {
   });
   for (let key = 0; key < 200; key++) {
     await page.keyboard.press("a");
-    await sleep(40);
+    // Spread over the time of a frame, as the keys of a person are.
+    await sleep(100 + (key % 17));
   }
   return median(await page.evaluate("echoes"));
 }

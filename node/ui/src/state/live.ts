@@ -7,7 +7,9 @@ import type { Overview, Row } from "../api/types";
 const WAIT_MS = 10_000;
 const GRACE_MS = 8000;
 /** Between two requests, so that a busy cluster costs a page and its node little. */
-const PACE_MS = 50;
+const PACE_MS = 100;
+/** Requests that may come without that pause: a question follows other changes closely. */
+const BURST = 6;
 const HIDDEN_PACE_MS = 15_000;
 const CROWDED_PACE_MS = 1000;
 /** Browsers give all tabs six connections together, so only this many tabs keep a request waiting. */
@@ -102,6 +104,12 @@ async function withTurn(work: (mayWait: boolean) => Promise<void>): Promise<void
 }
 
 let interruption = new AbortController();
+let due = 0;
+
+function paced(): number {
+  due = Math.max(due, performance.now() - BURST * PACE_MS) + PACE_MS;
+  return Math.min(PACE_MS, due - performance.now());
+}
 
 export async function follow(): Promise<void> {
   setInterval(() => (tick.value = Date.now()), 1000);
@@ -129,7 +137,7 @@ export async function follow(): Promise<void> {
           take(answer, failures > 0 || (!unconfirmed && heard.value.age >= UNCONFIRMED_MS));
           [failures, hurried] = [0, unconfirmed];
           if (!answer.more)
-            pause = document.hidden ? HIDDEN_PACE_MS : mayWait && !unconfirmed ? PACE_MS : CROWDED_PACE_MS;
+            pause = document.hidden ? HIDDEN_PACE_MS : mayWait && !unconfirmed ? paced() : CROWDED_PACE_MS;
         } catch (error) {
           hurried = true;
           if (signal.aborted) return;
