@@ -23,7 +23,7 @@ fn the_history_of_version_6_ends_in_every_way_and_has_every_command_once_more() 
     let finalized = |entry: &&Entry| matches!(&entry.command, Command::Finalize(to) if to.version == 6);
     let since = lab.log.iter().skip_while(|entry| !finalized(entry));
     let names: std::collections::BTreeSet<_> = since.map(|entry| entry.command.name()).collect();
-    assert_eq!(names.len(), 69, "all but the first one: {names:?}");
+    assert_eq!(names.len(), 81, "all but the first one: {names:?}");
 }
 
 fn hex(digest: [u8; 32]) -> String {
