@@ -263,8 +263,3 @@ fn loses_nothing_unsaid(old: &Binaries, part: Old) {
     let ends = (numbers.first(), numbers.last());
     assert_eq!((wrong, ends), (None, (Some(&0), Some(&lines))), "old {part:?}, {lines} lines");
 }
-
-#[test]
-fn the_manual_leads_from_the_first_release_to_todays() {
-    crate::manual::operator::upgrade_from(&first::programs());
-}

@@ -1,7 +1,7 @@
 //! The README and `docs/` against the product: commands parse and run, links lead somewhere, lists are complete.
 
 mod lists;
-pub(super) mod operator;
+mod operator;
 mod reader;
 mod reference;
 mod text;

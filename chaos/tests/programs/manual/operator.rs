@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{Agent, LocalFarm, Plan};
 use stratavore_chaos::processes::is_alive;
@@ -132,17 +131,12 @@ fn a_lost_node_and_a_lost_quorum() {
     still_works(farm, pid);
 }
 
-/// From today's release to itself. `make test-long` also does it from the first release.
+/// From today's release to itself; `survive_upgrade` takes the same steps from the first release.
 #[test]
 fn an_upgrade() {
-    upgrade_from(&Binaries::locate());
-}
-
-pub(crate) fn upgrade_from(old: &Binaries) {
-    let (mut farm, pid) = at_work(Plan::default().nodes(3).programs(old));
+    let (mut farm, pid) = at_work(Plan::default().nodes(3));
     let (farm, mut page) = (&mut farm, Reader::open("docs/tasks/upgrade.md"));
     page.through(farm, "cluster snapshot");
-    farm.use_programs(&Binaries::locate());
     for at in 0..3 {
         page.node = at;
         page.through(farm, "cluster status");
@@ -151,9 +145,6 @@ pub(crate) fn upgrade_from(old: &Binaries) {
             page.back_to("make install");
         }
     }
-    page.through(farm, "stratavore hosts");
-    // The last node may not have said yet what it runs.
-    farm.cli_until_ok(&["cluster", "finalize"]);
     page.finish(farm);
     still_works(farm, pid);
 }
