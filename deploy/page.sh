@@ -3,7 +3,7 @@
 #   deploy/page.sh install   fetch the versions of the lock file into ~/.cache/stratavore, and link them into node/ui
 #   deploy/page.sh build     format the sources, and build node/ui/dist
 #   deploy/page.sh lint      check types and formatting
-#   deploy/page.sh compare   build again, and fail if that differs from node/ui/dist
+#   deploy/page.sh compare   check types, build again, and fail if that differs from node/ui/dist
 set -euo pipefail
 cd "$(dirname "$0")/../node/ui"
 
@@ -39,6 +39,7 @@ case "${1:-}" in
     install
     built=$(mktemp -d)
     trap 'rm -rf "$built"' EXIT
+    tsc
     vite build --logLevel warn --emptyOutDir --outDir "$built"
     diff -rq dist "$built" >&2 || fail "node/ui/dist is not what its sources give" "make page, and commit the result"
     ;;

@@ -154,7 +154,7 @@ fn who_waits_is_told_about_kept_room() {
     farm.end_one();
     let small = farm.launch("small", 1);
     assert!(farm.place().is_empty());
-    let kept = "1 of 1 hosts would do and are full; it is large and has waited long, so what gets free on h0 is kept";
+    let kept = "1 of 1 hosts would do and are full; it is large and has waited long, so capacity that becomes free on h0 is reserved";
     assert!(farm.why(large).contains(kept), "{}", farm.why(large));
     let name = &farm.lab.state.runner(large).unwrap().name;
     let keeps = format!("or keep their room for {name}, which is larger and has waited long");
