@@ -4,7 +4,7 @@ use std::path::Path;
 
 use protox::prost_reflect::prost_types::{FileDescriptorSet, MethodDescriptorProto};
 
-/// Services of `stratavore.v1` that have other callers than people, and handlers of their own.
+/// Services of `stratavore.v1` whose callers are not people, and that have their own handlers.
 const NOT_API: [&str; 2] = ["JoinService", "PeerService"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -8,7 +8,7 @@
 //!                      stays/ID/     root's: what the agent tells a runner that waits for its files
 //! ```
 //!
-//! The agent never opens a path below what an account owns: `sessions::worker` does that under the account.
+//! The agent never opens a path under an account's files: `sessions::worker` does that as the account.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -28,12 +28,12 @@ use crate::failure::{Code, Failure};
 use crate::membership::Membership;
 use crate::sessions::entrypoint::OWN_PROGRAM;
 
-/// Below it are the system's own users.
+/// Lower uids belong to system users.
 const UID_MIN: u32 = 1000;
 /// Where systemd's name service looks for users that `/etc/passwd` lacks. ssh, for one, does not run without a name.
 const USER_RECORDS: &str = "/run/userdb";
 
-/// Where the accounts of one host come from.
+/// Provides the accounts of one host.
 #[derive(Debug, Clone)]
 pub(crate) struct Accounts {
     config: AgentSection,
@@ -41,20 +41,20 @@ pub(crate) struct Accounts {
     host: String,
     data: PathBuf,
     /// Why there are none.
-    mark_missing: Option<String>,
+    unavailable: Option<String>,
 }
 
-/// One person's. Its group has the same number.
+/// One person's account. Its gid equals its uid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Account {
-    /// As the cluster names them.
+    /// The person's name in the cluster.
     pub(crate) person: String,
     pub(crate) uid: u32,
     dir: PathBuf,
 }
 
 impl Accounts {
-    /// Touches nothing. Fails if the configuration asks for what cannot be.
+    /// Has no side effects. Fails if the configuration asks for something impossible.
     pub(crate) fn new(config: &AgentSection, membership: &Membership, data: &Path) -> Result<Self, Failure> {
         let wrong = |cause: String, next: &str| {
             Failure::new(Code::Usage, "runners cannot get accounts of their own", cause, next)
@@ -71,16 +71,16 @@ impl Accounts {
                 "set agent.accounts_dir to an absolute path outside of the data directory",
             ));
         }
-        match mark_missing(uid_min, uid_max) {
-            Some(mark_missing) if config.isolation == Isolation::User => {
-                Err(wrong(mark_missing, "change that, or set agent.isolation to process"))
+        match why_unavailable(uid_min, uid_max) {
+            Some(unavailable) if config.isolation == Isolation::User => {
+                Err(wrong(unavailable, "change that, or set agent.isolation to process"))
             }
-            mark_missing => Ok(Self {
+            unavailable => Ok(Self {
                 config: config.clone(),
                 cluster: membership.cluster_id.clone(),
                 host: membership.host_id.clone(),
                 data: data.into(),
-                mark_missing,
+                unavailable,
             }),
         }
     }
@@ -88,23 +88,23 @@ impl Accounts {
     /// What placement and `doctor` need to know.
     pub(crate) fn features(&self) -> Vec<String> {
         let all =
-            [("isolation:user", self.mark_missing.is_none()), ("isolation:always", self.isolates(false))];
+            [("isolation:user", self.unavailable.is_none()), ("isolation:always", self.isolates(false))];
         all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.into()).collect()
     }
 
-    /// Whether a runner that has asked for it, or has not, gets an account here.
+    /// Whether a runner gets an account here, given whether it asked for one.
     pub(crate) fn isolates(&self, asked: bool) -> bool {
         asked || self.config.isolation == Isolation::User
     }
 
-    /// Makes what is missing of a person's account. Blocks.
+    /// Creates any missing parts of a person's account. Blocks.
     pub(crate) fn of(&self, person: &str) -> io::Result<Account> {
-        if let Some(mark_missing) = &self.mark_missing {
-            return Err(io::Error::other(mark_missing.clone()));
+        if let Some(unavailable) = &self.unavailable {
+            return Err(io::Error::other(unavailable.clone()));
         }
         let name = short_name(person)
             .ok_or_else(|| io::Error::other("the nodes do not say whose runner it is; update them"))?;
-        // It may have been there before the join, open to all.
+        // The directory may have existed before the join, accessible to everyone.
         fs::set_permissions(&self.data, Permissions::from_mode(0o700))?;
         let root = &self.config.accounts_dir;
         let (uids, host) = (root.join("uids"), root.join(&self.host));
@@ -125,7 +125,7 @@ impl Accounts {
         make(&account.dir.join("stays"), (0, uid), 0o750)?;
         make(&account.dir.join("sessions"), (uid, uid), 0o700)?;
         make(&account.home(), (uid, uid), 0o700)?;
-        // Most programs do without.
+        // Most programs work without a user name.
         account.register().ok();
         Ok(account)
     }
@@ -145,18 +145,18 @@ impl Account {
         self.dir.join("sessions").join(session)
     }
 
-    /// The agent's directory for what the runners of a session read.
+    /// The agent's directory for the files that a session's runners read.
     pub(crate) fn stays(&self, session: &str) -> PathBuf {
         self.dir.join("stays").join(session)
     }
 
-    /// What takes the place of the agent's own in an environment.
+    /// The variables that replace the agent's own in an environment.
     pub(crate) fn variables(&self) -> [v1::EnvVar; 3] {
         [("HOME", self.home().to_string_lossy().into()), ("USER", self.name()), ("LOGNAME", self.name())]
             .map(|(name, value)| v1::EnvVar { name: name.into(), value })
     }
 
-    /// Gives its number a name until the next boot. It has no password, so nobody logs in to it.
+    /// Gives the uid a name until the next boot. It has no password, so login is impossible.
     fn register(&self) -> io::Result<()> {
         let (dir, name, uid) = (Path::new(USER_RECORDS), self.name(), self.uid);
         if !dir.exists() {
@@ -176,7 +176,7 @@ impl Account {
     }
 }
 
-/// Of `user/NAME`, if it is harmless in a path.
+/// The name in `user/NAME`, if it is safe in a path.
 fn short_name(person: &str) -> Option<&str> {
     let is_plain = |name: &&str| {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -185,7 +185,7 @@ fn short_name(person: &str) -> Option<&str> {
 }
 
 /// Why this agent cannot run anything under another user.
-fn mark_missing(uid_min: u32, uid_max: u32) -> Option<String> {
+fn why_unavailable(uid_min: u32, uid_max: u32) -> Option<String> {
     let needed = CapabilitySet::SETUID
         | CapabilitySet::SETGID
         | CapabilitySet::CHOWN
@@ -215,7 +215,7 @@ fn mark_missing(uid_min: u32, uid_max: u32) -> Option<String> {
     }
 }
 
-/// Whoever may change a directory above the accounts could lead the agent anywhere.
+/// A user who can change a directory above the accounts could redirect the agent anywhere.
 fn check_reachable(root: &Path) -> io::Result<()> {
     for dir in root.ancestors() {
         let found = dir.metadata()?;
@@ -230,7 +230,7 @@ fn check_reachable(root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The search begins where the name says, so that a person has the same number on all hosts unless two of them meet.
+/// The search starts at a uid derived from the name, so that a person has the same uid on all hosts unless two names collide.
 fn claim(uids: &Path, who: &str, min: u32, max: u32) -> io::Result<u32> {
     let fnv =
         who.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -248,7 +248,7 @@ fn claim(uids: &Path, who: &str, min: u32, max: u32) -> io::Result<u32> {
     Err(io::Error::other(format!("all ids from {min} to {max} are taken; raise agent.uid_max")))
 }
 
-/// A directory in one that only root can change.
+/// Creates a directory inside one that only root can change.
 pub(crate) fn make(dir: &Path, (user, group): (u32, u32), mode: u32) -> io::Result<()> {
     match fs::create_dir(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -262,7 +262,7 @@ pub(crate) fn hand_over(ends: &[BorrowedFd<'_>], uid: u32) -> rustix::io::Result
     ends.iter().try_for_each(|end| rustix::fs::fchown(end, Some(Uid::from_raw(uid)), None))
 }
 
-/// For good. Only in a process with one thread; allocates nothing.
+/// Switches to the user permanently. Only in a single-threaded process; allocates nothing.
 pub(crate) fn enter(uid: u32) -> rustix::io::Result<()> {
     let (user, group) = (Uid::from_raw(uid), Gid::from_raw(uid));
     thread::set_thread_groups(&[])?;
@@ -272,7 +272,7 @@ pub(crate) fn enter(uid: u32) -> rustix::io::Result<()> {
     Ok(())
 }
 
-/// Also what it leaves in `/tmp`.
+/// Also covers the files that it leaves in `/tmp`.
 pub(crate) fn keep_files_private() {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }

@@ -1,4 +1,4 @@
-//! What the data directory says about each epoch, read at start and whenever a shim falls silent.
+//! Reads the state of each epoch from the data directory, at startup and whenever a shim stops responding.
 
 use std::io;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::runner::{Adoption, Client, Launcher};
 use crate::supervisor::Inventory;
 use crate::watermarks::Watermarks;
 
-/// Directories looked at together: each may wait for a mute shim, and a thousand must not take minutes.
+/// Directories checked concurrently: each may wait for an unresponsive shim, and a thousand must not take minutes.
 const ADOPTIONS_MAX: usize = 32;
 
-/// What is behind one directory.
+/// The state found in one directory.
 pub(crate) enum Found {
     Live(Client, v1::Observation),
-    /// It lives, and its shim cannot be talked to now.
+    /// The runner is running, but its shim is currently unreachable.
     Silent(v1::Observation, String),
     Ended(v1::Observation),
     /// Nothing ever ran.
@@ -49,11 +49,11 @@ pub(crate) async fn look(launcher: &Launcher, dir: &DataDir, key: &RunnerKey) ->
 /// What [`adopt_all`] found.
 pub(crate) struct Adopted {
     pub(crate) inventory: Inventory,
-    /// Directories to go on looking at: those that cannot be judged yet, and those whose shims cannot be talked to.
+    /// Directories to keep checking: those whose state is still undecided, and those whose shims are unreachable.
     pub(crate) open: Vec<RunnerKey>,
 }
 
-/// Adopts everything below `runners/`, many at a time. Living shims go into the registry.
+/// Adopts everything under `runners/`, many at a time. Running shims go into the registry.
 ///
 /// # Errors
 /// When the directory itself cannot be listed. A single one that cannot be read counts as unclear.
@@ -105,7 +105,7 @@ pub(crate) async fn adopt_all(
     Ok(Adopted { inventory, open })
 }
 
-/// Names below `runners/` that are epochs; others are none of ours.
+/// Names under `runners/` that are epochs; other names are not ours.
 pub(crate) fn keys(dir: &DataDir) -> io::Result<Vec<RunnerKey>> {
     let mut keys = Vec::new();
     for entry in std::fs::read_dir(dir.runners())? {

@@ -12,7 +12,7 @@ pub(crate) fn boottime_ns() -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(u64::try_from(now.tv_nsec).unwrap_or(0))
 }
 
-/// The same in ms, so that grace periods go on in suspend.
+/// The same in ms, so that grace periods keep running during suspend.
 #[must_use]
 pub(crate) fn boottime_ms() -> u64 {
     boottime_ns() / 1_000_000

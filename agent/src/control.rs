@@ -24,11 +24,11 @@ const REQUEST_BYTES_MAX: u64 = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
-    /// End, leaving runners alive.
+    /// Exit, leaving runners running.
     Leave,
-    /// Stop every runner, then end.
+    /// Stop every runner, then exit.
     StopRunners,
-    /// The same because the machine goes down; the cluster hears of every end first.
+    /// The same, because the machine is shutting down; every runner's end is reported to the cluster first.
     Shutdown,
 }
 
@@ -39,10 +39,10 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Binds in each of `places`, replacing what a dead agent left; the data directory's lock says that it is dead.
+    /// Binds in each of `places`, replacing a dead agent's socket; the data directory's lock proves that it is dead.
     ///
     /// # Errors
-    /// Those of the file system, when there is no place at all.
+    /// File system errors, if no place can be bound.
     pub(crate) fn bind(places: &[&Path]) -> io::Result<Self> {
         let bind = |place: &Path| {
             let (path, _dir) = short(&place.join(SOCKET))?;
@@ -88,7 +88,7 @@ async fn accept(listener: UnixListener, inputs: mpsc::Sender<Input>, leave: Canc
     }
 }
 
-/// Takes one request and then holds the connection: its end tells the caller that the agent is gone.
+/// Accepts one request and then holds the connection: its closing tells the caller that the agent has exited.
 async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, leave: CancellationToken) {
     let allowed = stream
         .peer_cred()
@@ -125,10 +125,10 @@ async fn serve(stream: UnixStream, inputs: mpsc::Sender<Input>, leave: Cancellat
     std::future::pending::<()>().await;
 }
 
-/// Sends `request` to the agent that listens in one of `places` and waits until it is gone. False when there is none.
+/// Sends `request` to the agent that listens in one of `places` and waits until it has exited. False when there is none.
 ///
 /// # Errors
-/// Those of the socket, and the agent's refusal.
+/// Socket errors, and the agent's refusal.
 pub(crate) async fn ask(places: &[&Path], request: Request) -> io::Result<bool> {
     for place in places {
         let (path, _dir) = short(&place.join(SOCKET))?;
@@ -153,7 +153,7 @@ async fn tell(stream: UnixStream, request: Request) -> io::Result<bool> {
         Some(answer) => return Err(io::Error::other(answer)),
         None => return Ok(true),
     }
-    // The end of the agent, however it comes.
+    // Waits for the agent to exit, in whatever way.
     let _gone = lines.next_line().await;
     Ok(true)
 }

@@ -1,4 +1,4 @@
-//! The data directory: names of what is in it, and the lock that makes one agent its only owner.
+//! The data directory: the paths in it, and the lock that makes one agent its only owner.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -22,8 +22,7 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// Names a directory without touching it. Relative paths are resolved now, since shims outlive the present
-    /// working directory.
+    /// Names a directory without touching it. Relative paths are resolved now, since shims outlive the current working directory.
     ///
     /// # Errors
     /// When the working directory cannot be read.
@@ -34,7 +33,7 @@ impl DataDir {
     /// Creates the directory and its parts, private to this user.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// File system errors.
     pub(crate) fn create(&self) -> io::Result<()> {
         for dir in [self.root.clone(), self.pki(), self.runners()] {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -60,7 +59,7 @@ impl DataDir {
         self.root.join("trust.json")
     }
 
-    /// `sockets`: where this host's sockets are. Whoever stops the agent may have another environment, and would look
+    /// `sockets`: where this host's sockets are. The process that stops the agent may have another environment, and would look
     /// elsewhere.
     #[must_use]
     pub(crate) fn sockets(&self) -> PathBuf {
@@ -73,7 +72,7 @@ impl DataDir {
         self.root.join("pki")
     }
 
-    /// One directory per epoch: the truth about what runs here.
+    /// One directory per epoch: the source of truth for what runs here.
     #[must_use]
     pub(crate) fn runners(&self) -> PathBuf {
         self.root.join("runners")
@@ -85,7 +84,7 @@ impl DataDir {
         self.root.join("sessions")
     }
 
-    /// Blank directories that will be moved to `runners/`.
+    /// Prepared directories that will be moved to `runners/`.
     #[must_use]
     pub(crate) fn dir_pool(&self) -> PathBuf {
         self.root.join("stock")
@@ -113,8 +112,8 @@ impl DataDir {
     }
 }
 
-/// Takes the lock of one host on this machine, beside its sockets: a copy of the data directory has a lock of its own,
-/// but names the same host, and would take the living shims of the original for dead.
+/// Takes the lock of one host on this machine, beside its sockets: a copy of the data directory has its own lock but names the same
+/// host, and would consider the original's running shims dead.
 ///
 /// # Errors
 /// [`LockError::HostHeld`] when another process has it.
@@ -134,7 +133,7 @@ pub(crate) struct Lock {
     _file: File,
 }
 
-/// Why a data directory cannot be had.
+/// Why a data directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LockError {
     #[error("an agent runs on this data directory already")]

@@ -1,4 +1,4 @@
-//! Blank runner directories made while nothing else was to be done: an order then costs one rename.
+//! A pool of runner directories prepared while idle, so that a start costs one rename.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use crate::shim::prepared_dir;
 /// Directories kept ready: a burst of starts larger than that pays for its own files. Each takes 20 KiB of disk.
 const DIR_POOL_MAX: usize = 16;
 
-/// The ready ones, below a directory of their own on the same file system as the runners.
+/// The prepared directories, under their own directory on the same file system as the runners.
 #[derive(Debug)]
 pub(crate) struct DirPool {
     root: PathBuf,
@@ -20,7 +20,7 @@ pub(crate) struct DirPool {
 }
 
 impl DirPool {
-    /// Of an agent that has just started, which a full disk must not prevent. What an earlier one left is removed.
+    /// Opens the pool at agent startup, which a full disk must not prevent. Removes an earlier agent's leftovers.
     pub(crate) fn open(root: PathBuf) -> Self {
         if let Err(error) = runner::forget(&root) {
             debug!(%error, "old prepared directories cannot be removed");
@@ -33,7 +33,7 @@ impl DirPool {
         self.ready.len() < DIR_POOL_MAX
     }
 
-    /// Makes one more. A failure, which only makes the next start slower, returns false: trying again can wait.
+    /// Prepares one more directory. Returns false on failure, which only slows the next start: a retry can wait.
     pub(crate) fn fill(&mut self) -> bool {
         if !self.is_low() {
             return true;
@@ -52,7 +52,7 @@ impl DirPool {
         true
     }
 
-    /// Moves a ready one to `to`; false when there is none, or when something lies there already.
+    /// Moves a prepared directory to `to`; false when there is none, or when `to` already exists.
     pub(crate) fn take(&mut self, to: &Path) -> bool {
         let Some(dir) = self.ready.pop() else { return false };
         let moved = std::fs::rename(&dir, to).is_ok();

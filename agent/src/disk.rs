@@ -1,4 +1,4 @@
-//! Space under the data directory: when no new runner may start, and a reserve for what must still be written.
+//! Watches free space under the data directory: decides when no new runner may start, and keeps a reserve for essential writes.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 /// The reserve, freed when the disk is full so that ends and intents can still be recorded: 16 MiB hold thousands.
 const RESERVE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// On a small file system the reserve takes at most this part of it.
+/// On a small file system the reserve takes at most this fraction of it.
 const RESERVE_PART: u64 = 16;
 
 /// Below this, or below [`PRESSURE_PART`] of the file system, nothing new starts. 256 MiB hold four full output logs.
@@ -28,7 +28,7 @@ pub(crate) struct Disk {
     full: bool,
 }
 
-/// One look at it, in bytes.
+/// One sample of its space, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Space {
     pub available: u64,
@@ -54,8 +54,8 @@ impl Disk {
         })
     }
 
-    /// Looks again: true while the disk counts as full. Keeps the reserve while there is room for it and frees it
-    /// under pressure. A file system that cannot be asked counts as it did before.
+    /// Checks again: true while the disk counts as full. Keeps the reserve while there is space for it and frees it under pressure. If
+    /// the file system cannot be queried, the previous result stands.
     pub(crate) fn check(&mut self) -> bool {
         let space = match self.space() {
             Ok(space) => space,
@@ -88,7 +88,7 @@ impl Disk {
         }
     }
 
-    /// Bytes to be freed until the pressure ends; 0 while there is none, or when the file system cannot be asked.
+    /// Bytes to free to end the pressure; 0 without pressure, or when the file system cannot be queried.
     #[must_use]
     pub(crate) fn lacks(&self) -> u64 {
         self.space().map_or(0, |space| lacking(space, self.reserved()))
@@ -138,7 +138,7 @@ const fn relief(bound: u64) -> u64 {
 /// Bytes to be freed until the pressure ends; 0 while there is none.
 fn lacking(space: Space, reserved: u64) -> u64 {
     let (free, bound) = (free(space, reserved), bound(space));
-    // One more than the relief itself, which still counts as full.
+    // One more than the relief threshold, which itself still counts as full.
     if free < bound { relief(bound).saturating_sub(free).saturating_add(1) } else { 0 }
 }
 

@@ -1,16 +1,16 @@
-//! Lets the shim of an ended runner go, and waits until it has gone.
+//! Tells the shim of an ended runner to exit, and waits until it has.
 
 use std::time::Duration;
 
 use crate::runner::{Client, ClientError};
 
-/// A shim that was told to go ends within milliseconds, or within ten seconds when a viewer is still behind.
+/// A shim that was told to exit does so within milliseconds, or within ten seconds when a viewer is still lagging.
 const GONE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Ok when the shim is gone, also when it was gone before.
+/// Ok when the shim has exited, also if it had exited before.
 ///
 /// # Errors
-/// As [`Client::reap`], and [`ClientError::Mute`] when it agrees but stays.
+/// As [`Client::reap`], and [`ClientError::Mute`] when the shim agrees but does not exit.
 pub(crate) async fn dismiss(client: Client) -> Result<(), ClientError> {
     let mut watch = client.watch();
     match client.reap().await {

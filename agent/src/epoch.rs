@@ -1,4 +1,4 @@
-//! The name of one start: runner and epoch (P2), as directories, sockets, reports and orders carry it.
+//! The identifier of one start: runner and epoch (P2), as used in directories, sockets, reports and commands.
 
 use std::fmt;
 use std::str::FromStr;
@@ -48,7 +48,7 @@ impl FromStr for Epoch {
     }
 }
 
-/// Digits only: what `u64::from_str` would also take (`+1`, `007`) must not name a second spelling of one directory.
+/// Digits only: other forms that `u64::from_str` accepts (`+1`, `007`) must not give one directory a second spelling.
 fn number(text: &str) -> Option<u64> {
     let canonical = text.bytes().all(|b| b.is_ascii_digit()) && (text.len() == 1 || !text.starts_with('0'));
     if canonical { text.parse().ok() } else { None }

@@ -7,7 +7,7 @@ use stratavore_proto::v1;
 
 use crate::disk::Disk;
 
-/// Identifies this boot; a new one proves that nothing of the boot before still runs (P8).
+/// Identifies this boot; a new id proves that nothing from the previous boot still runs (P8).
 #[must_use]
 pub(crate) fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")

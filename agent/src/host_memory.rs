@@ -1,4 +1,4 @@
-//! How much memory this host has and has left, and whom the kernel shall take if it runs out. A host's memory is that of
+//! Measures this host's total and available memory, and sets which processes the kernel kills if it runs out. A host's memory is that of
 //! the machine, or less where a control group around the agent or its runners has a limit.
 
 use std::fs;
@@ -11,24 +11,24 @@ use crate::host::meminfo_bytes;
 /// One per cent of the reserve is this much at most: a large machine needs no larger margin for the same builds.
 const PER_CENT_BYTES_MAX: u64 = 200 << 20;
 
-/// `oom_score_adj` of the agent, as of its shims.
+/// `oom_score_adj` of the agent and of its shims.
 const PROTECTED: i32 = -900;
-/// Of a plain command of priority 0. Above the 200 that systemd gives to a person's services, the agent's included.
+/// Score of a plain command of priority 0. Above the 200 that systemd gives to a user's services, the agent's included.
 pub(crate) const COMMAND_SCORE: i32 = 300;
 const SESSION_SCORE: i32 = 500;
 const PRIORITY_SCORE: i32 = 10;
-/// Of the sessions that are next to be parked.
+/// Scores of the sessions that are next to be parked.
 pub(crate) const FIRST_SCORES: [i32; 3] = [1000, 850, 700];
 
 /// How short of memory a host is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     Enough,
-    /// Less than the reserve is available: it takes nothing new.
+    /// Less than the reserve is available: the host accepts nothing new.
     Low,
     /// Less than half of it: a session is parked.
     Critical,
-    /// Less than a quarter: that one gets no time to end.
+    /// Less than a quarter: that session gets no grace period.
     Exhausted,
 }
 
@@ -36,7 +36,7 @@ pub(crate) enum Level {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Memory {
     pub(crate) total: u64,
-    /// With the caches that the kernel can give up.
+    /// Includes the caches that the kernel can reclaim.
     pub(crate) available: u64,
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn oom_counter(group: Option<&Path>) -> PathBuf {
     files.find(|file| file.exists()).unwrap_or_else(|| "/proc/vmstat".into())
 }
 
-/// The `oom_score_adj` that a runner starts with: sessions go first, since they go on afterwards, and low priorities.
+/// The `oom_score_adj` that a runner starts with: sessions are killed first, since they resume afterwards, as are low priorities.
 pub(crate) fn score_of(start: &v1::RunnerStart) -> i32 {
     let goes_on = start.session.as_ref().is_some_and(|session| session.agent != "command");
     if goes_on { session_score(start.priority) } else { COMMAND_SCORE - start.priority * PRIORITY_SCORE }
@@ -114,7 +114,7 @@ pub(crate) const fn session_score(priority: i32) -> i32 {
     SESSION_SCORE - priority * PRIORITY_SCORE
 }
 
-/// Lowering a score takes a capability, and a process may be gone: where it fails, the others' raised scores remain.
+/// Lowering a score needs a capability, and a process may have exited: if it fails, the others' raised scores remain.
 pub(crate) fn set_score(pid: i32, score: i32) {
     fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string()).ok();
 }

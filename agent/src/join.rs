@@ -21,7 +21,7 @@ const CREDENTIALS: &str = "host";
 /// Variable with the token, when no file is named.
 const TOKEN_VARIABLE: &str = "STRATAVORE_TOKEN";
 
-/// Joins and says what to run next.
+/// Joins and returns a message about what to run next.
 pub(crate) async fn join(args: args::Join) -> Result<String, Failure> {
     let token = read_token(args.token_file.as_deref())?;
     if token.role() != Role::Host {
@@ -92,7 +92,7 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// The id that this host had in the cluster of the token, which a restore made forget it.
+/// The id that this host had in the token's cluster, which has forgotten the host through a restore.
 fn known_host(dir: &DataDir, token: &JoinToken) -> Result<String, Failure> {
     let found = Membership::load(dir)
         .map_err(|error| Failure::of(Code::Usage, &error, "join without --again: this host is a new one"))?;
@@ -129,7 +129,7 @@ fn refused(kind: Kind, reason: &str, message: &str, told: &str) -> Failure {
         }
         "token_foreign" => (Code::Permission, "check --server: the token was made by another cluster"),
         "token_role" => (Code::Permission, "create one with `stratavore token create --role host`"),
-        // Of a new host the API node chooses the id, and chooses again.
+        // For a new host the API node chooses the id, and retries with another.
         "id_taken" => (Code::Conflict, "the cluster knows this host: run `stratavore-agent run` with it"),
         "name_taken" | "bad_name" => (Code::Conflict, "join with another --name"),
         _ => match kind {
@@ -146,7 +146,7 @@ fn refused(kind: Kind, reason: &str, message: &str, told: &str) -> Failure {
     Failure::new(code, error, message, if told.is_empty() || reason == "id_taken" { next } else { told })
 }
 
-/// Stores what the cluster gave, the membership last.
+/// Stores the cluster's response, the membership last.
 fn keep(
     dir: &DataDir,
     args: &args::Join,
@@ -163,7 +163,7 @@ fn keep(
         nodes: Gateway::of_nodes(&response.nodes),
     };
     let stored = credentials.save(&dir.pki(), CREDENTIALS).map_err(|error| chain(&error));
-    // What this host knew of nodes is of the cluster before the restore.
+    // This host's information about nodes dates from before the restore.
     let forgotten = || if args.again { Trust::first(&membership).save(dir) } else { Ok(()) };
     let stored = stored.and_then(|()| forgotten().map_err(|error| chain(&error)));
     let stored = stored.and_then(|()| membership.save(dir).map_err(|error| chain(&error)));

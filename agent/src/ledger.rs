@@ -1,8 +1,8 @@
-//! Everything the agent itself writes about runners, in the order the core decided it.
+//! Performs all of the agent's own writes about runners, in the order the core decided them.
 //!
-//! A blank directory is the intent to start; what was seen is made durable only when every start ordered up to there
-//! has its directory. So after `kill -9` nothing ordered is forgotten, and after a power cut nothing that may have run
-//! is started again. Batches share one fdatasync.
+//! A prepared directory records the intent to start; a watermark is made durable only when every start ordered up to it has its
+//! directory. So after `kill -9` no ordered start is forgotten, and after a power cut nothing that may have run is started again.
+//! Batches share one fdatasync.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
@@ -30,7 +30,7 @@ const UNSTARTED_FILE: &str = "unstarted.json";
 /// `rev` of such an end: above the 0 of "not started yet".
 const UNSTARTED_REV: u64 = 1;
 
-/// One order, see the effects of the same name.
+/// One operation; see the effects of the same name.
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
     Intend {
@@ -48,14 +48,14 @@ pub(crate) enum Op {
     Discard {
         key: RunnerKey,
     },
-    /// Count the connection number up and make it durable before it is used (P14). Those up to `above` were used before the data
-    /// directory was set back.
+    /// Increment the connection number and make it durable before it is used (P14). Numbers up to `above` were used before the data
+    /// directory was rolled back.
     NextConnection {
         above: u64,
     },
-    /// Look at the free space again.
+    /// Check the free space again.
     CheckDisk,
-    /// Make one blank directory ready for a start to come.
+    /// Prepare one directory for a future start.
     RefillDirPool,
 }
 
@@ -63,13 +63,13 @@ pub(crate) enum Op {
 #[derive(Debug, Default)]
 pub(crate) struct Done {
     pub(crate) events: Vec<(RunnerKey, RunnerEvent)>,
-    /// Orders that could not be carried out and must be tried again.
+    /// Operations that failed and must be retried.
     pub(crate) again: Vec<Op>,
-    /// Set when the batch looked at the disk, or lacked space.
+    /// Set when the batch checked the disk, or ran out of space.
     pub(crate) disk_full: Option<bool>,
     /// The number asked for; the error is for the log.
     pub(crate) connection: Option<io::Result<u64>>,
-    /// Another blank directory should be made when there is time.
+    /// Another directory should be prepared when there is time.
     pub(crate) dir_pool_low: bool,
 }
 
@@ -108,7 +108,7 @@ impl Ledger {
         self.seen.value()
     }
 
-    /// Carries out a batch in order, with one fdatasync for all that was seen.
+    /// Executes a batch in order, with one fdatasync for all watermark updates.
     pub(crate) fn run(&mut self, ops: Vec<Op>) -> Done {
         let mut done = Done::default();
         let mut intended = Vec::new();
@@ -221,8 +221,8 @@ impl Ledger {
     }
 }
 
-/// The end of an epoch that never started, if its directory says so. A torn record counts as none: the order stands
-/// and is carried out again.
+/// The end of an epoch that never started, if its directory records one. A torn record counts as none: the start request stands and is
+/// executed again.
 pub(crate) fn unstarted(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
     let bytes = std::fs::read(dir.runner(key).join(UNSTARTED_FILE)).ok()?;
     let record: Unstarted = serde_json::from_slice(&bytes).ok()?;
@@ -315,7 +315,7 @@ mod tests {
             Op::Conclude { key: key(5), state: v1::RunnerState::Terminated, reason: "stopped".into() };
         let seen = |index| Op::Intend { keys: vec![], seen: Epoch::new(1, index) };
         let done = ledger.run(vec![conclude, seen(7)]);
-        // An agent that starts again now has to be told once more, and to take it for news.
+        // An agent that restarts now must be sent the start again, and treat it as new.
         assert_eq!(ledger.seen().index, Epoch::new(1, 4));
         std::fs::create_dir(&runners).unwrap();
         ledger.run(done.again);

@@ -1,5 +1,5 @@
-//! One agent per host: supervises runners through their shims, and carries out what the cluster desires.
-//! Knows the wire (`proto`) and nothing of the replicated state.
+//! One agent per host: supervises runners through their shims, and applies the cluster's desired state. Knows the wire protocol
+//! (`proto`) and nothing of the replicated state.
 //!
 //! Three parts: [`shim`] keeps one runner and outlives everything else; [`runner`] starts, adopts and talks to shims;
 //! [`supervisor`] decides, without any I/O. The rest is a thin shell around the last two.

@@ -1,4 +1,4 @@
-//! Lock files: held by an open file, let go by the kernel whatever becomes of the process.
+//! Lock files: held through an open file, and released by the kernel however the process ends.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -8,13 +8,13 @@ use std::path::Path;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
-/// Takes the lock that the file at `path` is, made if it is missing; `None` while another process has it.
+/// Locks the file at `path`, creating it if it is missing; `None` while another process holds the lock.
 ///
 /// # Errors
-/// As the file system says.
+/// File system errors.
 pub(crate) fn take(path: &Path) -> io::Result<Option<File>> {
     let file = match open(path) {
-        // Nothing can be written any more, which must not keep anybody from stopping what runs.
+        // The file system is read-only, which must not prevent stopping the runners.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => open_read_only(path)?,
         other => other?,
     };
@@ -29,7 +29,7 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Where there is no such file nobody has ever taken the lock; its directory then stands in for it.
+/// If the file does not exist, the lock has never been taken; its directory is then locked instead.
 fn open_read_only(path: &Path) -> io::Result<File> {
     match (File::open(path), path.parent()) {
         (Err(error), Some(dir)) if error.kind() == io::ErrorKind::NotFound => File::open(dir),

@@ -1,4 +1,4 @@
-//! `stratavore-agent`: the supervisor of one host, and, as `stratavore-agent shim`, the keeper of one runner.
+//! `stratavore-agent`: the supervisor of one host, and, as `stratavore-agent shim`, the owner of one runner.
 
 use std::process::ExitCode;
 

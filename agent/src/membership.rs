@@ -47,7 +47,7 @@ pub(crate) struct Trust {
     pub(crate) nonce: String,
 }
 
-/// The next step on a data directory that cannot be used.
+/// The advice shown for a data directory that cannot be used.
 pub(crate) const JOIN_FIRST: &str = "check --data-dir, or make it one with `stratavore-agent join --data-dir DIR --server HOST:50054 --token-file F`";
 
 /// Why a file of the data directory cannot be used.
@@ -103,12 +103,12 @@ impl Trust {
         Ok(stored.unwrap_or_else(|| Self::first(membership)))
     }
 
-    /// What the join gave: any order, so the hosts spread by themselves until a welcome says theirs.
+    /// The bundle from the join, in any order, so the hosts spread out on their own until a welcome assigns their order.
     pub(crate) fn first(membership: &Membership) -> Self {
         Self { nodes: spread(&membership.host_id, &membership.nodes), ..Self::default() }
     }
 
-    /// What a welcome or an update says; empty lists leave what was known.
+    /// Applies a welcome or an update; empty lists keep the known values.
     pub(crate) fn updated(&self, nodes: &[v1::NodeAddress], trusted: &[v1::TrustedNode]) -> Self {
         let nodes = Gateway::of_nodes(nodes);
         let trusted: Vec<String> =
@@ -120,7 +120,7 @@ impl Trust {
         }
     }
 
-    /// What a welcome that is followed says.
+    /// Applies an accepted welcome.
     pub(crate) fn welcomed(&self, welcome: &v1::Welcome) -> Self {
         let nonce = data_encoding::HEXLOWER.encode(&welcome.incarnation_nonce);
         Self { incarnation: welcome.incarnation, nonce, ..self.updated(&welcome.nodes, &welcome.trusted) }
@@ -129,7 +129,7 @@ impl Trust {
     /// P1: two restores of one backup have the same number; only one of them is the cluster that this host follows.
     ///
     /// # Errors
-    /// Says that the node is of the other one.
+    /// A message that the node belongs to the other restore.
     pub(crate) fn check_incarnation(&self, welcome: &v1::Welcome) -> Result<(), String> {
         let nonce = data_encoding::HEXLOWER.encode(&welcome.incarnation_nonce);
         if welcome.incarnation != self.incarnation || self.nonce.is_empty() || nonce == self.nonce {
@@ -174,8 +174,8 @@ fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), MembershipErro
     Ok(files::write_private(path, &text)?)
 }
 
-/// Rendezvous hashing, which spreads hosts evenly and brings each back to the same node:
-/// nodes in an order of this host's own, for as long as no node has said which.
+/// Rendezvous hashing, which spreads hosts evenly and brings each back to the same node: orders the nodes for this host until a node
+/// assigns an order.
 fn spread(host_id: &str, nodes: &[Gateway]) -> Vec<Gateway> {
     let mut order: Vec<Gateway> = nodes.to_vec();
     order.sort_by_key(|node| (std::cmp::Reverse(weight(host_id, node.id)), node.id));
@@ -238,7 +238,7 @@ mod tests {
         for host in 0..3000 {
             let first = spread(&format!("host-{host}"), &nodes(3))[0].id;
             hosts_of[usize::try_from(first).unwrap() - 1] += 1;
-            // A node more moves only hosts that go to the new one.
+            // Adding a node moves only the hosts that go to the new one.
             let grown = spread(&format!("host-{host}"), &nodes(4))[0].id;
             assert!(grown == first || grown == 4);
         }

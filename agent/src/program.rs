@@ -12,7 +12,7 @@ use crate::config::AgentConfig;
 use crate::failure::{Code, Failure};
 use crate::{join, run, stop, trust};
 
-/// An agent waits; two threads keep a slow one from delaying the other, and more would only cost memory.
+/// An agent mostly waits; two threads keep a slow one from delaying the other, and more would only cost memory.
 const WORKERS: usize = 2;
 
 /// Threads for files: batches are serial, adoption and logs are few.
@@ -21,7 +21,7 @@ const BLOCKING_THREADS_MAX: usize = 16;
 /// The workers, one for the log and one for files.
 const THREADS_MIN: usize = WORKERS + 2;
 
-/// Whose this file is, theirs is the data directory.
+/// The owner of this file owns the data directory.
 const IDENTITY: &str = "agent.json";
 
 /// Runs the program with the process's arguments. `shim` is not among its commands: see [`crate::shim`].
@@ -73,7 +73,7 @@ fn execute(arguments: Arguments) -> Result<String, Failure> {
     }
 }
 
-/// Commands that a person waits for log only what went wrong.
+/// Interactive commands log only errors.
 fn log_briefly(format: Option<LogFormat>) -> Result<(), Failure> {
     let options = LogOptions { format: format.unwrap_or_default(), level: "warn".into() };
     threads::check_room::<Code>(THREADS_MIN)?;
@@ -104,7 +104,7 @@ fn block_on<T>(task: impl Future<Output = Result<T, Failure>>) -> Result<T, Fail
         .build()
         .map_err(|error| Failure::of(Code::Generic, &error, "raise the limit of threads and open files"))?;
     let result = runtime.block_on(task);
-    // A blocking call into a hung disk must not keep the process.
+    // A blocking call into a hung disk must not keep the process from exiting.
     runtime.shutdown_background();
     result
 }

@@ -1,4 +1,4 @@
-//! The shims that answer: written by the shell, read by every stream.
+//! The registry of responsive shims: written by the shell, read by every stream.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,7 +7,7 @@ use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 use crate::runner::Client;
 
-/// Clients of living shims by epoch.
+/// Clients of running shims, by epoch.
 #[derive(Debug)]
 pub(crate) struct Registry {
     dir: DataDir,

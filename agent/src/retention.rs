@@ -21,10 +21,10 @@ use crate::shell::Input;
 /// Between two passes; the first comes one period after the start, out of the way of adoption.
 const PERIOD: Duration = Duration::from_secs(600);
 
-/// Between two looks at the free space, which may bring a pass forward.
+/// Interval between checks of the free space, which may bring a pass forward.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
 
-/// A date that is so far off was given by a clock that has been set since.
+/// A timestamp that is this far off came from a clock that has been set since.
 const CLOCK_ERROR: Duration = Duration::from_secs(60);
 
 /// P4: one day of history per real hour, so a clock that jumps cannot empty the host.
@@ -110,7 +110,7 @@ fn pass(dir: &DataDir, bounds: Bounds, lacking: u64, horizon: Option<SystemTime>
     Ok((removed, horizon))
 }
 
-/// The present, by the clock that people set and by the one that nobody does.
+/// The current time, by the wall clock and by the clock that cannot be set.
 #[derive(Debug)]
 struct Now {
     wall: SystemTime,
@@ -125,14 +125,14 @@ impl Now {
     }
 }
 
-/// What a marker says besides its date: in which boot it was made, and how long after its start.
+/// A marker's content besides its date: the boot in which it was created, and the time since that boot.
 pub(crate) fn stamp() -> String {
     let Now { boot_id, boottime, .. } = Now::read();
     format!("{boot_id} {}\n", boottime.as_millis())
 }
 
-/// When an end was acknowledged. A clock that is late at boot gives wrong dates until it is set: within the same boot the
-/// date is put right, so that age counts from the time that it really was.
+/// When an end was acknowledged. A clock that is behind at boot gives wrong dates until it is set: within the same boot the date is
+/// corrected, so that age counts from the real time.
 fn dated(marker: &Path, now: &Now) -> io::Result<SystemTime> {
     let date = std::fs::metadata(marker)?.modified()?;
     let text = std::fs::read_to_string(marker)?;
@@ -149,7 +149,7 @@ fn dated(marker: &Path, now: &Now) -> io::Result<SystemTime> {
     Ok(right)
 }
 
-/// What to remove, and up to when history is now gone by age.
+/// The directories to remove, and the time up to which history has now expired by age.
 fn plan(
     mut ended: Vec<Ended>,
     bounds: Bounds,
@@ -162,7 +162,7 @@ fn plan(
     let wanted = now.checked_sub(bounds.age);
     let reachable = horizon.max(oldest).map(|from| from + HISTORY_PER_PASS);
     let horizon = wanted.min(reachable);
-    // What a full disk lacks is taken from the oldest ones.
+    // The space that a full disk needs is freed from the oldest ones.
     let all = ended.iter().map(|one| one.bytes).fold(0, u64::saturating_add);
     let room = if lacking == 0 { bounds.bytes } else { bounds.bytes.min(all.saturating_sub(lacking)) };
     let mut bytes = 0_u64;

@@ -1,4 +1,4 @@
-//! `run`: the wiring of one agent, from its data directory to its end.
+//! `run`: wires up one agent, from opening its data directory to exit.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,10 +32,10 @@ use crate::{host, retention, systemd};
 /// Open files wanted: one for each runner, some for viewers; the usual soft limit of 1024 would end at 1000 runners.
 const OPEN_FILES: u64 = 65_536;
 
-/// Requests for another node that may wait: one says it all.
+/// Queued requests for another node: one is enough.
 const MOVE_ON_MAX: usize = 1;
 
-/// Runs the agent of `dir` until a signal, an order or the cluster ends it.
+/// Runs the agent of `dir` until a signal, a command or the cluster ends it.
 pub(crate) async fn run(dir: DataDir, config: AgentConfig) -> Result<(), Failure> {
     let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
     let _lock = dir.lock().map_err(|error| error.failure())?;
@@ -193,7 +193,7 @@ fn raise_open_files() {
     }
 }
 
-/// SIGTERM and SIGINT mean: leave, and leave runners alive.
+/// SIGTERM and SIGINT mean: exit, and leave runners running.
 fn watch_signals(leave: CancellationToken) -> Result<(), Failure> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let mut signals = signal(kind).map_err(|error| Failure::of(Code::Generic, &error, ""))?;

@@ -1,5 +1,5 @@
-//! What an agent and its shims decide without I/O and without a clock, besides [`crate::supervisor`], for whoever runs it in
-//! another time than the machine's: the simulation in `chaos/sim`. The programs themselves call the same functions.
+//! The logic of an agent and its shims that needs no I/O and no clock, besides [`crate::supervisor`], for callers that run it on a clock
+//! other than the machine's: the simulation in `chaos/sim`. The programs themselves call the same functions.
 
 pub use crate::link::SILENT_MAX;
 pub use crate::link::followed::{is_decision, may_be_left};

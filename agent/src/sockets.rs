@@ -10,7 +10,7 @@ use crate::failure::{Code, Failure};
 use crate::membership::Membership;
 use crate::runner::{Host, Launcher};
 
-/// The directory for the sockets of an agent that starts: the one of before, as long as it is there.
+/// The socket directory for a starting agent: the previous one, as long as it exists.
 pub(crate) fn sockets(dir: &DataDir, membership: &Membership) -> Result<PathBuf, Failure> {
     let before = noted(dir);
     if let Some(before) = before.as_ref().filter(|before| dirs::is_private(before)) {

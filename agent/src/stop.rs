@@ -25,22 +25,22 @@ use crate::sockets::{choose, launcher, noted};
 use crate::supervisor::Finish;
 use crate::watermarks::Watermarks;
 
-/// Between two looks at the lock of an agent that is ending.
+/// Poll interval for the lock of an agent that is exiting.
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
-/// Until an agent that has not answered is told again.
+/// Delay before the request is repeated to an agent that has not answered.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// The same where its socket is out of reach: it may end by itself.
+/// The same when its socket is unreachable: it may exit on its own.
 const CANNOT_ASK: Duration = Duration::from_secs(5);
 
-/// Between two looks at a directory whose shim is starting.
+/// Poll interval for a directory whose shim is starting.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long a shim that cannot be talked to has to end its runner in order.
+/// How long an unreachable shim has to end its runner gracefully.
 const SILENT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Ends the agent of `args.data_dir`; says what was done.
+/// Stops the agent of `args.data_dir`; returns a description of what was done.
 pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
     let dir = data_dir(&args.data_dir)?;
     let membership = Membership::load(&dir).map_err(|error| Failure::of(Code::Usage, &error, JOIN_FIRST))?;
@@ -68,7 +68,8 @@ pub(crate) async fn stop(args: args::Stop) -> Result<String, Failure> {
     })
 }
 
-/// Tells the agent until it is gone; the lock that it had. One that is starting has its lock before it can be told.
+/// Repeats the request until the agent has exited; returns the lock that it held. A starting agent holds its lock before it accepts
+/// requests.
 async fn end_agent(dir: &DataDir, sockets: &Path, request: Request) -> Result<Lock, Option<Failure>> {
     loop {
         let again = match control::ask(&[dir.root(), sockets], request).await {
@@ -118,7 +119,7 @@ async fn wait_for(
     }
 }
 
-/// Stops every living shim of a data directory whose lock we hold; how many there were.
+/// Stops every running shim of a data directory whose lock we hold; returns how many there were.
 async fn stop_left(
     dir: &DataDir,
     membership: &Membership,
@@ -147,7 +148,7 @@ async fn stop_left(
     Ok(living)
 }
 
-/// Runs one stop ladder to its end. The record stays for the cluster; the shim does not.
+/// Runs one stop sequence to its end. The record stays for the cluster; the shim exits.
 async fn end(
     launcher: Launcher,
     dir: DataDir,
@@ -163,7 +164,7 @@ async fn end(
                 Err(error) => warn!(runner = %key, error = chain(&error), "the shim does not answer"),
             }
         }
-        // A dead shim's leftovers are killed by looking.
+        // `look` also kills a dead shim's leftovers.
         match look(&launcher, &dir, &key).await {
             Ok(Found::Live(again, _)) => client = Some(again),
             Ok(Found::Silent(_, cause)) => {

@@ -1,6 +1,6 @@
-//! `trust`: the operator of this host says where the cluster is now, and that whoever the CA certifies there is to be
-//! believed once. For a cluster that was restored from a backup so old that this host does not know its node, or at
-//! another address. The backup may be older than the present CA too, so the one that certified this host counts.
+//! `trust`: the operator of this host says where the cluster is now, and that any node there with a certificate from the CA is to be
+//! trusted once. For a cluster that was restored from a backup so old that this host does not know its node, or at another address. The
+//! backup may predate the current CA too, so the CA that certified this host is used.
 
 use stratavore_certs::Credentials;
 

@@ -1,5 +1,5 @@
-//! What must survive the agent's death besides the runners' directories: the highest state index seen and the
-//! connection counter (P14).
+//! The state that must survive the agent's death besides the runners' directories: the highest state index seen and the connection
+//! counter (P14).
 //!
 //! The file holds two lines of fixed size, each with a checksum, written in turn and in place: a torn write leaves the
 //! other one, one fdatasync makes a value durable, and a full disk cannot stop it.
@@ -23,7 +23,7 @@ const SLOTS: u64 = 2;
 /// The durable values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Watermarks {
-    /// Highest state index of which every start has at least its directory.
+    /// Highest state index up to which every start has at least its directory.
     pub index: Epoch,
     /// Number of the newest connection that was tried.
     pub connection: u64,
@@ -34,7 +34,7 @@ struct Slot {
     incarnation: u64,
     index: u64,
     connection: u64,
-    /// Counts writes; the higher valid one counts.
+    /// Write counter; the valid line with the higher value wins.
     write: u64,
     check: u64,
 }
@@ -112,7 +112,7 @@ impl WatermarkFile {
     /// Makes `value` durable: one in-place write, one fdatasync.
     ///
     /// # Errors
-    /// Those of the file system; the value before stays intact.
+    /// File system errors; the previous value stays intact.
     pub(crate) fn save(&mut self, value: Watermarks) -> io::Result<()> {
         let write = self.write + 1;
         let mut slot = Slot {

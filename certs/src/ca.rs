@@ -1,4 +1,4 @@
-//! The cluster's own CA. Its key is replicated state of the voters: it makes transport work, it admits nobody.
+//! The cluster's own CA. Its key is part of the voters' replicated state. The CA only enables TLS; it grants no access.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use crate::keys::{KeyPair, PublicKey};
 use crate::spki::SpkiHash;
 use crate::validity::{CA_LIFETIME_S, Validity};
 
-/// Of the key's hash in a root's name: enough that no two are alike, and short enough for X.509.
+/// Digits of the key's hash in a root's name: enough to be unique, and short enough for X.509.
 const NAME_DIGITS: usize = 10;
 
 /// A root with its key. `Debug` shows the pin only.
@@ -24,8 +24,8 @@ pub struct Ca {
 }
 
 impl Ca {
-    /// A new root for `cluster`, valid for ten years. It has a name of its own, since a cluster can have had several: by their
-    /// names the ends of a handshake agree on one.
+    /// A new root for `cluster`, valid for ten years. Its name is unique, since a cluster can have had several roots and the ends of a
+    /// handshake agree on one by name.
     ///
     /// # Errors
     /// [`Error::Issue`], [`Error::Random`] or [`Error::Validity`].
@@ -72,8 +72,8 @@ impl Ca {
         self.key.public().hash()
     }
 
-    /// A certificate that binds `key` to `identity`. Only nodes may serve: the others' certificates are for clients.
-    /// `names` are extra DNS names and IP addresses for foreign clients of a node that check those; ours go by identity.
+    /// A certificate that binds `key` to `identity`. Only nodes get server certificates; all others are client certificates. `names` are
+    /// extra DNS names and IP addresses for third-party clients of a node that check them; our clients check the identity.
     ///
     /// # Errors
     /// [`Error::Validity`], [`Error::Issue`] or [`Error::Random`].

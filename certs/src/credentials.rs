@@ -1,7 +1,7 @@
-//! What a party needs to prove who it is: its key, its certificate, and the CA it trusts.
+//! The credentials of a node, host or user: its key, its certificate, and the CA it trusts.
 //!
-//! A cluster changes its CA when a node was removed, because that keeps the key. Everybody then trusts the new one, and keeps
-//! the certificate that he has: whoever issued it, his registered key lets him in.
+//! A cluster changes its CA when a node is removed, because that node keeps the CA key. Every node, host and user then trusts the new CA
+//! and keeps its existing certificate: its registered key admits it, regardless of the issuer.
 
 use std::fmt;
 use std::path::Path;
@@ -19,17 +19,17 @@ use crate::spki::SpkiHash;
 use crate::validity::Validity;
 use crate::{ca, files, pem, tls};
 
-/// Checked when made: the key belongs to the certificate, and the CA issued it. `Debug` shows no secret.
+/// Checked on construction: the key belongs to the certificate, and the CA issued it. `Debug` shows no secret.
 pub struct Credentials {
     identity: Identity,
     spki: SpkiHash,
-    /// Whoever it certifies as a node is believed.
+    /// Any peer that this CA certifies as a node is trusted.
     ca: CertificateDer<'static>,
-    /// Of the certificate: the same CA, or one from before it.
+    /// The certificate's issuer: the same CA, or an earlier one.
     issuer: CertificateDer<'static>,
     certificate: CertificateDer<'static>,
     key: KeyPair,
-    /// Of a node: the same key, certified by the CAs before this one, the newest first.
+    /// For a node: the same key, certified by the earlier CAs, newest first.
     former: Vec<Self>,
 }
 
@@ -37,7 +37,7 @@ impl Credentials {
     /// From DER.
     ///
     /// # Errors
-    /// [`Error::KeyMismatch`], [`Error::ForeignCertificate`], or what parsing says.
+    /// [`Error::KeyMismatch`], [`Error::ForeignCertificate`], or a parse error.
     pub fn new(ca_der: &[u8], certificate_der: &[u8], key: KeyPair) -> Result<Self, Error> {
         let issuer = CertificateDer::from(ca_der.to_vec());
         let certificate = CertificateDer::from(certificate_der.to_vec());
@@ -62,15 +62,15 @@ impl Credentials {
         Ok(Self { ca: ca::root(&ca)?, ..own })
     }
 
-    /// The same, for somebody who trusts this CA from now on.
+    /// The same credentials, trusting this CA from now on.
     ///
     /// # Errors
-    /// [`Error::Malformed`] when it is none.
+    /// [`Error::Malformed`] when it is not a CA certificate.
     pub fn trusting(&self, ca_der: &[u8]) -> Result<Self, Error> {
         Ok(Self { ca: ca::root(ca_der)?, ..Self::new(&self.issuer, &self.certificate, self.key.copy()?)? })
     }
 
-    /// The same with another certificate of the same key. Who is trusted stays, whoever issued it.
+    /// The same credentials with another certificate for the same key. The trusted CA is unchanged, regardless of the issuer.
     ///
     /// # Errors
     /// As [`Credentials::new`].
@@ -78,7 +78,7 @@ impl Credentials {
         Ok(Self { ca: self.ca.clone(), ..Self::new(issuer_der, certificate_der, self.key.copy()?)? })
     }
 
-    /// A node's, for those too who know a CA of before. `former`: by those CAs, the newest first.
+    /// Extends a node's credentials for peers that know an earlier CA. `former`: credentials issued by those CAs, newest first.
     #[must_use]
     pub fn with_former(self, former: Vec<Self>) -> Self {
         Self { former, ..self }
@@ -87,7 +87,7 @@ impl Credentials {
     /// From `DIR/ca.crt`, `DIR/NAME.crt` and `DIR/NAME.key`.
     ///
     /// # Errors
-    /// As [`Credentials::new`], or what reading says; [`Error::Exposed`] for a key that others can read.
+    /// As [`Credentials::new`], or a read error; [`Error::Exposed`] for a key that others can read.
     pub fn load(dir: &Path, name: &str) -> Result<Self, Error> {
         let ca_file = dir.join("ca.crt");
         let cas = files::read_text(&ca_file, files::FILE_BYTES_MAX)?;
@@ -99,8 +99,8 @@ impl Credentials {
         Ok(Self { ca: ca::root(&ca)?, ..Self::new(&issuer, &certificate, key)? })
     }
 
-    /// Into the files of [`Credentials::load`]; the directory gets mode 0700. The certificate is written last: where
-    /// it is, the rest is too.
+    /// Writes the files of [`Credentials::load`]; the directory gets mode 0700. The certificate is written last, so if it exists, the
+    /// other files do too.
     ///
     /// # Errors
     /// [`Error::File`].
@@ -133,7 +133,7 @@ impl Credentials {
         &self.key
     }
 
-    /// Whom this party trusts.
+    /// The CA that the holder trusts.
     #[must_use]
     pub const fn ca_der(&self) -> &CertificateDer<'static> {
         &self.ca
@@ -160,8 +160,8 @@ impl Credentials {
         &self.certificate
     }
 
-    /// The issuer, and behind it whom this party trusts, if that is another one. Programs of the first release read the first
-    /// certificate only, and go on.
+    /// The issuer, followed by the trusted CA if that is a different one. Programs of the first release read only the first certificate,
+    /// and keep working.
     #[must_use]
     pub fn ca_pem(&self) -> String {
         let issuer = pem::certificate(&self.issuer);
@@ -199,7 +199,7 @@ impl Credentials {
         store_of(self.cas())
     }
 
-    /// Asks within the certificate's life: one that has ended is still ours.
+    /// Verifies at a time within the certificate's validity period: an expired certificate is still ours.
     fn check_chain(&self) -> Result<(), Error> {
         let at = self.validity()?.nearest(UnixTime::since_unix_epoch(std::time::Duration::ZERO));
         let issuer = store_of(std::iter::once(&self.issuer))?;

@@ -1,15 +1,15 @@
-//! What can go wrong with keys, certificates and their files.
+//! Errors about keys, certificates and their files.
 
 use std::path::{Path, PathBuf};
 
 use crate::spki::SpkiHash;
 use crate::token::TokenError;
 
-/// Every message says what, and where a person can act, what to do next.
+/// Every message says what failed and, where a person can act, what to do next.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Bytes that are no X.509 certificate, no signing request or no key.
+    /// Bytes that are not a valid X.509 certificate, signing request or key.
     #[error("this is not a valid {what}: {detail}")]
     Malformed { what: &'static str, detail: String },
     /// An identity that is not `spiffe://CLUSTER/{node,host,user}/ID`.
@@ -30,10 +30,10 @@ pub enum Error {
     /// A CA that is not the pinned one.
     #[error("the CA has the key hash {found}, but {expected} is pinned: the other end is not this cluster")]
     Pin { expected: SpkiHash, found: SpkiHash },
-    /// A validity period outside of what X.509 can say, or one that ends before it begins.
+    /// A validity period that X.509 cannot represent, or one that ends before it begins.
     #[error("a certificate cannot be valid from {not_before} to {not_after} (seconds since 1970)")]
     Validity { not_before: u64, not_after: u64 },
-    /// A join token that cannot be one.
+    /// A malformed join token.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// The operating system gave no randomness.

@@ -1,4 +1,4 @@
-//! Secrets on disk: mode 0600 from the first byte, whole or absent after a crash, refused when others can read them.
+//! Secrets on disk: mode 0600 from the first byte, complete or absent after a crash, refused when others can read them.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use crate::error::Error;
 use crate::pem;
 
-/// Bound of keys, certificates and context files: a context of ours has about 3 KiB, so this is many of them.
+/// Size limit for key, certificate and context files: a context is about 3 KiB, so this allows many of them.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Replaces `path` by `bytes`, readable by its owner only.
@@ -59,7 +59,7 @@ pub fn read_certificate(path: &Path) -> Result<CertificateDer<'static>, Error> {
     pem::parse_certificate(&read_text(path, FILE_BYTES_MAX)?).map_err(|error| error.in_file(path))
 }
 
-/// Makes `path` and what is missing above it, `path` itself with mode 0700.
+/// Creates `path` and any missing parents, `path` itself with mode 0700.
 ///
 /// # Errors
 /// [`Error::File`].
@@ -80,12 +80,12 @@ fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
         .permissions(Permissions::from_mode(mode))
         .tempfile_in(dir)
         .map_err(failed())?;
-    // The umask cut the mode above; a public file is to be readable whatever the umask is.
+    // The umask restricted the mode above; a public file must be readable regardless of the umask.
     temporary.as_file().set_permissions(Permissions::from_mode(mode)).map_err(failed())?;
     temporary.write_all(bytes).map_err(failed())?;
     temporary.as_file().sync_all().map_err(failed())?;
     temporary.persist(path).map_err(|error| failed()(error.error))?;
-    // Without this the rename itself may be lost with the power.
+    // Without this, a power failure may lose the rename.
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed())
 }
 

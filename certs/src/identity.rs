@@ -1,4 +1,4 @@
-//! Who a certificate speaks for: exactly one URI `spiffe://CLUSTER/{node,host,user}/ID`; the subject is ignored.
+//! The identity in a certificate: exactly one URI `spiffe://CLUSTER/{node,host,user}/ID`; the subject is ignored.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,7 +18,7 @@ pub const ID_LENGTH: usize = 10;
 /// Longest user name: it fits a DNS label, a metric label and a path part.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// One party of a cluster.
+/// A node, host or user of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Identity {
     /// A control-plane node; numbers are never reused.
@@ -85,7 +85,7 @@ impl FromStr for Identity {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        // Bounded, because the text may come from a stranger's certificate.
+        // Bounded, because the text may come from an unauthenticated peer's certificate.
         let wrong = || Error::Identity { text: text.chars().take(120).collect() };
         let mut parts = text.strip_prefix("spiffe://").ok_or_else(wrong)?.split('/');
         let (Some(cluster), Some(kind), Some(id), None) =

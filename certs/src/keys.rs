@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::spki::SpkiHash;
 use crate::{files, pem};
 
-/// Ours have under 400 bytes; the rest is room for a foreign maker's extensions, all of which are ignored.
+/// Ours are under 400 bytes; the rest allows for extensions added by other tools, all of which are ignored.
 const CSR_BYTES_MAX: usize = 4096;
 
 /// A private key with its public half. The stored form is wiped when dropped; `Debug` shows the public half.
@@ -45,8 +45,8 @@ impl KeyPair {
         Self::from_pkcs8_der(&pem::private_key(text)?)
     }
 
-    /// The key in `path`, made and stored there (mode 0600) if there is none: whoever joins keeps the key *before* it
-    /// spends its token, so that a retry after a crash is the same key asking again.
+    /// Loads the key in `path`, or generates and stores one (mode 0600). A joiner saves the key *before* it spends its token, so that a
+    /// retry after a crash uses the same key.
     ///
     /// # Errors
     /// [`Error::File`], [`Error::Exposed`] or [`Error::Malformed`].
@@ -77,7 +77,7 @@ impl KeyPair {
         PublicKey { spki_der: self.inner.subject_public_key_info() }
     }
 
-    /// A signing request that says nothing but the key.
+    /// A signing request that contains only the key.
     ///
     /// # Errors
     /// [`Error::Issue`].
@@ -133,8 +133,7 @@ impl PublicKey {
         Ok(Self { spki_der: spki_der.to_vec() })
     }
 
-    /// Takes only the key; every other wish in the request is ignored. Its signature proves that the sender holds the
-    /// private half.
+    /// Takes only the key; everything else in the request is ignored. Its signature proves that the sender holds the private half.
     ///
     /// # Errors
     /// [`Error::Malformed`] or [`Error::KeyKind`].

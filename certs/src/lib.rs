@@ -1,11 +1,10 @@
 //! Keys, certificates, join tokens and TLS configurations: everything that decides who is at the other end.
 //!
-//! An identity is one URI in a certificate, and the certificate is only transport: which key may act is
-//! the answer of [`tls::Admission`], asked in every handshake and implemented over the replicated registry.
-//! There is no plaintext mode, one TLS version (1.3), one provider (aws-lc-rs, passed explicitly) and no session
-//! resumption, because a resumed session would skip that question.
+//! An identity is one URI in a certificate, and the certificate serves only the transport: [`tls::Admission`] decides which key may act.
+//! It is consulted in every handshake and implemented over the replicated registry. There is no plaintext mode, one TLS version (1.3),
+//! one provider (aws-lc-rs, passed explicitly) and no session resumption, because a resumed session would skip that check.
 //!
-//! This crate knows no sibling, no network and no clock: bytes and times come in as arguments.
+//! This crate uses no sibling crate, no network and no clock: bytes and times are passed as arguments.
 
 mod base32;
 mod ca;

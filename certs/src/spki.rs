@@ -1,4 +1,4 @@
-//! The name of a key: SHA-256 over its SubjectPublicKeyInfo.
+//! A key's identifier: the SHA-256 of its SubjectPublicKeyInfo.
 
 use std::fmt;
 use std::str::FromStr;

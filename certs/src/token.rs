@@ -1,4 +1,4 @@
-//! Join tokens: what a stranger needs to become a party of a cluster, once.
+//! Join tokens: single-use secrets with which a node, host or user joins a cluster.
 //!
 //! Text: `svt1.ROLE.CLUSTER8.PIN.ID.SECRET`. The pin lets the joiner check the other end before it shows the secret;
 //! the cluster keeps only the secret's SHA-256.
@@ -19,10 +19,10 @@ use crate::spki::SpkiHash;
 const VERSION: &str = "svt1";
 /// As many digits of the cluster id as a token carries: enough to name the wrong cluster in a message.
 const CLUSTER_PREFIX_LENGTH: usize = 8;
-/// A token has 109 bytes; the rest is room for what was saved with it.
+/// A token has 109 bytes; the rest allows for other text saved with it.
 const TEXT_BYTES_MAX: u64 = 8 * 1024;
 
-/// Why a text is no join token. The text itself is never repeated: it may be a secret.
+/// Why a text is not a join token. The text itself is never echoed: it may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("the join token is empty")]
@@ -62,7 +62,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As it stands in a token and on the command line.
+    /// As written in a token and on the command line.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -145,7 +145,7 @@ impl JoinToken {
     /// A new token with a fresh id and secret.
     ///
     /// # Errors
-    /// [`Error::Random`], or [`Error::Token`] when `cluster_id` is none.
+    /// [`Error::Random`], or [`Error::Token`] when `cluster_id` is invalid.
     pub fn generate(role: Role, cluster_id: &str, pin: SpkiHash) -> Result<Self, Error> {
         let mut id = [0; ID_LENGTH];
         getrandom::fill(&mut id).map_err(Error::Random)?;
@@ -205,8 +205,8 @@ impl JoinToken {
         }
     }
 
-    /// Reads a token from `path`, or from standard input when that is `-`. Tokens never travel in arguments, where
-    /// every user of the machine could read them.
+    /// Reads a token from `path`, or from standard input when that is `-`. Tokens are never passed as arguments, where every user of the
+    /// machine could read them.
     ///
     /// # Errors
     /// [`Error::File`], [`Error::TooLarge`] or [`Error::Token`].

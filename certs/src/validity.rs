@@ -1,6 +1,5 @@
-//! How long certificates live. The dates in one say when to renew it, and keep nobody out: which key may act is the
-//! registry's answer, a key that is lost is removed there, and whoever was off for long, or has a wrong clock, must be let
-//! in to get a new certificate.
+//! Certificate lifetimes. The dates only say when to renew and never deny access: the registry decides which key may act, and a lost key
+//! is removed there. A peer that was offline for long, or has a wrong clock, must be let in to get a new certificate.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ pub const LEAF_LIFETIME_S: u64 = 90 * DAY_S;
 pub const USER_LIFETIME_S: u64 = 365 * DAY_S;
 /// The root outlives the machines.
 pub const CA_LIFETIME_S: u64 = 3_650 * DAY_S;
-/// How far a peer's clock may lie behind that of the issuer before it refuses a fresh certificate.
+/// How far a peer's clock may lag the issuer's before the peer refuses a fresh certificate.
 pub const BACKDATE_S: u64 = DAY_S;
 /// 9999-12-31T23:59:59Z, the last second that X.509 can write.
 const LAST_SECOND: u64 = 253_402_300_799;
@@ -39,7 +38,7 @@ impl Validity {
         }
     }
 
-    /// What a certificate for `identity` issued now gets.
+    /// The validity of a certificate issued now for `identity`.
     #[must_use]
     pub const fn for_identity(identity: &Identity, now_unix_s: u64) -> Self {
         match identity {
@@ -62,7 +61,7 @@ impl Validity {
         })
     }
 
-    /// The time to verify a certificate at: `now`, or the end of its life that is nearer.
+    /// The time at which to verify a certificate: `now`, clamped to the validity period.
     pub(crate) fn nearest(self, now: UnixTime) -> UnixTime {
         let within =
             now.as_secs().clamp(self.not_before_unix_s, self.not_after_unix_s.max(self.not_before_unix_s));

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 /// Bound for anything that normally takes milliseconds; generous, because test machines stall.
 pub const SOON: Duration = Duration::from_secs(60);
-/// Between two looks: short against every figure a test may observe.
+/// Poll interval: short compared with every figure that a test may observe.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// And so many times as long as the look took, since those who wait take the processors from what they wait for.
+/// Also pauses this many times as long as the poll took, since polling takes processor time from the work being awaited.
 const REST: u32 = 8;
 /// But never longer, however busy the machine is.
 const REST_MAX: Duration = Duration::from_millis(500);

@@ -1,6 +1,6 @@
-//! Black-box harness: starts, kills and scans the real programs, drives them through real terminals, and measures them.
-//! Nothing here reads a private type of the product: what it knows is the command line, the wire and `/proc`. What runs the
-//! product's decisions without the product is the simulator, a package of its own in `chaos/sim`.
+//! Black-box harness: starts, kills and scans the real programs, drives them through real terminals, and measures them. Nothing here
+//! reads a private type of the product: it knows only the command line, the wire and `/proc`. The simulator, a separate package in
+//! `chaos/sim`, runs the product's decision logic without the product.
 //!
 //! Every method that checks something panics with what it waited for: this is a library for tests.
 

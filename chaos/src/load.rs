@@ -1,4 +1,4 @@
-//! Load: clients that each have one request out, and what they saw. The same driver drives the product and its peers, so
+//! Load generator: clients that each have one request in flight, and their results. The same driver drives the product and its peers, so
 //! that a ratio compares servers.
 
 use std::future::Future;
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// One client.
 pub trait Operation: Send + 'static {
-    /// One request, up to its answer; how many commands that were.
+    /// Makes one request and waits for its answer; returns how many commands it held.
     fn once(&mut self) -> impl Future<Output = Result<u64, String>> + Send;
 }
 
@@ -51,7 +51,7 @@ pub struct Load {
     pub p99: f64,
     /// Requests that failed.
     pub failed: u64,
-    /// Commands, those of the warm-up and behind the end included.
+    /// Commands, including those during the warm-up and after the end.
     pub done: u64,
 }
 

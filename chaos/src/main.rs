@@ -1,5 +1,5 @@
-//! `stratavore-chaos bench`: every figure, measured on the programs beside this one. What needs the product's libraries is done by
-//! `stratavore-sim`, to which its commands are handed on.
+//! `stratavore-chaos bench`: measures every figure on the programs next to this one. Commands that need the product's libraries are
+//! forwarded to `stratavore-sim`.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -111,7 +111,7 @@ fn end_with_children() {
                 _ = tokio::signal::ctrl_c() => {}
             }
         });
-        // A benchmark goes on until the exit, and would start again what it finds dead.
+        // A benchmark continues until the exit, and would restart processes that it finds dead.
         let _no_more = no_more();
         kill_descendants();
         std::process::exit(INTERRUPTED);
@@ -198,7 +198,7 @@ fn bench(only: &[String], effort: Effort) -> ExitCode {
         };
         for figure in figures {
             if print(&figure).is_err() {
-                // The reader has gone; nobody is left to measure for.
+                // The reader has gone, so there is no point in measuring further.
                 return code;
             }
         }

@@ -1,4 +1,4 @@
-//! A small control group for a host to live in, below the test's own.
+//! A small control group for a host to run in, below the test's own.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ impl MemoryGroup {
         let v1 = below(":memory:/").map(|path| Path::new(V1).join(path));
         let (is_v1, name) = (v1.is_some(), format!("stratavore-test-{}", uuid::Uuid::new_v4().simple()));
         let home = v1.unwrap_or_else(|| Path::new(V2).join(below("0::/").expect("a control group")));
-        // In v2 a group with processes has no children with limits, so there it goes below the nearest that has.
+        // In v2 a group with processes cannot have children with limits, so the new group goes below the nearest one that can.
         let gives_memory = |dir: &&Path| {
             is_v1
                 || fs::read_to_string(dir.join("cgroup.subtree_control"))
@@ -48,7 +48,7 @@ impl MemoryGroup {
         Some(group)
     }
 
-    /// What `start` starts lives in the group.
+    /// Processes that `start` starts run in the group.
     ///
     /// # Panics
     /// When this process cannot change its group.

@@ -1,5 +1,5 @@
-//! A network of its own for every member of a farm: one bridge, and per member a namespace with one address on it.
-//! Cables can be pulled, and single members hidden from each other. Needs root; loopback farms need none of this.
+//! A separate network for every member of a farm: one bridge, and per member a namespace with one address on it. Members can be
+//! disconnected, or partitioned from each other. Needs root; loopback farms need none of this.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -157,7 +157,7 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for name in self.members.keys() {
-            // The cable goes with its namespace, once nobody is left in it; it is removed by hand all the same.
+            // The cable is removed with its namespace once no process is left in it; it is removed explicitly anyway.
             quietly(&["link", "del", &self.cable(name)]);
             quietly(&["netns", "del", &self.space(name)]);
         }

@@ -8,7 +8,7 @@ use crate::farm::LocalFarm;
 use crate::spawned::Spawned;
 
 const TIMEOUT: Duration = Duration::from_secs(540);
-/// For whoever works on the page; `node/ui/test/browser.mjs` says what they do.
+/// For developers of the page; `node/ui/test/browser.mjs` says what they do.
 const PASSED_ON: [&str; 3] =
     ["STRATAVORE_PAGE_PICTURES", "STRATAVORE_PAGE_FILES", "STRATAVORE_PAGE_PATIENCE"];
 
@@ -24,7 +24,7 @@ pub fn tools(verb: &str) {
     assert!(output.status.success(), "deploy/page.sh {verb}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Runs a script as the farm's administrator, through the nodes in this order. It must succeed; what it has printed.
+/// Runs a script as the farm's administrator, through the nodes in this order. It must succeed; returns its output.
 #[track_caller]
 pub fn drive(farm: &LocalFarm, endpoints: &str, script: &str, arguments: &[&str]) -> String {
     tools("install");

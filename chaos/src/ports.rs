@@ -1,7 +1,7 @@
 //! Free ports below 32768: above lies the range from which the kernel takes source ports.
 //!
-//! A block stays its process's until that ends: the port of a killed node looks free to everybody else, and a test that asks
-//! who answers there would meet another test's node.
+//! A process keeps its block until it exits. Otherwise the port of a killed node would look free to other tests, and a test that checks
+//! who answers there would reach another test's node.
 
 use std::fs::{File, OpenOptions};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -20,8 +20,8 @@ const OF_LOCAL_SERVERS: std::ops::Range<u16> = 25_400..26_300;
 const BLOCK: u16 = 10;
 /// Random blocks tried before giving up; with a handful of farms at work the first one is nearly always free.
 const ATTEMPTS: u32 = 200;
-/// Begin of the name of a directory with an empty file for each block that was ever used; whoever holds its lock has the
-/// block. Each user has their own, since nobody may write another one's files.
+/// Name prefix of a directory with an empty file for each block ever used; the process that holds a file's lock owns the block. Each
+/// user has their own directory, since users cannot write each other's files.
 const LOCKS: &str = "/tmp/stratavore-chaos-ports";
 
 /// Locks of this process, held until it ends.
@@ -90,7 +90,7 @@ fn locks() -> PathBuf {
     format!("{LOCKS}-{}", rustix::process::getuid().as_raw()).into()
 }
 
-/// `None` when another one has it: locks of two open files exclude each other, also within one process.
+/// `None` when the block is taken: locks on two open files exclude each other, even within one process.
 fn lock(base: u16) -> Option<File> {
     let path = locks().join(base.to_string());
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path).ok()?;

@@ -80,7 +80,7 @@ fn lines(go: &Path, stop: &Path, per_second: u64, code: u64) -> io::Result<ExitC
     while !stop.exists() {
         let allowed = Some(go.metadata()?.len()).filter(|lines| *lines > 0).unwrap_or(u64::MAX);
         if written >= allowed {
-            // The time of waiting is not made up for by a burst.
+            // No burst makes up for the time spent waiting.
             (since, before) = (Instant::now(), written);
         }
         let elapsed_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(0);
@@ -101,7 +101,7 @@ fn lines(go: &Path, stop: &Path, per_second: u64, code: u64) -> io::Result<ExitC
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))
 }
 
-/// `asked LINES`: as many numbered lines for every byte of its input, as fast as they are taken, until that is a `q`.
+/// `asked LINES`: writes that many numbered lines for every input byte, as fast as they are read, until the input is a `q`.
 fn asked(lines: u64) -> io::Result<ExitCode> {
     raw_terminal()?;
     let mut out = io::stdout().lock();

@@ -1,4 +1,4 @@
-//! What `/proc` says about the machine: the outside view of "no process is left".
+//! Inspects the machine through `/proc`, to check from outside that "no process is left".
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -63,7 +63,7 @@ impl Seen {
             || self.is_ours() && self.open_files().iter().any(|f| names(f))
     }
 
-    /// Shims clear their environment and go to `/`, so only what they have open tells whose they are.
+    /// Shims clear their environment and change to `/`, so only their open files show whose they are.
     fn is_ours(&self) -> bool {
         self.arguments.first().is_some_and(|a| a.contains("stratavore"))
     }
@@ -114,7 +114,7 @@ pub fn with_argument(argument: &str) -> Vec<Seen> {
 pub fn family_of(text: &str) -> Vec<Seen> {
     let everything = all();
     let mut family: BTreeSet<i32> = everything.iter().filter(|p| p.mentions(text)).map(|p| p.pid).collect();
-    // A guardian has nothing open at all: it is told by the command line that it shares with its shim.
+    // A guardian has nothing open at all: it is identified by the command line that it shares with its shim.
     let shims: Vec<&Vec<String>> =
         everything.iter().filter(|p| p.is_shim() && family.contains(&p.pid)).map(|p| &p.arguments).collect();
     let guardians = everything.iter().filter(|p| p.is_shim() && shims.contains(&&p.arguments));

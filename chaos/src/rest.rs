@@ -79,19 +79,19 @@ impl Rest {
         Self { base, headers: HeaderMap::new(), client: builder.build().expect("an HTTP client") }
     }
 
-    /// Of a server without TLS.
+    /// A client of a server without TLS.
     #[must_use]
     pub fn plain(base: &str) -> Self {
         Self::of(base.to_owned(), builder().tls_certs_only([]))
     }
 
-    /// Of a server whose certificate this CA has signed.
+    /// A client of a server whose certificate this CA has signed.
     #[must_use]
     pub fn trusting(base: &str, ca: &str) -> Self {
         Self::of(base.to_owned(), trusting(ca))
     }
 
-    /// Of the first node's API port, as nobody.
+    /// An anonymous client of the first node's API port.
     #[must_use]
     pub fn anonymous(farm: &LocalFarm) -> Self {
         let context = api::context(&farm.admin_context()).expect("the admin's context");
@@ -203,7 +203,7 @@ impl Iterator for Events {
     /// Name and data.
     type Item = (String, Value);
 
-    /// Ends when the stream does, in order or not.
+    /// Ends when the stream does, cleanly or not.
     fn next(&mut self) -> Option<Self::Item> {
         let (mut name, mut data) = ("message".to_owned(), Value::Null);
         for line in (&mut self.lines).lines() {
@@ -220,7 +220,7 @@ impl Iterator for Events {
     }
 }
 
-/// One node with the section `web` in plain HTTP; the farm, and nobody's client of that port.
+/// One node with the section `web` in plain HTTP; returns the farm and an anonymous client of that port.
 #[must_use]
 #[track_caller]
 pub fn farm_with_web(plan: Plan) -> (LocalFarm, Rest) {
@@ -248,7 +248,7 @@ pub fn device_link(farm: &LocalFarm, context: &Path) -> String {
     )
 }
 
-/// Starts `stratavore ui` as the admin: the process, nobody's client of it, and its link.
+/// Starts `stratavore ui` as the admin; returns the process, an anonymous client of it, and its link.
 #[must_use]
 #[track_caller]
 pub fn ui(farm: &LocalFarm) -> (Spawned, Rest, String) {

@@ -225,7 +225,7 @@ impl SessionFarm {
         self.await_session(name, &format!("through turn {turn}"), is_over)
     }
 
-    /// What the store has of a role's words; `part` is `transcript` or `late`.
+    /// A role's messages in the store; `part` is `transcript` or `late`.
     #[track_caller]
     pub fn said(&self, name: &str, part: &str, role: &str) -> Vec<String> {
         let shown =

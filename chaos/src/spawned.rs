@@ -1,4 +1,4 @@
-//! One program of the product, started directly: its output in a file, its life under signals.
+//! One directly started program of the product, with its output in a file, controlled by signals.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -14,8 +14,7 @@ use crate::processes;
 /// Held while a program is started.
 static STARTING: Mutex<()> = Mutex::new(());
 
-/// From now on, as long as the answer is kept, no program is started: whoever kills all of them misses none that is just
-/// being started.
+/// No program is started while the returned guard is held, so a caller that kills all programs misses none that is just starting.
 pub fn no_more() -> MutexGuard<'static, ()> {
     STARTING.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -69,7 +68,7 @@ impl Spawned {
         processes::signal(self.pid(), signal);
     }
 
-    /// Waits for the end by itself.
+    /// Waits for the process to exit on its own.
     ///
     /// # Panics
     /// When it still runs after a minute, with the end of its log.

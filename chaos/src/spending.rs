@@ -19,7 +19,7 @@ pub fn sum(lines: &[Value], field: &str) -> u64 {
 }
 
 impl SessionFarm {
-    /// Of the laptop and of the hosts.
+    /// The home directories of the laptop and the hosts.
     fn homes(&self) -> impl Iterator<Item = PathBuf> {
         (0..self.agents.len())
             .map(|at| self.disk(at).join("home"))

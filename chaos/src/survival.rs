@@ -1,11 +1,11 @@
-//! How long the survivals are: `make test` runs each in its short form, `make test-long` the same bodies in a longer one.
+//! The length of the survival tests: `make test` runs each in its short form, and `make test-long` runs the same bodies in a longer one.
 
 use std::time::{Duration, Instant};
 
 /// Rounds of every survival: 1, the short form, unless it says otherwise.
 pub const ROUNDS_VARIABLE: &str = "STRATAVORE_SURVIVAL_ROUNDS";
 
-/// Days of it; more is a slip of the hand.
+/// This many rounds take days; more is a typo.
 const ROUNDS_MAX: u32 = 1_000;
 
 /// How often every survival is gone through.
@@ -35,7 +35,7 @@ pub fn is_long() -> bool {
     rounds() > 1
 }
 
-/// One of two, by the form.
+/// Picks the value for the short or the long form.
 #[must_use]
 pub fn either<T>(short: T, long: T) -> T {
     if is_long() { long } else { short }

@@ -1,4 +1,4 @@
-//! A person at a terminal: a PTY, a program on it, and a screen that shows what that person would see.
+//! Simulates a user's terminal: a PTY, a program on it, and a screen that shows what the user would see.
 
 use std::fmt;
 use std::fs::File;
@@ -342,7 +342,7 @@ impl Terminal {
                 Ok(Some(status)) => Ok(status),
                 _ => Err(format!("it still runs; screen:\n{}", self.grid())),
             });
-        // A background child of a shell may hold the terminal open for ever; then what there is must do.
+        // A background child of a shell may hold the terminal open forever; then the output so far has to be enough.
         let deadline = Instant::now() + LAST_BYTES;
         while !self.ended.load(Ordering::Acquire) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));

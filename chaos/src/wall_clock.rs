@@ -10,11 +10,11 @@ const SOURCE: &str = include_str!("wall_clock.c");
 
 const VARIABLE: &str = "WALL_CLOCK_AHEAD_S";
 
-/// The environment of a program whose wall clock is that many seconds ahead, or behind if they are negative. What makes it
-/// so is built in `directory`.
+/// The environment of a program whose wall clock is that many seconds ahead, or behind if negative. The helper that does this is built
+/// in `directory`.
 ///
 /// # Panics
-/// When there is no C compiler; whoever has built the product has one.
+/// When there is no C compiler; any machine that has built the product has one.
 #[must_use]
 #[track_caller]
 pub fn ahead_by(seconds: i64, directory: &Path) -> [(OsString, OsString); 2] {

@@ -1,4 +1,4 @@
-//! Peers that do not play by the rules, one level below the protocols.
+//! Misbehaving peers that work one level below the protocols.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// A server that has not hung up on a peer after this long keeps it.
+/// A server that has not disconnected a peer after this long is considered to keep it.
 const TIMEOUT: Duration = Duration::from_secs(45);
 
 /// What a server did with a hostile peer.

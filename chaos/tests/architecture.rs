@@ -1,4 +1,4 @@
-//! The stated absences: what crates may not know, and what may not be in the tree. See ARCHITECTURE.md.
+//! Checks the stated architecture rules: what crates may not know about, and what may not be in the tree. See ARCHITECTURE.md.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
@@ -434,7 +434,7 @@ fn every_crate_obeys_the_lints_of_the_workspace() {
         let own = dir.join("clippy.toml");
         if own.exists() {
             let own = read(own);
-            // A member's file replaces the root's, so it has to say the same again.
+            // A member's file replaces the root's, so it has to repeat the same lines.
             for line in &shared {
                 assert!(own.lines().any(|other| other == line), "{member}/clippy.toml lacks {line:?}");
             }

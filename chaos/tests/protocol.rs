@@ -60,7 +60,7 @@ fn rules(page: &str) -> BTreeMap<&str, &str> {
         .collect()
 }
 
-/// What stands in backticks behind `label`.
+/// The names in backticks after `label`.
 fn named<'a>(text: &'a str, label: &str) -> Vec<&'a str> {
     let line = text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default();
     line.split('`').skip(1).step_by(2).collect()

@@ -1,4 +1,4 @@
-//! One invocation: its global flags, its cluster and the connection to that.
+//! One invocation: its global flags, its cluster and the connection to that cluster.
 
 use std::cell::{Cell, OnceCell};
 
@@ -9,7 +9,7 @@ use crate::client::{self, Client, Route};
 use crate::context::{LOCAL, Target, resolve};
 use crate::errors::Result;
 
-/// What every command works with; nothing is read or dialled before it is needed.
+/// The state that every command works with; nothing is read or dialled before it is needed.
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) globals: Globals,
@@ -34,7 +34,7 @@ impl App {
         self.globals.output()
     }
 
-    /// The cluster that is meant.
+    /// The selected cluster.
     ///
     /// # Errors
     /// When there is no such context, or it cannot be read.
@@ -53,7 +53,7 @@ impl App {
         self.prefers_runner_access.set(true);
     }
 
-    /// Of the runner that calls are made as: inside one, when no cluster is named and there is no login.
+    /// The access of the runner that calls are made as: used inside a runner, when no cluster is named and there is no login.
     pub(crate) fn runner_access(&self) -> Option<Access> {
         let Globals { context, cluster, config, .. } = &self.globals;
         let has_no_login = || self.target().is_err_and(|failure| failure.is_no_context());

@@ -26,7 +26,7 @@ impl Check {
         Self { name: name.into(), verdict: CheckStatus::Ok, detail: detail.into(), next: None }
     }
 
-    /// It works, but less than it could.
+    /// It works, but is degraded.
     pub(crate) fn warn(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
         Self { name: name.into(), verdict: CheckStatus::Warn, detail: detail.into(), next: Some(next.into()) }
     }

@@ -1,5 +1,5 @@
-//! Whose clock a request was refused by. A request id carries this machine's time; a cluster whose time is more than a day
-//! off that refuses it, and says what time it is there.
+//! Detects a request that was refused for clock skew. A request id carries this machine's time; a cluster whose time differs by more
+//! than a day refuses it, and reports its own time.
 
 use stratavore_proto::CLUSTER_TIME;
 use tonic::Status;
@@ -11,7 +11,7 @@ pub fn told_by(status: &Status) -> Option<u64> {
     let info = status.get_details_error_info()?;
     let by_id = info.metadata.get("field").is_some_and(|field| field == "request_id");
     let by_time = info.reason == "request_id_expired"
-        // The other way round a wrong argument was refused, and the first release said so in words only.
+        // Skew in the other direction was refused as a bad argument, which the first release explained only in the message.
         || (info.reason == "bad_argument" && status.message().contains("the cluster's future"));
     match info.metadata.get(CLUSTER_TIME) {
         Some(time) => time.parse().ok(),
@@ -20,7 +20,7 @@ pub fn told_by(status: &Status) -> Option<u64> {
     }
 }
 
-/// The clock of the node that answered: the first release tells no other time.
+/// The clock of the node that answered: the first release reports no other time.
 fn date(status: &Status) -> Option<u64> {
     let date = status.metadata().get("date")?.to_str().ok()?;
     let parsed = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok()?;

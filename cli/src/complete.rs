@@ -1,4 +1,4 @@
-//! Names that the shell offers while one types: asked of the cluster, quickly or not at all.
+//! Names for shell completion: fetched from the cluster, quickly or not at all.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::errors::Result;
 use crate::keys as key_names;
 use crate::{client, filter, read, view};
 
-/// Longer than this and the person has typed on. `--timeout` on the line gives a far cluster more.
+/// After this long the user has continued typing. `--timeout` on the line gives a distant cluster more.
 const TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A node that is connected gets longer, since its list may have ten thousand names.
@@ -178,7 +178,7 @@ fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
     names.retain(|name| name.starts_with(start) && !(start.is_empty() && name.starts_with('.')));
     names.sort_unstable();
     if names.len() > PATHS_MAX {
-        // The last one stays: the shell types what all that it is offered have in common.
+        // The last one is kept: the shell inserts the common prefix of all candidates.
         names.drain(PATHS_MAX - 1..names.len() - 1);
     }
     let offer = |name: String| format!("{dir}{name}{}", if place.join(&name).is_dir() { "/" } else { "" });
@@ -191,7 +191,7 @@ fn offer(ask: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static) -> Ar
     ArgValueCompleter::new(move |typed: &OsStr| candidates(typed, asked(&ask).unwrap_or_default()))
 }
 
-/// What the cluster answers in time; `None` in silence otherwise.
+/// The cluster's answer if it comes in time; otherwise `None`, silently.
 fn asked(ask: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
     let app = App::new(typed_globals());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
@@ -249,7 +249,7 @@ pub(crate) fn with_projects(mut grammar: clap::Command) -> clap::Command {
         });
         for (name, path) in app_names.unwrap_or_default() {
             if grammar.find_subcommand(&name).is_none() {
-                // The grammar wants names for ever; this process ends with the completion.
+                // The grammar needs `'static` names; this process ends with the completion.
                 let name: &'static str = name.leak();
                 grammar = grammar.subcommand(clap::Command::new(name).about(described(&path)));
             }

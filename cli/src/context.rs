@@ -1,4 +1,4 @@
-//! Which cluster is meant, and as whom. The context file is read once, and only by commands that need it.
+//! Selects the cluster and the identity to use. The context file is read once, and only by commands that need it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl Target {
     /// How to reach it.
     ///
     /// # Errors
-    /// As [`Self::credentials`], or an endpoint that is none.
+    /// As [`Self::credentials`], or an invalid endpoint.
     pub(crate) fn dialer(&self) -> Result<Dialer> {
         if self.endpoints.is_empty() {
             return Err(Failure::usage(format!("context {} names no endpoint", self.name))

@@ -1,5 +1,5 @@
-//! What goes wrong, as a person reads it: three lines (`error:`, `cause:`, `next:`) and an exit code.
-//! The refusals of the cluster arrive as google.rpc details and are turned into this shape here and nowhere else.
+//! Errors as a user reads them: three lines (`error:`, `cause:`, `next:`) and an exit code. The cluster's refusals arrive as google.rpc
+//! details and are converted to this form only here.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -84,7 +84,7 @@ impl Failure {
         Self::new(Exit::Usage, error)
     }
 
-    /// The user pressed Ctrl-C: exit 130 without a word.
+    /// The user pressed Ctrl-C: exit 130 with no message.
     pub(crate) fn interrupted() -> Self {
         let mut failure = Self::new(Exit::Interrupted, "interrupted");
         failure.0.silent = true;
@@ -133,7 +133,7 @@ impl Failure {
         failure.0.text.cause = match (status.message(), detail.field.as_str()) {
             ("", _) => default_message(status.code()).to_owned(),
             (message, "") => message.to_owned(),
-            // Only a wrong argument is cured by knowing which one it was.
+            // Naming the field helps only for an invalid argument.
             (message, field) if status.code() != Code::InvalidArgument || names(message, field) => {
                 message.to_owned()
             }
@@ -166,7 +166,7 @@ impl Failure {
         self.render().trim_start_matches("error: ").trim_end().replace("\ncause: ", ": ").replace('\n', "; ")
     }
 
-    /// Prints the three lines to stderr. With nobody there to read them there is nobody to tell.
+    /// Prints the three lines to stderr. If stderr has no reader, there is nowhere to report that.
     pub(crate) fn print(&self) {
         let styled = crate::view::style::error_lines(&self.render());
         let mut stderr = anstream::stderr().lock();

@@ -1,4 +1,4 @@
-//! What the command line decides without a terminal and without a connection, apart from the program, so that others can try it.
+//! The command line's logic that needs no terminal and no connection, separate from the program so that other crates can test it.
 
 pub mod clock_skew;
 pub mod filter;

@@ -1,7 +1,7 @@
 //! `stratavore`: the command line of a Stratavore cluster.
 //!
-//! `main` parses, runs one command on a runtime of one thread, and turns its failure into three lines on stderr and
-//! an exit code. Everything is lazy: a command that needs no cluster reads no context and dials nobody.
+//! `main` parses, runs one command on a single-threaded runtime, and turns its failure into three lines on stderr and an exit code.
+//! Everything is lazy: a command that needs no cluster reads no context and opens no connection.
 
 mod app;
 mod args;
@@ -65,7 +65,7 @@ fn refused(error: &clap::Error, line: &[OsString]) -> ExitCode {
     match line::usage::failure(error, line) {
         Some(failure) => failed(&failure),
         None => {
-            // With the reader of the help gone there is nobody to tell.
+            // If the reader of the help is gone, there is nowhere to report that.
             error.print().ok();
             if error.use_stderr() { Exit::Usage.into() } else { ExitCode::SUCCESS }
         }

@@ -1,4 +1,4 @@
-//! Manual pages, made of the same grammar as `--help`.
+//! Manual pages, generated from the same grammar as `--help`.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -20,7 +20,7 @@ pub(crate) fn write(dir: &Path) -> io::Result<()> {
 
 fn pages(command: &Command, parent: Option<&str>, dir: &Path) -> io::Result<()> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
-    // The options that every command has stand on the first page only.
+    // The options that every command has appear on the first page only.
     let is_repeated = |arg: &clap::Arg| parent.is_some() && arg.get_help_heading() == Some("Global options");
     let own = command.clone().mut_args(|arg| if is_repeated(&arg) { arg.hide(true) } else { arg });
     let man = Man::new(own)

@@ -11,7 +11,7 @@ static CALLED: OnceLock<String> = OnceLock::new();
 /// Options that choose the cluster. A suggested command without them would go to another one.
 const CHOOSING: [&str; 3] = ["--config", "--context", "--cluster"];
 
-/// Those of them that were typed, each behind a space.
+/// Those of them that were typed, each preceded by a space.
 static CHOICE: OnceLock<String> = OnceLock::new();
 
 /// Commands that are not about the chosen cluster.

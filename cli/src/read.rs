@@ -26,7 +26,7 @@ pub(crate) async fn projects(app: &App, name: &str, stale: bool) -> Result<Vec<P
     Ok(answer.projects)
 }
 
-/// A project that is about to be launched in, asked for as patiently as the launch itself.
+/// Reads a project that is about to be launched in, with the same timeout as the launch itself.
 ///
 /// # Errors
 /// The cluster's refusal.

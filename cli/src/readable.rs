@@ -1,4 +1,4 @@
-//! Waiting for a file descriptor that is none of the runtime's own kinds: a terminal, a pipe, a process.
+//! Waits for a file descriptor that the runtime has no type for: a terminal, a pipe, a process.
 
 use std::io;
 use std::os::fd::OwnedFd;

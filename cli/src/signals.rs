@@ -1,5 +1,5 @@
-//! Ctrl-C, TERM and HUP end every command: in order when it is waiting in the runtime, by force when it is blocked, as in a
-//! write that nobody reads.
+//! Ctrl-C, TERM and HUP end every command: gracefully when it is waiting in the runtime, by force when it is blocked, as in a write that
+//! has no reader.
 
 use std::io;
 use std::process::ExitCode;
@@ -11,18 +11,18 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::errors::{Exit, Failure, Result};
 use crate::term::raw;
 
-/// For the command to give back the terminal and remove its temporary files.
+/// Time for the command to restore the terminal and remove its temporary files.
 const GRACE: Duration = Duration::from_secs(2);
 
 static LEFT_TO_COMMAND: AtomicBool = AtomicBool::new(false);
 static ASKING: AtomicBool = AtomicBool::new(false);
 
-/// From now on the command itself answers them.
+/// From now on the command handles the signals itself.
 pub(crate) fn leave_to_command() {
     LEFT_TO_COMMAND.store(true, Ordering::Relaxed);
 }
 
-/// While a person is asked, a signal ends the program at once.
+/// During a prompt, a signal ends the program immediately.
 pub(crate) fn asking<T>(ask: impl FnOnce() -> T) -> T {
     ASKING.store(true, Ordering::Relaxed);
     let answer = ask();

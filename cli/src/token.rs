@@ -71,12 +71,12 @@ pub(crate) async fn create(app: &App, wanted: TokenSpec) -> Result<(JoinToken, v
         })
         .await?;
     if wanted.roles.is_some() && answer.token.as_ref().is_none_or(|token| token.roles.is_none()) {
-        // Its secret goes nowhere, so nobody can use it.
+        // The token's secret is discarded, so it cannot be used.
         return Err(Failure::new(Exit::Conflict, "cannot create a token with a role")
             .cause("this node knows no roles, and would give all rights")
             .next("update every node, then run stratavore cluster finalize"));
     }
-    // The cluster may have another CA than this context has heard of.
+    // The cluster may have another CA than the one this context knows.
     let pin = <[u8; 32]>::try_from(&answer.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);
     Ok((token.pinning(pin), answer))
 }

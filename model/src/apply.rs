@@ -1,4 +1,4 @@
-//! The one way in: checks that hold for every entry, then the command's own file.
+//! The entry point of the state machine: runs the checks common to all entries, then dispatches to the command's own file.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -17,8 +17,9 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::{Counters, Tx};
 
-/// Applies one committed entry. Deterministic; never panics out: a panic inside becomes the refusal `internal_error`
-/// with a `system.alert`, and nothing else of the entry remains (P23). So does a refusal, but for a person's event.
+/// Applies one committed entry. Deterministic, and never unwinds: a panic becomes the refusal `internal_error` with a `system.alert`,
+/// and the rest of the entry is rolled back (P23). A refused entry is rolled back too, except for the event that records a person's
+/// request.
 pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &Entry) -> Outcome {
     let mut counters = Counters::default();
     let Command::Batch(entries) = &entry.command else {
@@ -32,7 +33,7 @@ pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &
     let mut events = Vec::new();
     let mut replies = Vec::with_capacity(entries.len());
     for one in entries {
-        // P4: the leader has stamped the whole; a part may come from a machine whose clock is wrong.
+        // P4: the leader stamped the batch; an entry in it may come from a machine whose clock is wrong.
         let time = if state.is_at(REVISED_SINCE) { entry.at } else { one.at };
         let outcome = guarded(state, changes, at, Stamped { entry: one, time }, &mut counters, transact);
         replies.push(outcome.reply);
@@ -41,7 +42,7 @@ pub fn apply(state: &mut State, changes: &mut Changes, at: LogPosition, entry: &
     Outcome { reply: Reply::Batch(replies), events }
 }
 
-/// An entry, or a part of one, with the time that counts for it.
+/// An entry, or part of a batch, with its effective timestamp.
 #[derive(Clone, Copy)]
 pub(crate) struct Stamped<'a> {
     pub(crate) entry: &'a Entry,
@@ -81,7 +82,7 @@ fn transact(
     let reply = match decide(&mut tx, stamped.entry) {
         Ok(Decision::Replayed(reply)) => return Outcome { reply, events: Vec::new() },
         Ok(Decision::Done(reply)) => reply,
-        // P26: a refusal for want of room must not take any, so it is not in the audit chain either.
+        // P26: a refusal for lack of space must not use any, so it is not in the audit chain either.
         Err(rejected) if rejected.code == Code::HistoryBacklog => {
             return Outcome { reply: Reply::Rejected(rejected), events: Vec::new() };
         }
@@ -95,7 +96,7 @@ fn transact(
 
 enum Decision {
     Done(Reply),
-    /// P25: answered from the window, nothing happened.
+    /// P25: answered from the deduplication window; nothing was applied.
     Replayed(Reply),
 }
 
@@ -135,7 +136,7 @@ fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     }
 }
 
-/// P22: what not every member can apply is not applied by anyone.
+/// P22: no member applies a command unless every member can.
 fn check_version(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
     let version = tx.state().cluster().map_or(COMMAND_VERSION, |cluster| cluster.version);
     if command.since() <= version {
@@ -174,7 +175,7 @@ fn check_actor(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
     Err(Rejected::new(Code::NotAllowed, message, "use a user's identity"))
 }
 
-/// P25: ids out of the window cannot be told from ones that were answered and forgotten.
+/// P25: ids outside the window are indistinguishable from ids that were answered and forgotten.
 fn check_request_id(tx: &Tx<'_>, request_id: uuid::Uuid) -> Result<(), Rejected> {
     let clock = tx.state().clock();
     if tx.state().dedup_rows() >= dedup::ROWS_MAX {
@@ -210,7 +211,7 @@ fn check_request_id(tx: &Tx<'_>, request_id: uuid::Uuid) -> Result<(), Rejected>
 const WHOSE_CLOCK: &str = "set this machine's clock, and repeat the command; if that clock is right, the cluster's time is \
                            wrong: `stratavore cluster clock reset`";
 
-/// A length of time for people, in the largest unit that says enough.
+/// A human-readable duration, in the largest unit that is precise enough.
 fn span(ms: u64) -> String {
     const UNITS: [(u64, &str); 3] =
         [(24 * 60 * 60 * 1000, "days"), (60 * 60 * 1000, "hours"), (60 * 1000, "minutes")];
@@ -224,7 +225,7 @@ fn replay(tx: &Tx<'_>, row: &DedupRecord, payload: &[u8; 32]) -> Result<Reply, R
         let next = "make a new request id for every new request";
         return Err(Rejected::new(Code::RequestIdConflict, message, next).field("request_id"));
     }
-    // Of many runners the row keeps none; their own rows name the request while they exist.
+    // With many runners, the row stores no ids; the runners' own rows name the request while they exist.
     let kept = |runners: &[crate::RunnerId], count: u32| {
         if runners.len() as u64 == u64::from(count) {
             return runners.to_vec();

@@ -1,10 +1,10 @@
-//! The audit chain: every event is a link, and the first event of what a person asked for says what that was.
+//! The audit chain: every event is a link, and the first event of a person's request records that request.
 //!
-//! A link is the SHA-256 of the link before it and of the event's canonical bytes, id, actor and command included. The
-//! newest one stands in the row of the newest segment, so digest, snapshots and backups carry it; the row of each segment
-//! also has the link before its first event, so a log whose beginning was cut can still be verified.
+//! A link is the SHA-256 of the previous link and the event's canonical bytes, including id, actor and command. The newest link is
+//! stored in the newest segment's row, so digest, snapshots and backups include it. Each segment's row also has the link before its
+//! first event, so a log whose beginning was trimmed can still be verified.
 //!
-//! What is written here enters links and byte counts: the words of an old version never change (P22).
+//! The text written here goes into links and byte counts, so an old version's wording must never change (P22).
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -21,25 +21,25 @@ use crate::state::State;
 /// One link.
 pub type Link = [u8; 32];
 
-/// What the first link of a cluster follows.
+/// The predecessor of a cluster's first link.
 pub const BEGINNING: Link = [0; 32];
 
 /// The links of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct ChainRecord {
-    /// What its first event follows.
+    /// The link before the segment's first event.
     pub before: Link,
     /// Of its last event.
     pub head: Link,
 }
 
-/// What a person or a program with a person's identity asked for.
+/// A request by a person, or by a program with a person's identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AuditRecord {
     /// The command's name.
     pub verb: Cow<'static, str>,
-    /// `name=value` apart by spaces, at most [`TEXT_BYTES_MAX`] bytes. Without secrets: of an environment the names, of
-    /// keys and tokens what names them.
+    /// Space-separated `name=value` pairs, at most [`TEXT_BYTES_MAX`] bytes. No secrets: only the names of environment variables, and
+    /// the identifiers of keys and tokens.
     pub arguments: String,
     pub outcome: Cow<'static, str>,
 }
@@ -47,10 +47,10 @@ pub struct AuditRecord {
 /// It was applied.
 pub(crate) const DONE: &str = "done";
 
-/// It was not. Why is not said: a better refusal in a later version would change the state (P22).
+/// The request was refused. The reason is omitted: a better message in a later version would change the state (P22).
 pub(crate) const REFUSED: &str = "refused";
 
-/// Whole arguments never end so: a word with a space is quoted.
+/// Untruncated arguments never end like this: a word with a space is quoted.
 const CUT: &str = " [truncated]";
 
 impl AuditRecord {
@@ -77,13 +77,13 @@ pub(crate) fn link(before: &Link, event: &[u8]) -> Link {
 }
 
 impl RecordedEvent {
-    /// The link that this event has behind `before`.
+    /// This event's link when it follows `before`.
     #[must_use]
     pub fn link_after(&self, before: &Link) -> Link {
         link(before, &self.canonical())
     }
 
-    /// What the link is made of: everything but the link.
+    /// The bytes that the link hashes: everything but the link itself.
     #[must_use]
     pub fn canonical(&self) -> Vec<u8> {
         canonical::bytes(self)
@@ -97,7 +97,7 @@ impl State {
         self.segments().next_back().and_then(|newest| newest.chain).map(|chain| chain.head)
     }
 
-    /// What the first event of a segment follows in the audit chain.
+    /// The link before a segment's first event in the audit chain.
     #[must_use]
     pub fn link_before(&self, first: EventId) -> Option<Link> {
         self.segments()
@@ -107,7 +107,7 @@ impl State {
     }
 }
 
-/// What [`AuditRecord::arguments`] is written with.
+/// Builder for [`AuditRecord::arguments`].
 pub(crate) struct Arguments(String);
 
 impl Arguments {
@@ -121,11 +121,11 @@ impl Arguments {
 
     pub(crate) fn add(&mut self, name: &str, value: impl fmt::Display) {
         self.name(name);
-        // A string takes everything.
+        // Writing to a string cannot fail.
         write!(self.0, "{value}").ok();
     }
 
-    /// Text that somebody typed, apart by commas; nothing for none.
+    /// User-supplied words, comma-separated; writes nothing if there are none.
     pub(crate) fn words(&mut self, name: &str, words: impl IntoIterator<Item = impl AsRef<str>>) {
         for (at, word) in words.into_iter().enumerate() {
             if at == 0 {
@@ -140,10 +140,10 @@ impl Arguments {
         }
     }
 
-    /// Quoted where it could be taken for something else. Not by `{:?}`: what that escapes differs between compilers.
+    /// Quotes the word where it would be ambiguous. Does not use `{:?}`, whose escaping differs between compilers.
     fn word(&mut self, word: &str) {
         let plain = |byte: u8| (byte > b' ') & !matches!(byte, 0x7f | b'"' | b',' | b'\\');
-        // Without an early end, so that many bytes are looked at together.
+        // No short-circuiting, so that many bytes are checked at a time.
         if !word.is_empty() && word.bytes().fold(true, |all, byte| all & plain(byte)) {
             return self.0.push_str(word);
         }
@@ -223,7 +223,7 @@ mod tests {
         lab.cordon("a", false).unwrap();
         let applied = record("cordon_host", "host=a cordoned=false", DONE);
         assert_eq!(newest(&lab), (EventKind::CommandApplied, applied));
-        // The cluster's own parts are refused all the time.
+        // The cluster's own components are refused routinely.
         let events = lab.changes.events().len();
         let quota = SetQuota { project: "web".parse().unwrap(), max_runners: 1 };
         lab.as_node(Command::SetQuota(quota)).unwrap_err();

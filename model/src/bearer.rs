@@ -1,7 +1,7 @@
 //! Secrets that stand in for a certificate: API tokens, browsers' cookies, and the links that admit a browser.
 //!
-//! Each is a row among the keys, under a hash of the secret. So whatever cuts a person's keys cuts these too, open
-//! connections and `removed-keys` included.
+//! Each is a row in the key registry, under a hash of the secret. So anything that revokes a person's keys revokes these too, including
+//! open connections and `removed-keys`.
 
 use serde::Serialize;
 
@@ -11,26 +11,26 @@ use crate::identity::{Actor, KeyRecord, SpkiHash};
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// Long enough to fetch the telephone.
+/// Long enough to fetch the phone.
 pub const LINK_MS: u64 = 300_000;
-/// A telephone that was lost unnoticed is out after a quarter of a year.
+/// A phone that was lost unnoticed loses access after three months.
 pub const DEVICE_MS: u64 = 90 * DAY_MS;
 pub const TOKEN_MS_DEFAULT: u64 = 30 * DAY_MS;
 pub const TOKEN_MS_MAX: u64 = 366 * DAY_MS;
-/// Valid devices and links of one person. As many that are no longer valid are remembered.
+/// Limit on one person's valid devices and links. The same number of invalid ones is remembered.
 pub const DEVICES_MAX: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum BearerKind {
     /// For a program. It has a user of its own.
     Token,
-    /// Good for nothing but becoming a device, once.
+    /// Can only be exchanged for a device, once.
     Link,
     /// A browser that acts as its person.
     Device,
 }
 
-/// What a key has that is a secret's hash.
+/// Extra data of a key that is the hash of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Bearer {
     pub kind: BearerKind,

@@ -1,12 +1,12 @@
 //! Canonical bytes: one serialisation per value, for digests (P24), payload hashes (P25) and byte counts (P26).
 //!
-//! Little-endian fixed-width integers, length-prefixed text, sequences and maps, one tag byte before an option, a
-//! variant's number before its content. Field names do not enter; field order does.
+//! Little-endian fixed-width integers, length-prefixed text, sequences and maps, one tag byte before an option, a variant's number
+//! before its content. Field names are not encoded; field order matters.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use serde::ser::{self, Serialize};
 
-/// First of the canonical bytes; a change of any record's fields or of this encoding is a new version (P22).
+/// The first canonical byte. Changing any record's fields or this encoding requires a new version (P22).
 pub const VERSION: u8 = 1;
 
 /// The canonical bytes of a value.
@@ -14,7 +14,7 @@ pub const VERSION: u8 = 1;
 pub fn bytes(value: &impl Serialize) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     out.push(VERSION);
-    // Every failure of this serializer is one of the type, not of the value; the types here are this crate's own.
+    // This serializer fails only for unsupported types, never for particular values, and the types here are this crate's own.
     let encoded = value.serialize(&mut Encoder { out: &mut out });
     debug_assert!(encoded.is_ok(), "{encoded:?}");
     out
@@ -31,7 +31,7 @@ pub fn hash(value: &impl Serialize) -> [u8; 32] {
     sha256([&bytes(value)])
 }
 
-/// SHA-256 over all parts, one behind the other.
+/// SHA-256 over the concatenated parts.
 pub(crate) fn sha256<const N: usize>(parts: [&[u8]; N]) -> [u8; 32] {
     let mut context = Context::new(&SHA256);
     parts.iter().for_each(|part| context.update(part));

@@ -1,4 +1,4 @@
-//! What a batch of entries did, for one atomic write.
+//! The changes made by a batch of entries, collected for one atomic write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::event::RecordedEvent;
 use crate::id::EventId;
 use crate::row::{Row, RowKey, Table};
 
-/// One touched row: its new content, or none when it is gone.
+/// One touched row: its new content, or none if it was deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub table: Table,
@@ -15,7 +15,7 @@ pub struct Change {
     pub row: Option<Row>,
 }
 
-/// New content by key; none for a row that is gone.
+/// New content by key; none for a deleted row.
 pub type Rows = BTreeMap<RowKey, Option<Row>>;
 
 /// Everything that entries applied since the last [`Changes::take`] did: persisting exactly this, with the last applied
@@ -56,7 +56,7 @@ impl Changes {
         &self.events
     }
 
-    /// Events before this one are to be deleted from the event log, new ones included.
+    /// Events before this one must be deleted from the event log, including new ones.
     #[must_use]
     pub const fn trim_events_before(&self) -> Option<EventId> {
         self.trim_events_before
@@ -68,7 +68,7 @@ impl Changes {
         std::mem::take(self)
     }
 
-    /// The parts, to be moved: rows by key, events, and the trim line.
+    /// Splits into rows by key, events, and the trim point.
     #[must_use]
     pub fn into_parts(self) -> (Rows, Vec<Arc<RecordedEvent>>, Option<EventId>) {
         (self.rows, self.events, self.trim_events_before)
@@ -83,7 +83,7 @@ impl Changes {
     }
 
     pub(crate) fn record_trim(&mut self, before: EventId) {
-        // Ids grow, so the newest line covers the older ones.
+        // Ids grow, so the newest trim point covers the older ones.
         self.trim_events_before = self.trim_events_before.max(Some(before));
     }
 }

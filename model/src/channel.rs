@@ -1,4 +1,4 @@
-//! Notification channels: where a person wants to be told what, and how far the event log has been delivered there.
+//! Notification channels: where a person is notified of which events, and how far the event log has been delivered to each channel.
 
 use serde::Serialize;
 
@@ -46,7 +46,7 @@ macro_rules! words {
 }
 
 words! {
-    /// What carries the messages.
+    /// The service that delivers the messages.
     Service {
         Webhook = "webhook",
         Ntfy = "ntfy",
@@ -68,7 +68,7 @@ words! {
 }
 
 words! {
-    /// How much leaves the farm.
+    /// How much information leaves the farm.
     Disclosure {
         /// Only what kind of thing has happened.
         Nothing = "none",
@@ -83,7 +83,7 @@ words! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Destination {
     pub service: Service,
-    /// What lists and the audit log may say of it.
+    /// The form shown in lists and the audit log.
     pub shown: String,
     /// The path of a webhook or a topic is as good as a password.
     pub secret_url: SecretBytes,
@@ -103,14 +103,14 @@ pub struct QuietHours {
     pub until: u32,
 }
 
-/// What a person wants of a channel.
+/// A person's settings for a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Preferences {
     /// Groups such as `questions`, and patterns of event types.
     pub events: Vec<String>,
     /// None = all.
     pub projects: Vec<ProjectName>,
-    /// Also of runners that others have started.
+    /// Also notify about runners that others have started.
     pub everybody: bool,
     pub text: Disclosure,
     pub min_priority: Priority,
@@ -124,7 +124,7 @@ pub struct Preferences {
     pub buttons_ms: u64,
 }
 
-/// A place in what a channel has to be told. Both parts only grow.
+/// A channel's delivery position. Both parts only grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub struct Cursor {
     pub event: EventId,
@@ -132,7 +132,7 @@ pub struct Cursor {
     pub reminded: Millis,
 }
 
-/// Why something fails, in words of ours: never what a server has answered.
+/// Why something fails, in our own words: never a server's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Failure {
     pub why: String,
@@ -140,14 +140,14 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// What follows `before` when the newest attempt failed for this reason; empty = it succeeded.
+    /// The failure state after `before`, given why the newest attempt failed; empty = it succeeded.
     pub(crate) fn after(before: Option<&Self>, why: &str, now: Millis) -> Option<Self> {
         let since = before.map_or(now, |failure| failure.since);
         (!why.is_empty()).then(|| Self { why: crate::limits::bounded(why), since })
     }
 }
 
-/// What the leader has done for a channel.
+/// The leader's delivery progress for a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Progress {
     pub done: Cursor,

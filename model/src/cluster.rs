@@ -1,4 +1,4 @@
-//! The cluster's own rows: what is fixed at its birth, and the clock that every entry moves.
+//! The cluster-wide rows: the settings fixed at creation, and the clock that every entry advances.
 
 use std::fmt;
 
@@ -29,13 +29,13 @@ impl Default for LeaseNumbers {
 /// ends nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Maintenance {
-    /// State time. It only stops wide grants; what was granted is honoured until the hosts prove it gone (P4).
+    /// State time. It only stops new extended grants; existing ones are honoured until the hosts prove that they have ended (P4).
     pub until: Millis,
     pub hold_ms: u64,
-    /// The entry that asked for it: what was decided before that says nothing about it.
+    /// The entry that requested the maintenance: decisions made before it say nothing about the maintenance.
     pub at: u64,
-    /// A node asked for it before a planned stop; it ends by itself when a quorum is there to stay. Takes no byte while it
-    /// is false, so that rows of older versions keep their digest.
+    /// Requested by a node before a planned stop; ends automatically once a quorum is stable. Not serialized while false, so that rows
+    /// of older versions keep their digest.
     #[serde(skip_serializing_if = "is_false")]
     pub automatic: bool,
 }
@@ -77,7 +77,7 @@ impl Drop for SecretBytes {
     }
 }
 
-/// A CA that another one has followed. Nodes have certificates of it too, for whoever knows no newer one.
+/// A superseded CA. Nodes keep certificates from it, for peers that know no newer CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FormerCa {
     pub ca_cert_der: Vec<u8>,
@@ -96,19 +96,19 @@ pub struct ClusterRecord {
     pub ca_cert_der: Vec<u8>,
     /// Replicated state: voters and learners only.
     pub ca_key_der: SecretBytes,
-    /// P22: what entries mean; raised by `cluster finalize` only.
+    /// P22: determines the semantics of entries; raised by `cluster finalize` only.
     pub version: u32,
     /// The id the next node gets; ids are never reused.
     pub next_node: NodeId,
-    /// Log index of the entry that raised the incarnation, 0 in the first: what became pending up to it is placed only
-    /// when every host has listed what it runs (P30).
+    /// Log index of the entry that raised the incarnation, 0 in the first incarnation. Runners that became pending up to this index are
+    /// placed only after every host has listed its runners (P30).
     pub raised_at_index: u64,
-    /// The newest, over or not.
+    /// The latest maintenance, even if it is over.
     pub maintenance: Option<Maintenance>,
-    /// The first one first. Takes no byte while there is none, so that rows of older versions keep their digest.
+    /// Oldest first. Not serialized while empty, so that rows of older versions keep their digest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_cas: Vec<FormerCa>,
-    /// Log index of the last removal of a node: it has the present CA's key (P18). 0 = nobody outside has it.
+    /// Log index of the last removal of a node, which still has the current CA's key (P18). 0 = the key is not exposed.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub ca_lost_at: u64,
     /// The store of sessions has been used.
@@ -120,10 +120,10 @@ pub struct ClusterRecord {
     /// Countable resources that belong to no host.
     #[serde(skip_serializing_if = "Amounts::is_empty")]
     pub resources: Amounts,
-    /// Of all placed runners together.
+    /// Limits on all placed runners together.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub quotas: crate::Quotas,
-    /// The section `quotas` of the configuration that a leader has last taken over. Until it changes, `quotas set` prevails.
+    /// The `quotas` section of the configuration, as a leader last applied it. Until it changes, `quotas set` takes precedence.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub configured_quotas: String,
 }
@@ -137,39 +137,39 @@ impl Maintenance {
 }
 
 impl ClusterRecord {
-    /// Certificate and key of the CA whose nodes are to be believed.
+    /// Certificate and key of the CA whose nodes are trusted.
     #[must_use]
     pub fn present_ca(&self) -> (&[u8], &SecretBytes) {
         (&self.ca_cert_der, &self.ca_key_der)
     }
 
-    /// The same of the CA that the cluster was founded with.
+    /// Certificate and key of the CA that the cluster was created with.
     #[must_use]
     pub fn first_ca(&self) -> (&[u8], &SecretBytes) {
         self.former_cas.first().map_or_else(|| self.present_ca(), |ca| (&ca.ca_cert_der, &ca.ca_key_der))
     }
 
-    /// Every CA, from the present one back to the first.
+    /// Every CA, from the current one back to the first.
     pub fn cas(&self) -> impl Iterator<Item = (&[u8], &SecretBytes)> {
         let former = self.former_cas.iter().rev().map(|ca| (ca.ca_cert_der.as_slice(), &ca.ca_key_der));
         std::iter::once(self.present_ca()).chain(former)
     }
 
-    /// The hold that maintenance grants at state time `now`; 0 = none is on.
+    /// The hold that maintenance grants at state time `now`; 0 = no maintenance is active.
     #[must_use]
     pub fn widening(&self, now: Millis) -> u64 {
         self.maintenance.filter(|maintenance| now < maintenance.until).map_or(0, |m| m.hold_ms)
     }
 }
 
-/// The part that nearly every entry moves, kept apart so that each writes little.
+/// The fields that nearly every entry updates, in a separate row so that each entry writes little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct ClockRecord {
     /// Leader-stamped wall time, monotone but for `cluster clock reset` (P4).
     pub now: Millis,
-    /// What deletion by age goes by: follows `now` at no more than one day per real hour (P4).
+    /// The clock for age-based deletion: follows `now` at no more than one day per real hour (P4).
     pub age: Millis,
-    /// P25: request ids (uuid v7) minted before this are unknown for good.
+    /// P25: request ids (uuid v7) created before this are permanently unknown.
     pub dedup_floor: Millis,
 }
 
@@ -189,7 +189,7 @@ pub struct NodeRecord {
     pub addresses: NodeAddresses,
     /// Its newest key.
     pub spki: SpkiHash,
-    /// Of the program, for people.
+    /// The program's version, for display.
     pub version: String,
     /// P22: the newest cluster version that its program can apply.
     pub max_version: u32,

@@ -10,14 +10,15 @@ use crate::time::{DAY_MS, Millis};
 /// Age at which a row leaves the window.
 pub const WINDOW_MS: u64 = DAY_MS;
 
-/// Rows at which the oldest leave the window whatever their age.
+/// Row count at which the oldest rows leave the window regardless of age.
 pub const WINDOW_ROWS: usize = 1_000_000;
 
-/// Refusal line: trimming is an explicit entry, so the rows may overshoot the window by what arrives between two of them.
+/// Hard limit, above which requests are refused: trimming is an explicit entry, so the rows may overshoot the window by what arrives
+/// between two trims.
 pub const ROWS_MAX: usize = WINDOW_ROWS + WINDOW_ROWS / 4;
 
-/// Runner ids kept in a row; of more runners only the number is kept, and their rows name the request.
-/// 20 ids keep a row within 256 bytes.
+/// Maximum runner ids kept in a row; with more runners only the count is kept, and their rows name the request. 20 ids keep a row within
+/// 256 bytes.
 pub const RUNNERS_KEPT: usize = 20;
 
 /// A first answer in at most 256 bytes; [`crate::Reply`] is rebuilt from it.
@@ -45,7 +46,7 @@ pub enum StoredReply {
 pub struct DedupRecord {
     pub actor: Actor,
     pub request_id: Uuid,
-    /// SHA-256 over the canonical command without what the API node made up (ids).
+    /// SHA-256 over the canonical command, without the ids that the API node generated.
     pub payload: [u8; 32],
     /// State time of the first answer.
     pub at: Millis,
@@ -53,8 +54,8 @@ pub struct DedupRecord {
 }
 
 impl DedupRecord {
-    /// What the row is ordered by in the window: the later of its arrival and the time in its id, so that a row
-    /// cut by age never leaves a floor above ids that are still fresh.
+    /// The row's sort key in the window: the later of its arrival and the time in its id, so that trimming a row by age never raises the
+    /// floor above ids that are still fresh.
     #[must_use]
     pub fn ordered_by(&self) -> Millis {
         v7_time(&self.request_id).map_or(self.at, |minted| minted.max(self.at))

@@ -1,5 +1,5 @@
-//! One answer to every end: what follows when an epoch of a runner is over. It hangs on what ended it and on what was asked
-//! for, and on nothing else: reports, fences, reboots, drains, removals and vouched ends all come here, in any order.
+//! Decides what follows when a runner's epoch ends. The decision depends only on what ended it and on what was requested. Reports,
+//! fences, reboots, drains, removals and operators' attestations all come here, in any order.
 //!
 //! ```text
 //!                                            --on-disconnect
@@ -13,11 +13,11 @@
 //! want of memory, for an agent's session     elsewhere  elsewhere  elsewhere   elsewhere  stays         at once
 //! ```
 //!
-//! `stays`: it has ended. `policy`: again after the waits of `--restart`, which may give up. `elsewhere`: again on whichever
-//! host fits, after waits that grow to five minutes, for ever; what ran goes on at once the first time in a row. (*) What was
-//! never known to run has nothing to lose and is queued again (P10).
+//! `stays`: the runner stays ended. `policy`: restarted after the back-off of `--restart`, which may give up. `elsewhere`: restarted on
+//! any host that fits, with a back-off that grows to five minutes and never gives up; a runner that ran restarts immediately the first
+//! time in a row. (*) A runner never known to run has nothing to lose and is queued again (P10).
 //!
-//! Nothing goes on before nothing of the old epoch is left (P8). Until that is proven the row remembers the answer.
+//! Nothing restarts until no process of the old epoch is left (P8). Until that is proven, the row remembers the decision.
 
 use crate::lifecycle::{End, HOST_REBOOTED};
 use crate::parking;
@@ -27,41 +27,41 @@ use crate::time::Millis;
 
 pub(crate) mod before;
 
-/// The waits after want of memory begin at 8 s, in which its host has said that it is short of it.
+/// The back-off after a lack of memory starts at 8 s, by which time the host has reported its memory pressure.
 const MEMORY_HEAD_START: u32 = 3;
 
 /// What ended an epoch: a row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// Its command, with success.
+    /// Its command exited successfully.
     Success,
-    /// Its command in any other way: a code, a signal, or more memory than there was.
+    /// Its command ended in any other way: an exit code, a signal, or out of memory.
     Failure,
-    /// Somebody who wanted that.
+    /// A person asked for it.
     Person,
     /// Its host could not start it. Another one may have the program, the directory, or room for a process.
     NoStart,
     /// Its machine, or the cluster on its behalf: no contact for its hold, a reboot, a shutdown, a dead shim, a removed host.
     Machine,
-    /// It was asked to start anew, here or, as its host is being emptied, elsewhere.
+    /// It was asked to restart, here or, because its host is being drained, elsewhere.
     Drain,
-    /// Its host or the kernel, for want of memory, and it is a session that can go on.
+    /// Its host or the kernel ended it for lack of memory, and it is a session that can resume.
     Memory,
 }
 
 /// What was asked for: a column of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// That it runs, in these ways.
+    /// It is meant to run, with these policies.
     Run {
         on_disconnect: OnDisconnect,
         restart: RestartPolicy,
         /// P10: it was known to run.
         ran: bool,
     },
-    /// Since then, that it ends.
+    /// It has since been asked to stop.
     Kill,
-    /// Since then, that it starts anew.
+    /// It has since been asked to restart.
     Restart,
 }
 
@@ -95,7 +95,7 @@ pub(crate) const fn follows(cause: Cause, asked: Asked) -> Follows {
 }
 
 impl Cause {
-    /// From what the end says of itself.
+    /// Derives the cause from the reported end.
     pub(crate) fn of(runner: &RunnerRecord, end: &End) -> Self {
         let exit = end.exit.as_ref();
         let said = exit.map(|exit| exit.reason.as_str()).filter(|reason| !reason.is_empty());
@@ -110,19 +110,19 @@ impl Cause {
             },
             "signaled" | "oom" => Self::Failure,
             "start_failed" | "workdir_missing" | "program_missing" => Self::NoStart,
-            // A wish that the runner itself does not know of is one of a history that a recovery has lost (P30).
+            // A request missing from the runner's row was made in history that a recovery has lost (P30).
             "restarted" | parking::PARKED => Self::Drain,
             "lease_expired" | "shim_lost" | "unkillable" | "host_shutdown" | "host_rebooted"
             | "host_fenced" | "host_removed" | "lost_with_host" | "declared_dead" => Self::Machine,
-            // killed, host_stopped, stopped, closed_while_lost, and what a later version may say: nothing that somebody may
-            // have wanted to end is started again.
+            // killed, host_stopped, stopped, closed_while_lost, and any reason from a later version: a runner that a person may have
+            // wanted to end is never restarted.
             _ => Self::Person,
         }
     }
 }
 
 impl Asked {
-    /// From the runner as it was when it ended. To move is no wish about the runner itself.
+    /// Derived from the runner as it was when it ended. A move is not a request about the runner itself.
     pub(crate) fn of(runner: &RunnerRecord) -> Self {
         match (runner.want, runner.restart_wanted) {
             (Want::Stop { .. }, false) => Self::Kill,
@@ -136,7 +136,7 @@ impl Asked {
     }
 }
 
-/// The answer, with what a next start needs.
+/// The decision, with the data that the next start needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
     Stays,
@@ -149,15 +149,15 @@ pub(crate) enum Next {
     },
 }
 
-/// What follows when `runner`, still as it was, ends like this at state time `now`.
+/// Decides what follows when `runner`, not yet updated, ends like this at state time `now`.
 pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
     let retry = runner.retry.clone().unwrap_or_default();
-    // P4: a placement in the future is one of a clock that was set back since.
+    // P4: a placement time in the future means that the clock has since been set back.
     let stable = retry.placed_at > now || now.since(retry.placed_at) >= STABLE_MS;
     let before = if stable { Retry { attempts: 0, setbacks: 0, ..retry } } else { retry };
     let cause = Cause::of(runner, end);
-    // P11: placed under `keep` although `stop` was asked for, its host ends nothing by itself. However silent the machine of an
-    // earlier boot is, it may live there, and only a person who knows more starts it again.
+    // P11: the runner was placed under `keep` although `stop` was requested, so its host never ends it on its own. However long the
+    // earlier boot is silent, the runner may still run there, and only a person who knows more restarts it.
     let may_live = end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep;
     match follows(cause, Asked::of(runner)) {
         Follows::Elsewhere if may_live && runner.spec.on_disconnect == OnDisconnect::Stop => Next::Stays,
@@ -165,7 +165,7 @@ pub(crate) fn decide(runner: &RunnerRecord, end: &End, now: Millis) -> Next {
         Follows::Stays => Next::Stays,
         Follows::AtOnce => Next::Again { retry: before, why: end.reason.clone() },
         Follows::Elsewhere => {
-            // A host that starts nothing would get one runner after the other, since it stays the emptiest.
+            // A host that fails every start would get one runner after another, since it stays the emptiest.
             let waited = match cause {
                 Cause::NoStart => Some(before.setbacks),
                 Cause::Memory => Some(before.setbacks.saturating_add(MEMORY_HEAD_START)),

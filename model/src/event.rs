@@ -1,4 +1,4 @@
-//! Events: what happened, numbered, in the past tense. The replicated event log is the outbox.
+//! Events: numbered records of what happened, named in the past tense. The replicated event log is the outbox.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use crate::time::Millis;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident = $text:literal,)*) => {
-        /// What happened. Links of the audit chain have the number of a kind: append only.
+        /// What happened. Audit chain links hash a kind's number, so this enum is append only.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         pub enum EventKind {
             $($(#[$doc])* $variant,)*
@@ -22,7 +22,7 @@ macro_rules! kinds {
             /// Every kind.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
-            /// As it stands in the event's `type`.
+            /// As written in the event's `type`.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -48,21 +48,21 @@ kinds! {
     RunnerFailed = "runner.failed",
     RunnerLost = "runner.lost",
     RunnerRecovered = "runner.recovered",
-    /// A fence covers this epoch: no process of it lives (P7).
+    /// A fence covers this epoch: none of its processes is running (P7).
     RunnerFenced = "runner.fenced",
-    /// An operator vouches for its end (P15).
+    /// An operator attests its end (P15).
     RunnerDeclaredDead = "runner.declared_dead",
     RunnerRestarted = "runner.restarted",
-    /// One that the cluster did not know has got a project (P14).
+    /// A runner that the cluster did not know was given a project (P14).
     RunnerAdopted = "runner.adopted",
     HostJoined = "host.joined",
     HostReady = "host.ready",
     HostUnreachable = "host.unreachable",
     /// Its host epoch has ended (P7).
     HostFenced = "host.fenced",
-    /// Every shim of it holds its own deadline (P13).
+    /// Each of the host's shims enforces its own deadline (P13).
     HostLeaseBounded = "host.lease_bounded",
-    /// An operator vouches that nothing on it lives (P30).
+    /// An operator attests that nothing is running on it (P30).
     HostDeclaredDead = "host.declared_dead",
     /// Whatever it ran before the recovery is past its hold (P30).
     HostListForgone = "host.list_forgone",
@@ -79,27 +79,27 @@ kinds! {
     NodeRemoved = "node.removed",
     /// Its state is not the majority's: it serves nothing (P24).
     NodeQuarantined = "node.quarantined",
-    /// It took another node's state (P24).
+    /// It copied another node's state (P24).
     NodeRebuilt = "node.rebuilt",
     /// Its clock is off the other voters' (P4).
     NodeClockOff = "node.clock_off",
-    /// For the node that a restore of a backup will be (P18).
+    /// An identity was reserved for the node that will restore a backup (P18).
     NodeReserved = "node.reserved",
-    /// Keys that were removed in history that a backup does not have (P30).
+    /// Keys that were removed after a backup was taken (P30).
     KeysCut = "keys.cut",
     ClusterInitialized = "cluster.initialized",
     ClusterRecovered = "cluster.recovered",
     ClusterFinalized = "cluster.finalized",
     ClusterMaintenance = "cluster.maintenance",
-    /// A person gave up events that had not got to where they are wanted (P26).
+    /// A person discarded events that had not reached Postgres or RabbitMQ (P26).
     HistoryDropped = "history.dropped",
-    /// Someone should look: the reason says at what.
+    /// Needs attention: the reason says why.
     SystemAlert = "system.alert",
-    /// A person's command that changed nothing that has an event of its own; the reason names it.
+    /// A person's command whose changes have no event of their own; the reason names the command.
     CommandApplied = "command.applied",
     /// A person's command that changed nothing at all; the reason names it.
     CommandRefused = "command.refused",
-    /// A removed node has the key of the one before (P18).
+    /// A removed node has the previous CA's key (P18).
     ClusterCaChanged = "cluster.ca_changed",
     /// The reason of every event of a session is the session's id.
     SessionCreated = "session.created",
@@ -124,18 +124,18 @@ kinds! {
     ScheduleFired = "schedule.fired",
     ScheduleSkipped = "schedule.skipped",
     ScheduleRemoved = "schedule.removed",
-    /// A request of it waits for a budget, or it has given up its host.
+    /// One of the session's requests waits for a budget, or the session has released its host.
     SessionParked = "session.parked",
     BudgetSet = "budget.set",
     BudgetWarned = "budget.warned",
     BudgetExhausted = "budget.exhausted",
-    /// It has stopped or parked a runner that no proxy holds back.
+    /// A budget has stopped or parked a runner that no proxy holds back.
     BudgetEnforced = "budget.enforced",
     /// By a new period, or by a person.
     BudgetRenewed = "budget.renewed",
     BudgetRemoved = "budget.removed",
     PricesSet = "prices.set",
-    /// It has given up its host and is pending; the reason says why.
+    /// The runner has released its host and is pending; the reason says why.
     RunnerParked = "runner.parked",
     /// It is short of memory, and gets no new runners.
     HostPressureBegan = "host.pressure_began",
@@ -143,7 +143,7 @@ kinds! {
     HostTainted = "host.tainted",
     HostResourcesSet = "host.resources_set",
     ClusterResourcesSet = "cluster.resources_set",
-    /// The reason of every event of a question begins with its id, and has nothing of its text.
+    /// The reason of every event of a question begins with the question's id, and contains none of its text.
     QuestionOpened = "question.opened",
     /// Its first answer.
     QuestionAnswered = "question.answered",
@@ -178,7 +178,7 @@ impl FromStr for EventKind {
 #[error("unknown event type {0:?}")]
 pub struct UnknownEventKind(String);
 
-/// One event as it is kept and shown. Written once, in the batch of the change that it tells of.
+/// One event as it is stored and shown. Written once, in the same batch as the change that it describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecordedEvent {
     pub id: EventId,
@@ -192,9 +192,9 @@ pub struct RecordedEvent {
     pub host: Option<HostId>,
     /// The host's name at that time.
     pub host_name: Option<HostName>,
-    /// Why, or what else there is to say; may be empty.
+    /// The cause, or other details; may be empty.
     pub reason: String,
-    /// At the first event of what a person asked for. Takes no byte elsewhere, so that older segments keep theirs.
+    /// Set on the first event of a person's request. Not serialized otherwise, so that older segments keep their bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditRecord>>,
     /// Its link of the audit chain, once it is counted.
@@ -202,13 +202,13 @@ pub struct RecordedEvent {
     pub link: Option<Link>,
 }
 
-/// A run of neighbouring events, the unit in which the event log is counted and cut (P26).
+/// A run of consecutive events, the unit in which the event log is counted and trimmed (P26).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct SegmentRecord {
     pub first: EventId,
     pub last: EventId,
     pub count: u32,
-    /// Canonical bytes of its events: the same number on every node, near to what they take on disk.
+    /// Canonical size of its events: the same number on every node, close to their size on disk.
     pub bytes: u64,
     /// State time of the newest.
     pub newest: Millis,

@@ -32,7 +32,7 @@ impl<'a> Need<'a> {
         Self::of_spec(&runner.spec, runner.pinned)
     }
 
-    /// Of a spec whose host, if it names one, is `pinned`.
+    /// The need of a spec; `pinned` is the host that the spec names, if any.
     #[must_use]
     pub fn of_spec(spec: &'a RunnerSpec, pinned: Option<HostId>) -> Self {
         Self {
@@ -56,7 +56,7 @@ impl<'a> Need<'a> {
     }
 }
 
-/// Why a host will not do. In the order in which they are asked: the cheap and lasting ones first.
+/// Why a runner does not fit a host. In the order of checking: the cheap and lasting reasons first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Misfit {
     Removed,
@@ -73,7 +73,7 @@ pub enum Misfit {
     Cpu,
     Memory,
     Resource,
-    /// It forbids a group that is there, or somebody there forbids its own.
+    /// The runner forbids a group that is on the host, or a runner there forbids its group.
     AntiAffinity,
     /// It requires a group that is not there.
     Affinity,
@@ -124,7 +124,7 @@ impl Misfit {
         }
     }
 
-    /// Whether it passes when other runners end.
+    /// Whether the misfit goes away when other runners end.
     #[must_use]
     pub const fn is_resource(self) -> bool {
         matches!(
@@ -168,14 +168,13 @@ impl Misfit {
     }
 }
 
-/// The first reason why the host will not do, none if it will.
+/// The first reason why the runner does not fit the host, none if it fits.
 #[must_use]
 pub fn misfit(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Option<Misfit> {
     Misfit::ALL.into_iter().find(|misfit| misfit.applies(host, load, need))
 }
 
-/// Whether no host of the cluster would do, not even if it were ready and empty: what needs more than there is must not keep
-/// others from what there is.
+/// Whether the need fits no host, even one that is ready and empty: a runner that can never fit must not block others.
 #[must_use]
 pub fn fits_nowhere<'a>(hosts: impl IntoIterator<Item = &'a HostRecord>, need: &Need<'_>) -> bool {
     let lasting = |misfit: &Misfit| !matches!(misfit, Misfit::NotReady | Misfit::Cordoned | Misfit::Pressure);
@@ -185,7 +184,7 @@ pub fn fits_nowhere<'a>(hosts: impl IntoIterator<Item = &'a HostRecord>, need: &
         .all(|host| Misfit::ALL.into_iter().filter(lasting).any(|one| one.applies(host, &empty, need)))
 }
 
-/// All reasons why the host will not do.
+/// All reasons why the runner does not fit the host.
 #[must_use]
 pub fn misfits(host: &HostRecord, load: &HostLoad, need: &Need<'_>) -> Vec<Misfit> {
     Misfit::ALL.into_iter().filter(|misfit| misfit.applies(host, load, need)).collect()

@@ -1,5 +1,5 @@
-//! How far events have come to where they are wanted outside of the cluster: into Postgres, or without it to the broker.
-//! What has not got there must not be forgotten here, so the room for it is kept by refusing what makes more (P26, P28).
+//! Tracks how far events have been exported: to Postgres, or without it to the broker. Unexported events must not be trimmed, so space
+//! for them is kept by refusing commands that create more (P26, P28).
 
 use serde::Serialize;
 
@@ -11,30 +11,30 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// P26: canonical bytes of the event log, unless the leader's configuration says otherwise.
+/// P26: limit on the event log's canonical bytes, unless the leader's configuration sets another.
 pub const EVENT_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 
-/// Keys of one [`RelayCursor`] that wait: what a note may carry again and again without being large.
+/// Maximum waiting keys in one [`RelayCursor`]: small enough to be repeated in every progress note.
 pub const HELD_MAX: usize = 256;
 
-/// There while events are wanted elsewhere; written by the leader now and then, and by nobody every time.
+/// Exists while events are exported. The leader writes it occasionally, not for every event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HistoryRecord {
-    /// This event and all before it are where they are wanted: they may be forgotten here.
+    /// This event and all before it have been exported, and may be trimmed here.
     pub upto: EventId,
     /// State time of that event.
     pub at: Millis,
     /// Bound of [`Backlog::bytes`].
     pub bytes_max: u64,
-    /// Somebody was told that half of the bound is reached.
+    /// An alarm was raised because half of the limit is reached.
     pub alarmed: bool,
-    /// This event and all before it that had not got there were given up by a person.
+    /// A person discarded the unexported events up to and including this one.
     pub dropped: Option<EventId>,
-    /// Without Postgres: where the relay to the broker goes on.
+    /// Without Postgres: where the relay to the broker resumes.
     pub relay: Option<RelayCursor>,
 }
 
-/// What the broker has (P28): every event up to `upto`, but for the keys that wait.
+/// The events that the broker has (P28): all up to `upto`, except for the waiting keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct RelayCursor {
     pub upto: EventId,
@@ -42,7 +42,7 @@ pub struct RelayCursor {
     pub held: Vec<Held>,
 }
 
-/// A key whose messages the broker does not take.
+/// A key whose messages the broker does not accept.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Held {
     pub key: String,
@@ -50,29 +50,29 @@ pub struct Held {
     pub first: EventId,
 }
 
-/// Events that are not yet where they are wanted.
+/// Events that have not been exported yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Backlog {
     /// Canonical bytes, by whole segments.
     pub bytes: u64,
-    /// 0 = events are wanted nowhere else, and the log keeps its bounds by forgetting.
+    /// 0 = events are not exported, and trimming keeps the log within its limits.
     pub bytes_max: u64,
 }
 
 impl Backlog {
-    /// At half of the bound somebody should look.
+    /// At half of the limit, the backlog needs attention.
     #[must_use]
     pub const fn is_alarming(self) -> bool {
         self.reaches(2)
     }
 
-    /// From three quarters on nothing new is started by hand.
+    /// From three quarters of the limit on, manual starts are refused.
     #[must_use]
     pub const fn holds_back_launches(self) -> bool {
         self.reaches(3)
     }
 
-    /// What is left is for ends, reports, and what helps.
+    /// The remaining space is reserved for ends, reports, and remedies.
     #[must_use]
     pub const fn is_full(self) -> bool {
         self.reaches(4)
@@ -90,7 +90,7 @@ impl Backlog {
 }
 
 impl State {
-    /// What has not got to where it is wanted. Costs as much as there is of it, which is nothing on most days.
+    /// The events not yet exported. The cost is proportional to the backlog, which is usually empty.
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         let Some(history) = self.history() else { return Backlog::default() };
@@ -99,13 +99,12 @@ impl State {
     }
 }
 
-/// P26: refuses what makes more history while there is hardly room for what there is. Every user is an ordinary one in
-/// this version.
+/// P26: refuses commands that create more events while the backlog is nearly full. In this version no user is exempt.
 pub(crate) fn check_room(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
     let backlog = match (command.growth(), tx.actor) {
         (Growth::Needed, _) => return Ok(()),
         (Growth::Start, Actor::User(_)) => tx.state().backlog(),
-        (Growth::Start | Growth::Wish, _) => {
+        (Growth::Start | Growth::Optional, _) => {
             let backlog = tx.state().backlog();
             if !backlog.is_full() {
                 return Ok(());

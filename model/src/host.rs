@@ -27,7 +27,7 @@ pub enum HostState {
 }
 
 impl HostState {
-    /// As it stands in tables and JSON.
+    /// As written in tables and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -51,13 +51,13 @@ pub enum Fence {
 }
 
 impl Fence {
-    /// P11: whether a shim's death is sure to end the tree. Unknown promises nothing.
+    /// P11: whether a shim's death is guaranteed to end the process tree. Unknown guarantees nothing.
     #[must_use]
     pub const fn is_strong(self) -> bool {
         matches!(self, Self::PidNamespace | Self::Cgroup)
     }
 
-    /// As it stands in messages and JSON; empty while unknown.
+    /// As written in messages and JSON; empty while unknown.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -80,10 +80,10 @@ impl Fence {
     }
 }
 
-/// What an agent says about its machine when it connects.
+/// What an agent reports about its machine when it connects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct HostFacts {
-    /// 0 = keep what the join said.
+    /// 0 = keep the value from the join.
     pub slots: u32,
     /// 0 = not known; nothing that reserves cpu fits then.
     pub cpu_milli: u64,
@@ -93,19 +93,19 @@ pub struct HostFacts {
     pub fence: Fence,
 }
 
-/// P13: whether the shims of a host hold deadlines.
+/// P13: whether the shims of a host enforce deadlines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum LeaseBound {
-    /// The only host: its shims hold none, nothing of it is fenced.
+    /// The only host: its shims have no deadlines, and none of its runners is fenced.
     Unbounded,
-    /// No longer the only one: bounded grants go out, and until all its shims are known to hold a deadline nothing of it
-    /// is fenced.
+    /// No longer the only host: it gets bounded grants, but none of its runners is fenced until all its shims are known to have a
+    /// deadline.
     Bounding,
     Bounded,
 }
 
 impl LeaseBound {
-    /// As it stands in messages and JSON.
+    /// As written in messages and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -121,16 +121,16 @@ impl LeaseBound {
 pub struct HostLease {
     pub ttl_ms: u64,
     pub bound: LeaseBound,
-    /// P13: the longest hold that maintenance may have granted and that the host has not proved gone; 0 = none.
+    /// P13: the longest hold that maintenance may have granted and that the host has not proved ended; 0 = none.
     pub widened_ms: u64,
 }
 
-/// P8: a new boot that has not yet been waited for.
+/// P8: a reboot that is not confirmed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Reboot {
-    /// The host epoch of the earlier boot: no renewal of it may come for so long as the holds are.
+    /// The host epoch of the earlier boot: no renewal of it may arrive for the length of the holds.
     pub old: Epoch,
-    /// The entry that brought the new boot id; what was placed before it died with the earlier boot.
+    /// The entry that brought the new boot id; runners placed before it died with the earlier boot.
     pub at: Epoch,
 }
 
@@ -146,9 +146,9 @@ pub struct HostRecord {
     pub memory_bytes: u64,
     pub features: Vec<String>,
     pub fence: Fence,
-    /// Of the newest connection; empty until the first.
+    /// From the newest connection; empty until the first.
     pub boot_id: String,
-    /// The one before: to come back to it means that two machines share this identity (P8).
+    /// The previous boot id: a return to it means that two machines share this identity (P8).
     pub previous_boot_id: String,
     /// P3; none until the first connection, after a fence until the host has listed, and after removal.
     pub host_epoch: Option<Epoch>,
@@ -158,16 +158,16 @@ pub struct HostRecord {
     pub covered: BTreeMap<RunnerId, Epoch>,
     pub rebooted: Option<Reboot>,
     pub lease: HostLease,
-    /// P30: it has not said what it runs since the incarnation was raised.
+    /// P30: the host has not listed its runners since the incarnation was raised.
     pub unlisted: bool,
-    /// Counted up by the agent, kept on its disk (P14).
+    /// Incremented by the agent, and stored on its disk (P14).
     pub connection: u64,
     /// The node that proposed the newest connection.
     pub gateway: Option<NodeId>,
     pub cordoned: bool,
-    /// P8: two machines took turns under this identity, and nobody has uncordoned it since.
+    /// P8: two machines alternated under this identity, and the host has not been uncordoned since.
     pub cloned: bool,
-    /// Cordoned to be emptied: what may run elsewhere was asked to move.
+    /// Cordoned in order to be emptied: runners that may run elsewhere were asked to move.
     pub draining: bool,
     /// Its newest key.
     pub spki: SpkiHash,
@@ -175,8 +175,8 @@ pub struct HostRecord {
     /// When `state` was entered.
     pub since: Millis,
     pub agent_version: String,
-    /// Runners that it brought and the cluster did not know (P14), since the incarnation was raised. Takes no byte while it is
-    /// 0, as before cluster version 6.
+    /// Number of runners that it reported and the cluster did not know (P14), since the incarnation was raised. Not serialized while 0,
+    /// as before cluster version 6.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub strangers: u32,
     /// Countable resources that an operator has declared.
@@ -185,13 +185,13 @@ pub struct HostRecord {
     /// Sorted. A runner has to tolerate all of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<String>,
-    /// Its agent says that it is short of memory.
+    /// Its agent reports that it is short of memory.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub memory_pressure: bool,
 }
 
 impl HostRecord {
-    /// One that nobody has heard of but for its id and key.
+    /// A host of which only the id and key are known.
     pub(crate) fn new(id: HostId, name: HostName, spki: SpkiHash, ttl_ms: u64, now: Millis) -> Self {
         Self {
             id,

@@ -10,10 +10,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// Crockford base32 in lowercase: no `i`, `l`, `o`, `u`, so that an id read aloud survives.
 pub const ID_ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
-/// Names travel as DNS labels, AMQP routing words, metric labels and path parts: 63 bytes fits all of them.
+/// Names are used as DNS labels, AMQP routing words, metric labels and path parts: 63 bytes fits all of them.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// Why a text is not the identifier it should be.
+/// Why a text is not a valid identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
     /// Not a name: see [`NAME_BYTES_MAX`] and the rule in the message.

@@ -14,7 +14,7 @@ use crate::time::Millis;
 /// SHA-256 over a SubjectPublicKeyInfo.
 pub type SpkiHash = [u8; 32];
 
-/// Whose wish an entry is. Text form: `system`, `node/1`, `host/ID`, `user/NAME`.
+/// Who requested an entry. Text form: `system`, `node/1`, `host/ID`, `user/NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Actor {
     /// A leader loop, or the bootstrap and recovery commands.
@@ -65,7 +65,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As it stands in tokens and messages.
+    /// As written in tokens and messages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -76,7 +76,7 @@ impl Role {
     }
 }
 
-/// One registered public key. Removed ones are kept: a key that was cut stays cut, restores included (P30).
+/// One registered public key. Removed keys are kept: a revoked key stays revoked, even across restores (P30).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct KeyRecord {
     pub spki: SpkiHash,
@@ -86,7 +86,7 @@ pub struct KeyRecord {
     /// The token that admitted it; none for the first node and admin, and for renewed keys.
     pub token: Option<TokenId>,
     pub removed: bool,
-    /// Set where this is no public key, but a secret that stands in for one.
+    /// Set if this is not a public key but a secret that stands in for one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bearer: Option<Arc<Bearer>>,
 }

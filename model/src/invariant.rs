@@ -1,4 +1,4 @@
-//! What holds in every state, whatever entries led to it. Slow: reads everything.
+//! Invariants that hold in every state, whatever entries led to it. Slow: reads everything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -89,7 +89,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
     let on_host = host.is_some();
     let waits = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
     let revised = state.is_at(REVISED_SINCE);
-    // It goes on when nothing of its last start is left.
+    // It restarts when no process of its last start is left.
     let held_back = revised && ended && !runner.settled && runner.restart_wanted;
     let unplaced = runner.on_disconnect == OnDisconnect::Keep && runner.hold_ms == 0;
     [
@@ -113,7 +113,7 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
             "is lost with a host that is there",
         ),
         (
-            // From version 6 on every runner that went on by itself remembers how often.
+            // From version 6 on, every runner that restarted automatically remembers how often.
             (runner.spec.restart != RestartPolicy::Never) == runner.retry.is_some()
                 || (revised && runner.retry.is_some()),
             "has half a restart policy",
@@ -154,7 +154,7 @@ fn host_rules(state: &State, host: &HostRecord) -> [(bool, &'static str); 6] {
     ]
 }
 
-/// P7, P8: what a fence covered never lives, and its runner goes on under a higher epoch only.
+/// P7, P8: an epoch that a fence covered is never live, and its runner only continues under a higher epoch.
 fn covered_epochs_are_over(state: &State, found: &mut Vec<Violation>) {
     for host in state.hosts() {
         for (id, epoch) in &host.covered {
@@ -173,8 +173,8 @@ fn members_apply_what_the_cluster_does(state: &State, found: &mut Vec<Violation>
     }
 }
 
-/// What holds over every step: an epoch is left only when it has ended, with an event that says so, or when its host
-/// lists a higher one after a recovery; one whose end is not proven is not left at all (P8, P15).
+/// Invariants of every step: a runner leaves an epoch only when the epoch has ended, with an event that says so, or when its host lists
+/// a higher one after a recovery. It never leaves an epoch whose end is not proven (P8, P15).
 #[must_use]
 pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) -> Vec<Violation> {
     let said = |kinds: &[EventKind], runner: RunnerId, epoch: Option<Epoch>| {
@@ -187,7 +187,7 @@ pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) 
             found.push(Violation(format!("runner {} is gone while it took room", old.id)));
             continue;
         };
-        // It may have ended, too, by what the same list says.
+        // The same list may also report that it has ended.
         let listed =
             |e: &&Arc<RecordedEvent>| e.kind == EventKind::RunnerRecovered && e.runner == Some(old.id);
         let adopted = events.iter().filter(listed).filter_map(|event| event.epoch).max();
@@ -195,17 +195,17 @@ pub fn check_step(before: &State, after: &State, events: &[Arc<RecordedEvent>]) 
         if new.epoch == present {
             continue;
         }
-        // P30: its order is as good as never given.
+        // P30: its start request counts as never sent.
         if recovered && old.state == RunnerState::Starting && new.state == RunnerState::Pending {
             continue;
         }
-        // P8: its order goes to a boot that is newer than it.
+        // P8: its start request goes to a boot that is newer than the request.
         let unsent = old.state == RunnerState::Starting && new.state == old.state && new.host == old.host;
         if unsent && new.epoch > old.epoch && said(&[EventKind::RunnerPlaced], old.id, new.epoch) {
             continue;
         }
         let ended = said(&[EventKind::RunnerStopped, EventKind::RunnerFailed], old.id, present);
-        // One whose end was reported with leftovers is left when its host has shown them gone, if its policy says so.
+        // An epoch that ended with leftovers is left once its host has shown them gone, if the policy restarts it.
         let proven = !old.settled && new.restarts > old.restarts && old.retry.is_some();
         if !((old.is_live() && ended) || (!old.is_live() && proven)) || new.epoch.is_some() {
             found.push(Violation(format!("runner {} left {:?} without its end: {new:?}", old.id, old.epoch)));
@@ -254,7 +254,7 @@ fn keys_belong_to_someone(state: &State, found: &mut Vec<Violation>) {
         // A removed host's row may be trimmed; its key is not.
         let known = match &key.identity {
             Actor::System => false,
-            // One that is reserved has no row yet.
+            // A reserved node has no row yet.
             Actor::Node(id) => state.cluster().is_some_and(|cluster| *id < cluster.next_node),
             Actor::Host(id) => key.removed || state.host(*id).is_some(),
             Actor::User(name) => state.user(name).is_some(),
@@ -340,7 +340,7 @@ mod tests {
         words.join("\n")
     }
 
-    /// The rows of a state, but for one host's or runner's, which come as `change` leaves them.
+    /// The rows of a state, with one host's or runner's row modified by `change`.
     fn with(state: &State, change: impl Fn(&mut Row)) -> Vec<Row> {
         let mut rows: Vec<_> = state.rows().collect();
         rows.iter_mut().for_each(change);

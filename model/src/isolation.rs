@@ -1,4 +1,4 @@
-//! As which user of its host a runner runs.
+//! Which user account a runner runs as on its host.
 
 use serde::Serialize;
 

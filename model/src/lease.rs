@@ -1,5 +1,5 @@
-//! Who may be fenced, after how long, and what a grant says (P5, P7, P9-P11, P13). Pure reads: the same answers serve the
-//! leader's loop and the check in apply.
+//! Which runners may be fenced, after how long, and the terms of a grant (P5, P7, P9-P11, P13). Pure reads, shared by the leader's loop
+//! and the check in apply.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ use crate::runner::{Lost, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::tx::Tx;
 
-/// P5, P7: the leader waits one percent longer than a lease lasts, which is what its clock may be fast by; the host, whose
-/// clock may be slow by as much, stops one percent early.
+/// P5, P7: the leader waits one percent longer than a lease lasts, since its clock may be that much fast; the host, whose clock may be
+/// that much slow, stops one percent early.
 const WAIT_PERCENT: u64 = 101;
 
-/// Whether a host that has been silent for `waited_ms`, by the leader's clock, has let a hold of `hold_ms` pass.
+/// Whether a host's silence of `waited_ms`, by the leader's clock, has outlasted a hold of `hold_ms`.
 #[must_use]
 pub const fn waited_enough(hold_ms: u64, waited_ms: u64) -> bool {
     waited_ms.saturating_mul(100) >= hold_ms.saturating_mul(WAIT_PERCENT)
 }
 
-/// P9: what a runner of this spec is placed under on this host. P11: without a sure fence nothing is ever replaced.
+/// P9: the disconnect policy that a runner of this spec gets on this host. P11: without a strong fence a runner is never replaced.
 pub(crate) fn placed_policy(spec: &RunnerSpec, host: &HostRecord) -> OnDisconnect {
     if host.fence.is_strong() { spec.on_disconnect } else { OnDisconnect::Keep }
 }
@@ -32,16 +32,16 @@ pub(crate) fn placed_hold(state: &State, spec: &RunnerSpec) -> u64 {
     wanted.min(lease.hold_max_ms).max(lease.ttl_ms)
 }
 
-/// Whether a fence may cover the runner. `keep` is what it says; besides, everything is kept on a host whose shims may
-/// hold no deadline (P13) or whose fence is not sure (P11), or that has not said what it runs (P30). Until its first
-/// report that it runs, everything else counts as `stop` (P10).
+/// Whether a fence may cover the runner. A `keep` runner is kept, and so is every runner on a host whose shims may have no deadline
+/// (P13), whose fence is not strong (P11), or that has not listed its runners (P30). Any other runner counts as `stop` until it is first
+/// reported running (P10).
 #[must_use]
 pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
     let host = runner.host.and_then(|id| state.host(id));
     let fenceable = host.is_some_and(|host| {
         host.lease.bound == LeaseBound::Bounded && host.fence.is_strong() && !host.unlisted
     });
-    // Other than the host's word at its connect, this is about this very process tree.
+    // Unlike the fence that the host reported on connecting, this one applies to this very process tree.
     let sure = fenceable && runner.fence != Fence::Weak;
     match (sure, runner.state) {
         (false, _) => OnDisconnect::Keep,
@@ -59,7 +59,7 @@ pub fn hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
     own.saturating_add(host.lease.widened_ms)
 }
 
-/// P13: whether something runs that ends by itself when nobody grants leases any more.
+/// P13: whether any runner would stop on its own if no more leases were granted.
 #[must_use]
 pub fn any_finite_hold(state: &State) -> bool {
     // Under a lease that is being bounded some shims hold their deadlines already.
@@ -75,29 +75,29 @@ pub fn any_finite_hold(state: &State) -> bool {
     state.hosts().filter(bounded).any(|host| state.runners_on(host.id).any(finite))
 }
 
-/// One line of what may be covered.
+/// One runner that may be covered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Coverable {
     pub runner: RunnerId,
     pub epoch: Epoch,
-    /// The silence that it takes is 1.01 times this: see [`waited_enough`].
+    /// The required silence is 1.01 times this: see [`waited_enough`].
     pub hold_ms: u64,
 }
 
-/// What a fence of the host may cover, and after which hold (P7). Empty where nothing may be fenced.
+/// The runners that a fence of the host may cover, and after which hold (P7). Empty if none may be fenced.
 #[must_use]
 pub fn coverable(state: &State, host: HostId) -> Vec<Coverable> {
     let may = |runner: &&RunnerRecord| why_not_coverable(state, runner).is_none();
     lines(state, state.runners_on(host).filter(may))
 }
 
-/// What confirmed reboots of the host would settle (P8).
+/// The runners that confirmed reboots of the host would settle (P8).
 #[must_use]
 pub fn reboot_waiting(state: &State, host: HostId) -> Vec<Coverable> {
     lines(state, state.runners_on(host).filter(|runner| waits_for_reboot(state, runner)))
 }
 
-/// Of that, what the silence of one earlier boot settles, which this host epoch belonged to.
+/// Of those, the runners settled by the silence of the one earlier boot that this host epoch belonged to.
 #[must_use]
 pub fn waiting_for_boot(state: &State, host: HostId, old: Epoch) -> Vec<Coverable> {
     let Some(host) = state.host(host) else { return Vec::new() };
@@ -105,7 +105,7 @@ pub fn waiting_for_boot(state: &State, host: HostId, old: Epoch) -> Vec<Coverabl
     lines(state, waiting.filter(|runner| !may_live_on_twin(host, runner)))
 }
 
-/// P8: the other machine of a copied host holds no lease any more, so what has a deadline has met it; the rest may live.
+/// P8: the other machine of a cloned host holds no lease any more, so its runners with a deadline have stopped; the rest may still run.
 pub(crate) fn may_live_on_twin(host: &HostRecord, runner: &RunnerRecord) -> bool {
     host.cloned && runner.on_disconnect == OnDisconnect::Keep
 }
@@ -113,7 +113,7 @@ pub(crate) fn may_live_on_twin(host: &HostRecord, runner: &RunnerRecord) -> bool
 /// The host epochs of earlier boots that are waited for, each once.
 #[must_use]
 pub fn earlier_boots(state: &State, host: &HostRecord) -> Vec<Epoch> {
-    // Without this mark nobody waits, and nothing is looked through.
+    // Without this mark no runner is waiting, so skip the scan.
     if host.rebooted.is_none() {
         return Vec::new();
     }
@@ -125,7 +125,7 @@ fn lines<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecord>) -> 
     let line = |runner: &RunnerRecord| {
         let hold_ms = match (runner.marks.boot, runner.lost) {
             (Some(_), _) => reboot_hold_ms(state, runner),
-            // What the earlier boot was granted is not known to be less.
+            // The earlier boot may have been granted as much.
             (None, Some(Lost::HostRebooted)) => runner.hold_ms.max(hold_ms(state, runner)),
             (None, _) => hold_ms(state, runner),
         };
@@ -134,7 +134,7 @@ fn lines<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecord>) -> 
     runners.filter_map(line).collect()
 }
 
-/// Why a fence may not cover what takes room on a host; none if it may.
+/// Why a fence may not cover a runner that occupies a host; none if it may.
 pub(crate) fn why_not_coverable(state: &State, runner: &RunnerRecord) -> Option<&'static str> {
     if runner.occupies().is_none() {
         return Some("has_ended");
@@ -142,20 +142,20 @@ pub(crate) fn why_not_coverable(state: &State, runner: &RunnerRecord) -> Option<
     if waits_for_reboot(state, runner) {
         return Some("host_rebooted");
     }
-    // A deadline ends what can be ended; these could not (P15).
+    // A deadline only ends killable processes; these could not be killed (P15).
     if runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty()) {
         return Some("leftovers");
     }
     (effective_policy(state, runner) == OnDisconnect::Keep).then_some("keep")
 }
 
-/// P8: whether only the reboot of its host speaks for the runner's end so far.
+/// P8: whether the reboot of its host is so far the only evidence of the runner's end.
 pub(crate) fn waits_for_reboot(state: &State, runner: &RunnerRecord) -> bool {
     earlier_boot(state, runner).is_some()
 }
 
-/// The host epoch whose silence a runner waits for (P8): that of its own boot, however many have followed. Before cluster
-/// version 6 it was that of the newest boot but one.
+/// The host epoch whose silence a runner waits for (P8): that of its own boot, however many have followed. Before cluster version 6 it
+/// was that of the second newest boot.
 pub(crate) fn earlier_boot(state: &State, runner: &RunnerRecord) -> Option<Epoch> {
     if state.is_at(REVISED_SINCE) {
         return runner.marks.boot.map(|boot| boot.host_epoch);
@@ -173,16 +173,16 @@ pub(crate) fn reboot_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
     }
 }
 
-/// What a grant to a host says now (P5, P13).
+/// The current terms of a grant to a host (P5, P13).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GrantTerms {
     pub host_epoch: Epoch,
     pub ttl_ms: u64,
     /// `Unbounded`: the grant sets no deadline.
     pub bound: LeaseBound,
-    /// Above 0 while maintenance is on: the lease and every hold are longer by so much.
+    /// Above 0 during maintenance: the lease and every hold are extended by this much.
     pub widen_ms: u64,
-    /// The grant may lower deadlines, and once a renewal says that every shim holds its own, `LeaseBounded` is due.
+    /// The grant may lower deadlines, and `LeaseBounded` is due once a renewal reports that every shim enforces its own.
     pub lower: bool,
     /// The entry of the newest maintenance, 0 = none: `LeaseBounded` repeats it.
     pub maintenance: u64,
@@ -193,7 +193,7 @@ pub struct GrantTerms {
 pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
     let host = state.host(host).filter(|host| host.state != HostState::Removed)?;
     let HostLease { ttl_ms, bound, widened_ms } = host.lease;
-    // Never wider than the row remembers: that is what a fence will honour.
+    // Never more than the extension recorded in the row: that is what a fence will honour.
     let widen_ms = state.cluster().map_or(0, |cluster| cluster.widening(state.now())).min(widened_ms);
     let maintenance = state.cluster().and_then(|cluster| cluster.maintenance).map_or(0, |m| m.at);
     let over = widened_ms > 0 && widen_ms == 0;
@@ -205,7 +205,7 @@ pub fn grant_terms(state: &State, host: HostId) -> Option<GrantTerms> {
 /// the number of hosts changed.
 pub(crate) fn follow_host_count(tx: &mut Tx<'_>) {
     let present = tx.state().hosts_present();
-    // Otherwise nobody's turns, and a scan for every host that joins would add up.
+    // With more hosts no lease changes, and a scan for every joining host would add up.
     if present > 2 {
         return;
     }

@@ -10,8 +10,8 @@
 //! secrets, the dedup window, and the numbered event log (the events themselves live with the store; here are their counts).
 //! Not replicated: anything periodic (renewals, load), anything large (terminal output), anything derived (indexes).
 //!
-//! Stated absences: no clock, no randomness, no I/O, no async, no hash maps. Time and ids come in with the entry; the
-//! same entries in the same order give the same state, events and digest on every node. A refusal is a value.
+//! Deliberately absent: clocks, randomness, I/O, async and hash maps. Time and ids come in with the entry; the same entries in the same
+//! order give the same state, events and digest on every node. A refusal is a value.
 
 mod apply;
 mod audit;

@@ -1,4 +1,4 @@
-//! The moves in a runner's life that several commands make.
+//! Runner state transitions that several commands share.
 
 use std::sync::Arc;
 
@@ -14,16 +14,16 @@ use crate::session::owner;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Reason of what a reboot ended.
+/// End reason of a runner that a reboot ended.
 pub(crate) const HOST_REBOOTED: &str = "host_rebooted";
 
-/// Reason of what a fence ended.
+/// End reason of a runner that a fence ended.
 pub(crate) const HOST_FENCED: &str = "host_fenced";
 
-/// Reason of what an operator declared dead.
+/// End reason of a runner that an operator declared dead.
 pub(crate) const DECLARED_DEAD: &str = "declared_dead";
 
-/// P18: an operator gave up the host and what ran on it; the agent, told so, stops all.
+/// P18: an operator removed the host together with its runners; the agent stops them all when it is told.
 pub(crate) const LOST_WITH_HOST: &str = "lost_with_host";
 
 /// Reason of a runner that was killed before it was placed.
@@ -32,7 +32,7 @@ pub(crate) const KILLED: &str = "killed";
 /// Reason of a runner whose time was over.
 pub(crate) const MAX_RUNTIME: &str = "max_runtime";
 
-/// Reason of a runner that an operator gave up while its host was silent.
+/// End reason of a runner that an operator closed while its host was unresponsive.
 pub(crate) const CLOSED_WHILE_LOST: &str = "closed_while_lost";
 
 /// How an epoch ends.
@@ -44,7 +44,8 @@ pub(crate) struct End {
     pub(crate) settled: bool,
 }
 
-/// Ends a live runner, with all that is known of it, and lets follow what [`end::decide`] says as soon as nothing of it is left.
+/// Ends a live runner, recording all that is known of it, and carries out the decision of [`end::decide`] as soon as none of its
+/// processes is left.
 pub(crate) fn conclude(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
     owner::note_failed_start(&runner, &mut how);
     let mut next = end::decide(&runner, &how, tx.now());
@@ -73,12 +74,12 @@ pub(crate) fn conclude(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: End) {
     admit_waiting(tx, &project);
 }
 
-/// Nothing is left of an epoch that ended without that proof (P8, P15): what was to follow follows now.
+/// An epoch that ended without proof is now proven to have no processes left (P8, P15): carries out the deferred decision.
 pub(crate) fn settle(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let goes_on = runner.restart_wanted && tx.state().live_runner_named(&runner.name).is_none();
     let marks = Marks { boot: None, ..runner.marks };
     let now = tx.now();
-    // What is left of its wait is waited for, and nothing where it is not started again.
+    // The runner waits out the rest of its back-off; there is no wait if it is not restarted.
     let retry = runner.retry.clone().map(|retry| {
         let left_ms = if goes_on { retry.not_before.since(now) } else { 0 };
         retry.after(now, left_ms)
@@ -90,11 +91,10 @@ pub(crate) fn settle(tx: &mut Tx<'_>, runner: RunnerRecord) {
     }
 }
 
-/// Said of a start that had to wait for the end of what the last one left behind.
+/// The reason of a start that had to wait for the last start's leftover processes to exit.
 const NOTHING_LEFT: &str = "nothing of its last start is left";
 
-/// Ends an epoch whose end nobody reported but which is proven, or vouched for (P8, P15); one that has ended before is
-/// settled.
+/// Ends an epoch whose end was not reported but is proven or attested (P8, P15); an epoch that had already ended is settled.
 pub(crate) fn close(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     if !tx.state().is_at(REVISED_SINCE) {
         return before::close(tx, runner, reason);
@@ -106,7 +106,7 @@ pub(crate) fn close(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     conclude(tx, runner, End { state: RunnerState::Failed, exit, reason: reason.to_owned(), settled: true });
 }
 
-/// Writes the end down, with its event.
+/// Records the end, with its event.
 pub(crate) fn note_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: End) -> RunnerRecord {
     let leftovers = end.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
     runner.state = end.state;
@@ -162,7 +162,7 @@ fn with_last_start(mut runner: RunnerRecord) -> RunnerRecord {
     let Some((epoch, host)) = runner.epoch.zip(runner.host) else { return runner };
     let mut exit = runner.exit.as_deref().cloned().unwrap_or_default();
     exit.leftovers.clear();
-    // A host may say more than the word: `program_missing: claude: …`.
+    // A host may add details to the reason: `program_missing: claude: …`.
     if runner.reason.starts_with(&exit.reason) {
         exit.reason.clone_from(&runner.reason);
     }
@@ -174,7 +174,7 @@ fn with_last_start(mut runner: RunnerRecord) -> RunnerRecord {
     runner
 }
 
-/// Pending, without anything that a placement and a start had given it.
+/// The runner as pending, with all data from its placement and start cleared.
 pub(crate) fn unplaced(runner: RunnerRecord) -> RunnerRecord {
     RunnerRecord {
         state: RunnerState::Pending,
@@ -217,7 +217,7 @@ pub(crate) fn admit_waiting(tx: &mut Tx<'_>, project: &ProjectName) {
     }
 }
 
-/// Lays the overlay on a placed runner (P15); an overlay that is there stays.
+/// Marks a placed runner as lost (P15); an existing mark stays.
 pub(crate) fn lose(tx: &mut Tx<'_>, runner: RunnerRecord, lost: Lost) {
     if runner.state.is_placed() && runner.lost.is_none() {
         tx.runner_event(EventKind::RunnerLost, &runner, lost.as_str());
@@ -225,7 +225,7 @@ pub(crate) fn lose(tx: &mut Tx<'_>, runner: RunnerRecord, lost: Lost) {
     }
 }
 
-/// Takes the overlay off.
+/// Clears the lost mark.
 pub(crate) fn recover(tx: &mut Tx<'_>, runner: RunnerRecord) {
     if runner.lost.is_some() {
         tx.runner_event(EventKind::RunnerRecovered, &runner, "");
@@ -237,13 +237,13 @@ pub(crate) fn recover(tx: &mut Tx<'_>, runner: RunnerRecord) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum After {
     End,
-    /// It starts afresh, whatever ended it.
+    /// It restarts, whatever ended it.
     Restart,
-    /// It goes on elsewhere, unless it ended by itself.
+    /// It continues elsewhere, unless it ended on its own.
     Move,
 }
 
-/// Records the wish that a placed runner stops.
+/// Records a request to stop a placed runner.
 pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, after: After) {
     let want = match runner.want {
         Want::Stop { force: forced } => Want::Stop { force: forced || force },

@@ -1,4 +1,4 @@
-//! Bounds of what a command may carry, each with its argument, and their checks.
+//! Limits on what a command may carry, each with its rationale, and their checks.
 
 use crate::cluster::ClusterRecord;
 use crate::command::REVISED_SINCE;
@@ -11,13 +11,13 @@ use crate::state::State;
 /// argv + environment of a runner (P23): half of what an entry and a frame hold.
 pub const SPEC_BYTES_MAX: usize = 512 * 1024;
 
-/// Arguments of a command, and its variables: each takes some bytes more on the wire.
+/// Maximum arguments of a command, and maximum variables: each adds some bytes on the wire.
 pub const ARGV_MAX: usize = 16 * 1024;
 
-/// The same two before cluster version 6 (P22).
+/// The previous two limits before cluster version 6 (P22).
 const SPEC_BOUNDS_BEFORE: (usize, usize) = (48 * 1024, 256);
 
-/// Linux' MAX_ARG_STRLEN, without the final zero: of one argument, and of one `NAME=VALUE`.
+/// Linux's MAX_ARG_STRLEN, without the final zero: the limit for one argument, and for one `NAME=VALUE`.
 const WORD_BYTES_MAX: usize = 128 * 1024 - 1;
 
 /// Linux' PATH_MAX.
@@ -29,19 +29,19 @@ pub const LABELS_MAX: usize = 32;
 /// Epochs that one fence or one confirmed reboot names; further entries name the rest.
 pub const COVERED_MAX: usize = 4096;
 
-/// P13: a planned absence of the control plane; what takes longer is better done node by node.
+/// P13: the longest planned absence of the control plane; longer work is better done node by node.
 pub const MAINTENANCE_MS_MAX: u64 = 30 * 60 * 1000;
 
 /// Slots of a host or a runner: one host holds at most some ten thousand idle sessions.
 pub const SLOTS_MAX: u32 = 100_000;
 
-/// Runners that are not ended, in the whole cluster: a million that wait, beside ten times the largest farm aimed at.
+/// Maximum live runners in the whole cluster: a million waiting, plus ten times the largest farm aimed at.
 pub const RUNNERS_LIVE_MAX: usize = 1_200_000;
 
 /// The same before cluster version 6 (P22).
 pub const RUNNERS_LIVE_MAX_BEFORE: usize = 200_000;
 
-/// Runners that one entry kills: nothing else is applied or read meanwhile. No kill of the first release was larger.
+/// Maximum runners that one entry kills, since nothing else is applied or read meanwhile. No kill in the first release was larger.
 pub const KILLED_MAX: usize = RUNNERS_LIVE_MAX_BEFORE;
 
 /// Projects; every one is a metric label.
@@ -50,15 +50,15 @@ pub const PROJECTS_MAX: usize = 10_000;
 /// Hosts that are not removed.
 pub const HOSTS_MAX: usize = 20_000;
 
-/// P30: hosts that a recovery has forgotten and that are waited for. Each of them holds back what they all may run, so more
-/// are noted when some of these have joined again.
+/// P30: maximum forgotten hosts that are waited for after a recovery. Each one holds back every runner that any of them may run, so more
+/// are recorded only when some of these have rejoined.
 pub const FORGOTTEN_MAX: usize = 256;
 
-/// Tokens, used and expired ones until they are trimmed included: every host of the largest farm joins, and joins again,
-/// within the day that they stay. 200 bytes each.
+/// Maximum tokens, including used and expired ones until they are trimmed: enough for every host of the largest farm to join twice
+/// within the day that they are kept. 200 bytes each.
 pub const TOKENS_MAX: usize = 2 * HOSTS_MAX;
 
-/// Users, who stay for good: a login a minute for months, 500 bytes each.
+/// Maximum users, which are kept permanently: a login a minute for months, 500 bytes each.
 pub const USERS_MAX: usize = 200_000;
 
 /// The same before cluster version 6 (P22).
@@ -70,7 +70,7 @@ pub const TEXT_BYTES_MAX: usize = 1024;
 /// Rows that one launch may write: count x spec.
 pub const LAUNCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// [`USERS_MAX`], as the cluster's version has it.
+/// [`USERS_MAX`], or its equivalent for the cluster's version.
 pub(crate) fn users_max(cluster: Option<&ClusterRecord>) -> usize {
     match cluster {
         Some(cluster) if cluster.version >= REVISED_SINCE => USERS_MAX,
@@ -78,7 +78,7 @@ pub(crate) fn users_max(cluster: Option<&ClusterRecord>) -> usize {
     }
 }
 
-/// Whether the cluster may have so many runners that are not ended.
+/// Whether the cluster may have this many live runners.
 pub(crate) fn check_live(state: &State, runners: usize) -> Result<(), Rejected> {
     let (max, next) = match state.is_at(REVISED_SINCE) {
         true => (RUNNERS_LIVE_MAX, "wait until some end"),
@@ -97,7 +97,7 @@ pub(crate) fn check_live(state: &State, runners: usize) -> Result<(), Rejected> 
     ))
 }
 
-/// `text` cut to [`TEXT_BYTES_MAX`] at a character.
+/// `text` truncated to [`TEXT_BYTES_MAX`] at a character boundary.
 pub(crate) fn bounded(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }
@@ -151,11 +151,11 @@ fn check_size(state: &State, field: &str, what: &str, size: usize, max: usize) -
 
 pub(crate) fn is_label_text(text: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() | matches!(b, b'-' | b'_' | b'.' | b'/');
-    // Without an early end, so that many bytes are looked at together.
+    // No short-circuiting, so that many bytes are checked at a time.
     text.len() <= crate::NAME_BYTES_MAX && text.bytes().fold(true, |all, byte| all & allowed(byte))
 }
 
-/// Labels as they may stand on a host.
+/// Validates labels for a host.
 pub(crate) fn check_labels(field: &str, labels: &Labels) -> Result<(), Rejected> {
     let next = "labels are KEY=VALUE of letters, digits and - _ . /, at most 63 characters each";
     if labels.len() > LABELS_MAX {
@@ -190,7 +190,7 @@ pub fn spec_bytes(spec: &RunnerSpec) -> usize {
     argv + env + spec.session.as_ref().map_or(0, |session| session.message.len())
 }
 
-/// Of the reason for `--god`, so that the audit log has all of it.
+/// Size limit for the reason of `--god`, so that the audit log holds all of it.
 const GOD_BYTES_MAX: usize = 200;
 
 /// A spec with its project's defaults filled in.
@@ -224,7 +224,7 @@ pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejecte
     check_policies(spec)
 }
 
-/// What restarts by itself must be replaceable (P9).
+/// A runner that restarts automatically must be replaceable (P9).
 fn check_policies(spec: &RunnerSpec) -> Result<(), Rejected> {
     if spec.restart != RestartPolicy::Never && spec.on_disconnect == OnDisconnect::Keep {
         let message = "a runner that restarts by itself cannot be kept when its host is lost";
@@ -234,7 +234,7 @@ fn check_policies(spec: &RunnerSpec) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// P9: what a launch asks for against what the cluster can hold. 0 = the cluster's.
+/// P9: checks the hold that a launch requests against the cluster's limits. 0 = the cluster's default.
 pub(crate) fn check_hold(spec: &RunnerSpec, cluster: &ClusterRecord) -> Result<(), Rejected> {
     let lease = &cluster.lease;
     if spec.hold_ms != 0 && !(lease.ttl_ms..=lease.hold_max_ms).contains(&spec.hold_ms) {

@@ -1,4 +1,4 @@
-//! What the runners on a host take of it.
+//! The load that runners put on a host.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::constraints::{Amounts, Condition, Constraints, Group, NOTHING, count};
 use crate::fit::Need;
 
-/// Cheap to clone: the planner takes that of every host.
+/// Cheap to clone: the planner clones it for every host.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostLoad {
     pub runners: u32,
@@ -15,7 +15,7 @@ pub struct HostLoad {
     pub memory_bytes: u64,
     /// None while it is empty.
     named: Option<Arc<Named>>,
-    /// A Bloom filter of the keys of groups. Most questions are about a group that is not there, and end here without a cache miss.
+    /// A Bloom filter of group keys. Most lookups are for an absent group, and end here without a cache miss.
     filter: [u64; 8],
     /// Keys that [`Self::take`] has added, so that a clone need not copy `named` for its first runners.
     recent: Vec<u64>,
@@ -26,7 +26,7 @@ const RECENT_MAX: usize = 32;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Named {
     resources: Amounts,
-    /// Sorted. Under a group's key its runners, under the complement those that forbid it.
+    /// Sorted. A group's key counts its runners; the key's complement counts the runners that forbid the group.
     groups: Vec<(u64, u32)>,
 }
 
@@ -39,7 +39,7 @@ impl HostLoad {
         load
     }
 
-    /// One more runner of this need.
+    /// Adds one runner with this need.
     pub fn take(&mut self, need: &Need<'_>) {
         self.runners = self.runners.saturating_add(1);
         self.slots = self.slots.saturating_add(need.slots);

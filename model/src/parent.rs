@@ -7,14 +7,14 @@ use crate::id::RunnerId;
 use crate::reply::{Code, Rejected};
 use crate::runner::{RunnerRecord, RunnerSpec};
 
-/// Sessions above one session. Each of its requests is counted in the budgets of all of them.
+/// Maximum ancestors of a session. Each of its requests counts against all their budgets.
 const DEPTH_MAX: usize = 8;
 
 /// The runner that has started a session. It stays the same when the session is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Parent {
     pub runner: RunnerId,
-    /// That runner's session, if it has one, and those above it; the nearest first.
+    /// That runner's session, if it has one, and its ancestors, nearest first.
     pub sessions: Vec<Uuid>,
 }
 
@@ -35,7 +35,7 @@ impl Parent {
 }
 
 impl RunnerSpec {
-    /// The sessions above its own, the nearest first.
+    /// The ancestors of its session, nearest first.
     #[must_use]
     pub fn ancestors(&self) -> &[Uuid] {
         self.parent.as_ref().map_or(&[], |parent| &parent.sessions)

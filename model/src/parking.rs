@@ -1,5 +1,5 @@
-//! Parking: a session gives up its host, and its runner is pending until the reason is gone. The program is stopped as for a
-//! move, so its host stores conversation and tree, and a turn that was cut short continues at the next start.
+//! Parking: a session releases its host, and its runner is pending until the reason is gone. The program is stopped as for a move, so
+//! its host stores conversation and tree, and an interrupted turn continues at the next start.
 
 use serde::Serialize;
 
@@ -22,9 +22,9 @@ const OOM: &str = "oom";
 /// A session that the kernel kills more often in a row needs more than it can get.
 const OOM_KILLS_MAX: usize = 3;
 
-/// After a turn, or after input: what was typed is seen as a turn by then.
+/// The quiet time after a turn or after input: by then typed input shows as a turn.
 pub const QUIET_MS: u64 = 3000;
-/// A session that has come back from being parked keeps its host so long, so that people get to use it.
+/// A session that has returned from parking keeps its host this long, so that people get to use it.
 pub const PROTECTED_MS: u64 = 5 * 60_000;
 
 /// Why a session is parked.
@@ -36,7 +36,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// As it stands in the `reason` of a runner.
+    /// As written in the `reason` of a runner.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -47,7 +47,7 @@ impl Reason {
     }
 }
 
-/// On a runner from the order to stop until its next placement.
+/// Set on a runner from the stop request until its next placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Parked {
     pub reason: Reason,
@@ -60,7 +60,7 @@ pub struct Parked {
 /// Whether a placed runner may be parked to make room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
-    /// For anybody, at once: this request of it waits for a budget.
+    /// For any runner, immediately: this request of the session waits for a budget.
     Blocked(Cost),
     /// For a higher priority.
     Idle,
@@ -69,8 +69,8 @@ pub enum Victim {
 }
 
 impl Victim {
-    /// None for what is never preempted: a plain command, a task, which ends with its turn anyway, and what somebody is
-    /// attached to.
+    /// None for runners that are never preempted: a plain command, a task (which ends with its turn anyway), and a runner that someone
+    /// is attached to.
     #[must_use]
     pub fn of(state: &State, runner: &RunnerRecord, now: Millis) -> Option<Self> {
         let runs = runner.state == RunnerState::Running && runner.want == Want::Run;
@@ -85,7 +85,7 @@ impl Victim {
             retry.last.as_ref().is_some_and(|last| last.exit.reason == PARKED)
                 && now.since(retry.placed_at) < PROTECTED_MS
         });
-        // Without a stored end it could go on at no other host.
+        // Without a stored end it could not resume on another host.
         if session.summary.task || is_protected || !session.summary.problem.is_empty() {
             return None;
         }
@@ -96,7 +96,7 @@ impl Victim {
         }
     }
 
-    /// Whether `runner` gives way to that priority, now or after its turn.
+    /// Whether that priority may preempt `runner`, now or after its turn.
     #[must_use]
     pub fn yields_to(self, runner: &RunnerRecord, priority: i32) -> bool {
         matches!(self, Self::Blocked(_)) || runner.spec.priority < priority
@@ -109,7 +109,7 @@ pub fn waits_for_budget(state: &State, runner: &RunnerRecord) -> bool {
     runner.marks.parked.is_some_and(|parked| blocking_budget(state, runner, parked.request).is_some())
 }
 
-/// Why a runner is parked, or is being parked, for people. It begins with the word of its [`Reason`].
+/// Human-readable reason why a runner is parked or being parked. It begins with the name of its [`Reason`].
 #[must_use]
 pub fn why(state: &State, runner: &RunnerRecord) -> Option<String> {
     let parked = runner.marks.parked.filter(|_| runner.is_live())?;
@@ -129,7 +129,7 @@ pub fn why(state: &State, runner: &RunnerRecord) -> Option<String> {
     })
 }
 
-/// Whether the start before this one was ended for want of memory.
+/// Whether the previous start was ended for lack of memory.
 #[must_use]
 pub fn follows_lack_of_memory(runner: &RunnerRecord) -> bool {
     runner.earlier.last().is_some_and(|start| [MEMORY_PRESSURE, OOM].contains(&start.exit.reason.as_str()))
@@ -141,20 +141,20 @@ pub(crate) fn park(tx: &mut Tx<'_>, runner: RunnerRecord, parked: Parked) {
     ask_to_stop(tx, RunnerRecord { marks, ..runner }, false, After::Move);
 }
 
-/// Whether this end parks the runner for memory. A plain command has nothing to go on from.
+/// Whether this end parks the runner for memory. A plain command has no state to resume from.
 pub(crate) fn is_for_memory(runner: &RunnerRecord, end: &End) -> bool {
     let oom_kills = runner.earlier.iter().rev().take_while(|start| start.exit.reason == OOM).count();
     runner.spec.session.as_ref().is_some_and(|session| session.agent != "command")
         && (end.reason == MEMORY_PRESSURE || (end.reason == OOM && oom_kills < OOM_KILLS_MAX))
 }
 
-/// The mark of a runner that goes on after this end.
+/// The parking mark of a runner that continues after this end.
 pub(crate) fn mark_after(runner: &RunnerRecord, end: &End) -> Option<Parked> {
     let memory = Parked { reason: Reason::Memory, room_for: None, request: Cost::default() };
     runner.marks.parked.or_else(|| is_for_memory(runner, end).then_some(memory))
 }
 
-/// The events of a runner that has just become pending, if it is parked.
+/// Emits the events of a runner that has just become pending, if it is parked.
 pub(crate) fn announce(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let Some(why) = why(tx.state(), runner) else { return };
     tx.runner_event(EventKind::RunnerParked, runner, &why);

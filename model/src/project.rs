@@ -9,7 +9,7 @@ use crate::time::Millis;
 /// Live runners of a project unless its creator says otherwise.
 pub const MAX_RUNNERS_DEFAULT: u32 = 5;
 
-/// Above this a quota is a typing error: the largest farm aimed at holds ten thousand sessions.
+/// A quota above this is a typo: the largest farm aimed at holds ten thousand sessions.
 pub const MAX_RUNNERS_LIMIT: u32 = 100_000;
 
 /// Of a project.
@@ -23,15 +23,15 @@ pub struct ProjectRecord {
     pub path: String,
     /// Empty: the host's `$SHELL`.
     pub command: Vec<String>,
-    /// Quota: so many runners are admitted at a time, the others wait.
+    /// Quota: this many runners are admitted at a time; the others wait.
     pub max_runners: u32,
     pub created_at: Millis,
     /// Counts the names `<project>-<n>` given so far.
     pub names_given: u64,
-    /// The adapter of its sessions; empty = by the command.
+    /// The adapter of its sessions; empty = inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
-    /// Its part of a full farm, against that of others; 0 = 1.
+    /// Its share of a full farm, relative to other projects; 0 = 1.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub weight: u32,
     /// When a runner of it was last placed, to the minute. 0 before cluster version 6.
@@ -42,13 +42,13 @@ pub struct ProjectRecord {
     pub max_cpu_milli: u64,
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_memory_bytes: u64,
-    /// The default of its budgets and schedules; empty = it has none.
+    /// The default time zone of its budgets and schedules; empty = none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_zone: String,
-    /// As it was at the last launch in its directory.
+    /// The project file, as of the last launch in its directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<Box<crate::ProjectFile>>,
-    /// The least that its launches get.
+    /// The minimum isolation of its launches.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub isolation: Isolation,
 }

@@ -20,7 +20,7 @@ use crate::time::Millis;
 /// Candidates named in a refusal; more would not be read.
 const CANDIDATES_SHOWN: usize = 5;
 
-/// Of a session's id, where it names a runner: a mistyped short one must not hit.
+/// Minimum prefix of a session id that names a runner: a mistyped short one must not match.
 const SESSION_PREFIX_MIN: usize = 8;
 
 /// The runner that `text` means: an id, the name of a live runner, the newest ended one of that name, or a prefix that
@@ -125,7 +125,7 @@ pub fn resolve_host<'a>(state: &'a State, text: &str) -> Result<&'a HostRecord, 
     }
 }
 
-/// What a host shall do with one epoch.
+/// What a host must do with one epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DesiredWant {
     Run,
@@ -134,11 +134,11 @@ pub enum DesiredWant {
         force: bool,
         reason: String,
     },
-    /// Nothing of it may remain.
+    /// None of its processes may remain.
     Gone,
 }
 
-/// One line of a host's desired set.
+/// One entry of a host's desired set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredRunner {
     pub runner: RunnerId,
@@ -146,8 +146,7 @@ pub struct DesiredRunner {
     pub want: DesiredWant,
 }
 
-/// Everything that a host shall do, as of the applied index that the state was read at (P14, P16). A host that is not
-/// there or was removed shall run nothing.
+/// A host's desired set, as of the applied index at which the state was read (P14, P16). An unknown or removed host must run nothing.
 #[must_use]
 pub fn desired(state: &State, host: HostId) -> Vec<DesiredRunner> {
     if state.host(host).is_none_or(|host| host.state == HostState::Removed) {
@@ -156,13 +155,13 @@ pub fn desired(state: &State, host: HostId) -> Vec<DesiredRunner> {
     state.runners_on(host).filter_map(desired_line).collect()
 }
 
-/// What a fence covered and the host has not shown dead: it has to be ended before the host is heard again (P3).
+/// Runners that a fence covered and the host has not shown dead: they must be ended before the host is accepted again (P3).
 pub fn covered(state: &State, host: HostId) -> impl Iterator<Item = Covered> + '_ {
     let covered = state.host(host).into_iter().flat_map(|host| &host.covered);
     covered.map(|(runner, epoch)| Covered { runner: *runner, epoch: *epoch })
 }
 
-/// The host that a runner concerns now and the line about it; none for a runner that takes no room on any host.
+/// A runner's current host and its entry in that host's desired set; none for a runner that occupies no host.
 #[must_use]
 pub fn desired_of(state: &State, runner: RunnerId) -> Option<(HostId, DesiredRunner)> {
     let runner = state.runner(runner)?;
@@ -170,7 +169,7 @@ pub fn desired_of(state: &State, runner: RunnerId) -> Option<(HostId, DesiredRun
 }
 
 fn desired_line(runner: &RunnerRecord) -> Option<DesiredRunner> {
-    // P2, P8: whoever has the host's disk now must not execute an epoch of an earlier boot again.
+    // P2, P8: the machine that now has the host's disk must not execute an epoch of an earlier boot again.
     let over = runner.state.is_ended() || runner.lost == Some(Lost::HostRebooted);
     let want = match (over, runner.want) {
         (true, _) => DesiredWant::Gone,
@@ -251,10 +250,10 @@ impl ResolvedFilter {
             && (runner.is_live() || self.ended_after.is_none_or(|after| runner.ended_at > Some(after)))
     }
 
-    /// The same for somebody with these roles.
+    /// The same filter, restricted to a caller with these roles.
     ///
     /// # Errors
-    /// `not_allowed` when it names what they may not see.
+    /// `not_allowed` when the filter names something that the caller may not see.
     pub fn seen_with(self, state: &State, roles: &Roles) -> Result<Self, Rejected> {
         let named =
             self.ids.iter().flatten().filter_map(|id| state.runner(*id)).map(|runner| &runner.project);
@@ -262,7 +261,7 @@ impl ResolvedFilter {
         Ok(Self { seen_with: roles.clone(), ..self })
     }
 
-    /// The same without what had ended by `time`.
+    /// The same filter, without runners that had ended by `time`.
     #[must_use]
     pub fn ended_after(&self, time: Option<Millis>) -> Self {
         Self { ended_after: time, ..self.clone() }
@@ -286,7 +285,7 @@ impl ResolvedFilter {
     }
 }
 
-/// Its state is `terminated`, as scripts of the first release expect, but it is what people look for among the failed.
+/// The runner's state is `terminated`, as scripts of the first release expect, but people look for it among the failed.
 #[must_use]
 pub fn ended_with_error(runner: &RunnerRecord) -> bool {
     let exit = runner.exit.as_ref().filter(|_| !runner.is_live());
@@ -312,19 +311,19 @@ pub fn known_project<'a>(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     Admitted,
-    /// It was registered once: cut it and say so.
+    /// The key was registered once: disconnect it and say so.
     Removed,
     /// Never registered, or for another identity.
     Unknown,
 }
 
-/// Asked in every handshake and, on open connections, after every change.
+/// Checked in every handshake and, on open connections, after every change.
 #[must_use]
 pub fn admission(state: &State, spki: &SpkiHash, identity: &Actor) -> Admission {
     match state.key(spki) {
         Some(key) if key.identity != *identity => Admission::Unknown,
         Some(key) if key.removed => Admission::Removed,
-        // Of a node that only a restore will bring to life: until then it is nobody's.
+        // The key is reserved for a node that only a restore will create: until then it has no owner.
         Some(key) if is_reserved(state, key) => Admission::Unknown,
         Some(_) => Admission::Admitted,
         None => Admission::Unknown,

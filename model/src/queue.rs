@@ -10,23 +10,23 @@ use crate::project::ProjectRecord;
 use crate::reply::{Code, Rejected};
 use crate::runner::{QueuePlace, RunnerRecord, RunnerSpec, RunnerState};
 
-/// Priorities go from minus this to this.
+/// Priorities range from minus this value to this value.
 pub const PRIORITY_MAX: i32 = 9;
 
 /// One step of priority is worth this much waiting, so a low one is overtaken only for a bounded time.
 pub const PRIORITY_STEP_MS: u64 = 60 * 60_000;
 
-/// Pending runners of a project: one lane for each priority, each in the order of arrival.
+/// Pending runners of a project: one level for each priority, each in order of arrival.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct PriorityLevels(BTreeMap<i32, BTreeMap<(QueuePlace, RunnerId), Pending>>);
 
-/// The row itself: among a million, a search by id takes longer than finding it a host.
+/// Holds the row itself: among a million, a lookup by id takes longer than finding the runner a host.
 type Pending = (Fingerprint, Arc<RunnerRecord>);
 
 /// Of a runner's need.
 type Fingerprint = u64;
 
-/// The lanes of a project, merged.
+/// The priority levels of a project, merged.
 #[derive(Debug)]
 pub struct InOrder<'a> {
     levels: Vec<Peekable<btree_map::Values<'a, (QueuePlace, RunnerId), Pending>>>,
@@ -34,7 +34,7 @@ pub struct InOrder<'a> {
 }
 
 impl InOrder<'_> {
-    /// From now on leaves out runners whose need has this fingerprint, without a look at their rows.
+    /// From now on skips runners whose need has this fingerprint, without reading their rows.
     pub fn skip_all(&mut self, fingerprint: Fingerprint) {
         self.skipped.insert(fingerprint);
     }
@@ -83,7 +83,7 @@ impl PriorityLevels {
         self.0.is_empty()
     }
 
-    /// The first of each lane.
+    /// The first runner of each priority level.
     pub(crate) fn heads(&self) -> impl Iterator<Item = &RunnerRecord> {
         self.0.values().filter_map(|level| Some(&*level.values().next()?.1))
     }
@@ -93,7 +93,7 @@ impl PriorityLevels {
         InOrder { levels, skipped: BTreeSet::new() }
     }
 
-    /// Those of the same batch as `runner`, which stand side by side.
+    /// The runners in the same batch as `runner`, which are adjacent in the queue.
     pub(crate) fn batch_of<'a>(
         &'a self,
         runner: &RunnerRecord,
@@ -110,7 +110,8 @@ impl PriorityLevels {
 }
 
 impl RunnerRecord {
-    /// Names the batch that it must start with, by the place of that one's first runner. A later start is its own.
+    /// Identifies the batch that the runner must start with, by the queue place of the batch's first runner. Later starts are not part
+    /// of a batch.
     #[must_use]
     pub fn batch(&self) -> Option<QueuePlace> {
         let waits = self.spec.together && self.state == RunnerState::Pending && self.restarts == 0;

@@ -1,7 +1,7 @@
 //! Quotas of memory and CPU, global quotas, and those that a project's file brings.
 //!
-//! They count what is placed and are checked at placement, so the queue's order decides who gets what becomes free. A project's
-//! `max_runners` alone is given out at admission ([`crate::lifecycle`]). Tokens a day are budgets.
+//! They count placed runners and are checked at placement, so queue order decides who gets freed capacity. Only a project's
+//! `max_runners` is allocated at admission ([`crate::lifecycle`]). Daily token limits are budgets.
 
 mod file;
 #[cfg(test)]
@@ -27,9 +27,9 @@ pub const TOKENS_PER_DAY: &str = "max-tokens-per-day";
 const MIB: u64 = 1 << 20;
 /// Less starts no agent.
 const SHARE_MIN: Share = Share { cpu_milli: 100, memory_bytes: 512 * MIB };
-/// Under a global quota that names no number of runners to divide by.
+/// The share under a global quota that has no runner count to divide by.
 const SHARE_DEFAULT: Share = Share { cpu_milli: 1000, memory_bytes: 2048 * MIB };
-/// Runners of the queue that a launch expects to be placed before it.
+/// How many queued runners a launch considers as placed before it.
 const QUEUE_LOOKED_AT: usize = 1000;
 
 /// What a quota limits.
@@ -43,7 +43,7 @@ pub enum Resource {
 impl Resource {
     pub const ALL: [Self; 3] = [Self::Runners, Self::Cpu, Self::Memory];
 
-    /// Of its quota, as people type it.
+    /// The name of its quota, as people type it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -53,7 +53,7 @@ impl Resource {
         }
     }
 
-    /// An amount of it, for people.
+    /// Formats an amount of this resource for display.
     #[must_use]
     pub fn show(self, amount: u128) -> String {
         let cores = || {
@@ -70,7 +70,7 @@ impl Resource {
     }
 }
 
-/// Whose quota it is, in the order in which they are asked.
+/// The scope of a quota, in the order of checking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     Project,
@@ -113,8 +113,8 @@ impl State {
     }
 }
 
-/// What a start is limited to, and counts as, under a quota of something that its launch did not ask for; 0 = does not apply.
-/// It reserves nothing on a host, so no host is too small for it.
+/// What a start is limited to, and counts as, under a quota on a resource that its launch did not request; 0 = does not apply. It
+/// reserves nothing on a host, so no host is too small for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Share {
     pub cpu_milli: u32,
@@ -122,7 +122,7 @@ pub struct Share {
 }
 
 impl Share {
-    /// One runner with this share, by [`Resource`].
+    /// What one runner with this share counts as, indexed by [`Resource`].
     pub(crate) fn counted(self, spec: &RunnerSpec) -> [u128; 3] {
         [1, spec.cpu_milli.max(self.cpu_milli).into(), spec.memory_bytes.max(self.memory_bytes).into()]
     }
@@ -146,7 +146,7 @@ impl Rules {
         (spec.god.is_empty() && rules.limits().next().is_some()).then_some(rules)
     }
 
-    /// Those that are checked at placement. One of the file that lowers nothing is none.
+    /// The limits checked at placement. A limit from the file is ignored if it lowers nothing.
     fn limits(&self) -> impl Iterator<Item = (Scope, Resource, u64)> {
         let scopes = [(Scope::Project, self.project), (Scope::File, self.file), (Scope::Global, self.global)];
         let all = scopes
@@ -169,7 +169,7 @@ impl Rules {
         }
     }
 
-    /// An equal part for each runner that the project's quota allows, else the global one; the file can make it smaller.
+    /// An equal part for each runner allowed by the project's quota, or else by the global quota; the file can make it smaller.
     fn share_of(&self, resource: Resource, least: u64, default: u64) -> u64 {
         let part = |quotas: Quotas, runners: u64| {
             let limit = Some(quotas.of(resource)).filter(|limit| *limit > 0)?;
@@ -196,7 +196,7 @@ pub fn applies(state: &State, project: &ProjectName, spec: &RunnerSpec) -> bool 
     Rules::of(state, project, spec).is_some()
 }
 
-/// Whether it is larger than a whole quota, which has been lowered since its launch.
+/// Whether the runner exceeds an entire quota, which has been lowered since its launch.
 #[must_use]
 pub fn never_fits(state: &State, runner: &RunnerRecord) -> bool {
     Usage::of(state).excess(&runner.project, &runner.spec, 1).is_some_and(|excess| excess.is_permanent())
@@ -219,7 +219,7 @@ pub fn tokens_per_day<'a>(state: &'a State, scope: &str) -> Option<&'a Budget> {
         .find(|it| (it.period, it.unit) == (Period::Daily, Unit::Tokens) && it.action != Action::Warn)
 }
 
-/// What is in use once those of the queue that fit are placed. The queue is not read where it could change nothing.
+/// The usage once the queued runners that fit are placed. The queue is not read where it could change nothing.
 fn behind_queue<'a>(state: &'a State, project: &ProjectName, spec: &RunnerSpec, count: usize) -> Usage<'a> {
     let mut usage = Usage::of(state);
     if count == 0 || !applies(state, project, spec) || usage.excess(project, spec, 1).is_some() {
@@ -239,7 +239,7 @@ fn behind_queue<'a>(state: &'a State, project: &ProjectName, spec: &RunnerSpec, 
     usage
 }
 
-/// Refuses what is wrong with the limits of a launch, and what would wait for ever.
+/// Refuses a launch with invalid limits, or one that would wait forever.
 pub(crate) fn check(
     state: &State,
     project: &ProjectName,
@@ -274,12 +274,12 @@ pub(crate) fn room(
     }
 }
 
-/// Refuses an amount that is a typing error.
+/// Refuses an amount that must be a typo.
 pub(crate) fn check_amount(resource: Resource, amount: u64) -> Result<(), Rejected> {
     let (least, most) = match resource {
         Resource::Runners => (1, crate::limits::RUNNERS_LIVE_MAX as u64),
         Resource::Cpu => (10, u32::MAX.into()),
-        // Readers of JSON hold it exactly.
+        // JSON parsers represent it exactly.
         Resource::Memory => (16 * MIB, 1 << 53),
     };
     if amount == 0 || (least..=most).contains(&amount) {

@@ -1,4 +1,4 @@
-//! What an applied entry answers. A refusal is an answer like any other.
+//! The reply to an applied entry. A refusal is a reply like any other.
 
 use std::sync::Arc;
 
@@ -139,7 +139,7 @@ pub struct Rejected {
     pub next: String,
     /// The request's field that is at fault, if one is.
     pub field: Option<String>,
-    /// State time, where the request was refused for the time in its id: whoever made that by a wrong clock learns it here.
+    /// State time, if the request was refused for the time in its id: this tells the caller that its clock is wrong.
     pub cluster_time: Option<Millis>,
 }
 
@@ -188,7 +188,7 @@ impl Rejected {
     }
 }
 
-/// What names one report of a host; acknowledged once it is committed.
+/// Identifies one report of a host; acknowledged once it is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ObservedKey {
     pub runner: RunnerId,
@@ -196,7 +196,7 @@ pub struct ObservedKey {
     pub rev: u64,
 }
 
-/// A placement that apply did not take.
+/// A placement that apply did not accept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RefusedPlacement {
     pub runner: RunnerId,
@@ -225,12 +225,12 @@ pub enum Reply {
     /// Nothing more to say.
     Done,
     Project(ProjectName),
-    /// In the order of the launch. `queued`: why they wait; empty = nothing speaks against a start.
+    /// In the order of the launch. `queued`: why they wait; empty = nothing prevents a start.
     Launched {
         runners: Vec<RunnerId>,
         queued: String,
     },
-    /// Those that were asked to stop now or were being stopped already.
+    /// The runners that were asked to stop now, or were already stopping.
     Stopping {
         runners: Vec<RunnerId>,
     },
@@ -247,7 +247,7 @@ pub enum Reply {
         host_epoch: Epoch,
         acknowledged: Vec<ObservedKey>,
     },
-    /// What is proven dead now, and what was asked for in vain.
+    /// The epochs now proven dead, and those for which coverage was refused.
     Fenced {
         covered: Vec<Covered>,
         refused: Vec<RefusedCoverage>,
@@ -272,7 +272,7 @@ impl Reply {
         if let Self::Rejected(rejected) = self { Some(rejected) } else { None }
     }
 
-    /// As a result, for callers that go on with `?`.
+    /// Converts to a `Result`, for callers that use `?`.
     ///
     /// # Errors
     /// The refusal, if it is one.
@@ -281,14 +281,14 @@ impl Reply {
     }
 }
 
-/// What applying an entry gave: the answer for its proposer and the events for everyone.
+/// The result of applying an entry: the reply for its proposer and the events for everyone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     pub reply: Reply,
     pub events: Vec<Arc<RecordedEvent>>,
 }
 
-/// A host as messages call it: name and id.
+/// A host as messages refer to it: name and id.
 pub(crate) fn called(name: &HostName, id: HostId) -> String {
     format!("{name} ({id})")
 }

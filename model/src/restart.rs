@@ -1,5 +1,5 @@
-//! How often and after what waits a runner is started again. Whether it is, says [`crate::end`]. Replicated numbers and
-//! nothing else: time is the state's.
+//! How often and after what back-off a runner is restarted; [`crate::end`] decides whether it is. Uses only replicated numbers, and
+//! state time.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use crate::id::{Epoch, HostId};
 use crate::runner::{Exit, RestartPolicy, RunnerRecord};
 use crate::time::Millis;
 
-/// `on-failure` starts again so often in a row; then the runner has failed. `always` never gives up.
+/// `on-failure` restarts this many times in a row; then the runner has failed. `always` never gives up.
 pub const RESTARTS_MAX: u32 = 3;
 
-/// A start that lived so long was a good one: the count begins anew. Milliseconds of state time since its placement.
+/// A start that ran this long is stable and resets the restart count. Milliseconds of state time since its placement.
 pub const STABLE_MS: u64 = 10 * 60 * 1000;
 
 /// The wait before the first restart in a row; every further one is twice as long.
@@ -27,19 +27,19 @@ pub const RESTART_BACKOFF: &str = "restart_backoff";
 /// Reason of a runner whose command failed too often in a row.
 pub const RESTART_LIMIT: &str = "restart_limit";
 
-/// How far a runner is with being started again by itself.
+/// A runner's automatic-restart state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Retry {
-    /// Restarts in a row by the policy. A stable start and `stratavore restart` set it back.
+    /// Consecutive restarts by the policy. A stable start and `stratavore restart` reset it.
     pub attempts: u32,
-    /// State time before which it is not placed; 0 = at once, and while it is placed.
+    /// State time before which it is not placed; 0 = immediately, and while it is placed.
     pub not_before: Millis,
     /// State time of its last placement; 0 = never placed.
     pub placed_at: Millis,
-    /// The start before this one; until cluster version 6 the one that the policy last followed.
+    /// The previous start; before cluster version 6, the last start after which the policy restarted it.
     pub last: Option<LastStart>,
-    /// Ends in a row that neither its command nor a person caused. A stable start, an end of its own and `stratavore
-    /// restart` set it back. Takes no byte while it is 0, so that rows of older versions keep their digest.
+    /// Consecutive ends caused by neither its command nor a person. A stable start, an exit of its own and `stratavore restart` reset
+    /// it. Not serialized while 0, so that rows of older versions keep their digest.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub setbacks: u32,
 }
@@ -56,7 +56,7 @@ pub struct LastStart {
 }
 
 impl Retry {
-    /// Of a new runner; none where no policy asks for it.
+    /// The retry state of a new runner; none if its policy needs none.
     #[must_use]
     pub fn of(policy: RestartPolicy) -> Option<Self> {
         (policy != RestartPolicy::Never).then(Self::default)
@@ -66,18 +66,18 @@ impl Retry {
         Self { not_before: Millis(0), placed_at: now, ..self }
     }
 
-    /// Somebody asked for a start: it begins anew.
+    /// A person asked for a start: resets the counts.
     pub(crate) fn by_hand(self) -> Self {
         Self { attempts: 0, setbacks: 0, not_before: Millis(0), ..self }
     }
 
-    /// Not to be placed for so long.
+    /// Delays the next placement by this long.
     pub(crate) fn after(self, now: Millis, delay_ms: u64) -> Self {
         Self { not_before: if delay_ms == 0 { Millis(0) } else { now.plus(delay_ms) }, ..self }
     }
 }
 
-/// The wait after so many restarts in a row, in milliseconds.
+/// The back-off after this many consecutive restarts, in milliseconds.
 pub(crate) fn backoff(before: u32) -> u64 {
     let doubled = 1_u64.checked_shl(before).and_then(|times| BACKOFF_FIRST_MS.checked_mul(times));
     doubled.unwrap_or(BACKOFF_MAX_MS).min(BACKOFF_MAX_MS)
@@ -116,16 +116,15 @@ impl Exit {
 }
 
 impl RunnerRecord {
-    /// Until when it is not to be placed, at state time `now`; none if it may be. A time further away than any wait is
-    /// one of a clock that was set back since (P4), and holds nobody up.
+    /// The end of the runner's back-off, at state time `now`; none if it may be placed. A time beyond the longest back-off means that
+    /// the clock has since been set back (P4), and is ignored.
     #[must_use]
     pub fn backs_off(&self, now: Millis) -> Option<Millis> {
         let until = self.retry.as_ref()?.not_before;
         (until > now && until.since(now) <= BACKOFF_MAX_MS).then_some(until)
     }
 
-    /// How often in a row it was started again, and how often that may be: without limit where its own command was not the
-    /// reason.
+    /// The number of consecutive restarts, and their limit: none if the runner's own command was not the reason.
     #[must_use]
     pub fn restarts_in_a_row(&self) -> (u32, Option<u32>) {
         match &self.retry {
@@ -135,7 +134,7 @@ impl RunnerRecord {
         }
     }
 
-    /// The hosts on which its last starts in a row have failed: any other is the better one.
+    /// The hosts on which its last consecutive starts failed: any other host is preferred.
     pub fn failed_on(&self) -> impl Iterator<Item = HostId> + '_ {
         let never_ran = |start: &&LastStart| {
             let word = start.exit.reason.split(':').next().unwrap_or_default();
@@ -145,7 +144,7 @@ impl RunnerRecord {
     }
 }
 
-/// First words of the reasons of a start that its host could not carry out.
+/// Prefixes of the reasons for a start that its host could not execute.
 pub(crate) const START_FAILURES: [&str; 3] = ["start_failed", "workdir_missing", "program_missing"];
 
 #[cfg(test)]

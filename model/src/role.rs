@@ -44,7 +44,7 @@ pub struct Roles {
 
 static NONE: Roles = Roles { global: None, projects: BTreeMap::new() };
 static VIEWER: Roles = Roles::everywhere(UserRole::Viewer);
-/// Of whoever was given none: the founder, and the users and tokens of the first release.
+/// The roles of anyone who was given none: the founder, and the users and tokens of the first release.
 pub static ADMIN: Roles = Roles::everywhere(UserRole::Admin);
 
 impl Roles {
@@ -53,7 +53,7 @@ impl Roles {
         Self { global: Some(role), projects: BTreeMap::new() }
     }
 
-    /// Nodes ask each other how they are.
+    /// Nodes query each other's status.
     #[must_use]
     pub fn of<'a>(state: &'a State, actor: &Actor) -> &'a Self {
         match actor {
@@ -119,7 +119,7 @@ impl UserRecord {
         if self.removed { &NONE } else { self.roles.as_deref().unwrap_or(&ADMIN) }
     }
 
-    /// Whether this person can still connect with a certificate: a restore may have cut the keys of somebody whom its backup knows.
+    /// Whether this person can still connect with a certificate: a restore may have revoked the keys of a user that is in the backup.
     #[must_use]
     pub fn is_present(&self, state: &State) -> bool {
         !self.removed
@@ -127,15 +127,15 @@ impl UserRecord {
     }
 }
 
-/// Decided in apply, and not only by the API: a name may mean another runner by then, and a role may be gone.
-/// A command that is not listed is an admin's.
+/// Checked in apply, not only by the API: by then a name may mean another runner, and a role may be gone. A command that is not listed
+/// requires admin.
 pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(), Rejected> {
     use UserRole::{Admin, Developer, Operator};
     let roles = Roles::of(state, actor);
     if !matches!(actor, Actor::User(_)) || roles.has(Admin, None) {
         return Ok(());
     }
-    // What is not there is for the command to refuse.
+    // If the runner does not exist, the command itself refuses.
     let of_runner = |role, name: &str| {
         resolve_runner(state, name).map_or(Ok(()), |runner| roles.require(role, Some(&runner.project)))
     };
@@ -154,35 +154,35 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::RevokeBearer(own) if state.key(&own.key).is_some_and(|key| key.identity == *actor) => Ok(()),
         Command::Launch(launch) => of_launch(launch),
         Command::CreateSchedule(schedule) => of_launch(&schedule.launch),
-        Command::RemoveSchedule(wish) => {
-            state.schedule(&wish.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
+        Command::RemoveSchedule(target) => {
+            state.schedule(&target.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
         Command::AnswerQuestion(answer) => {
             state.question(&answer.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
         Command::AddPolicy(_) => roles.require(Developer, command.project()),
-        Command::RemovePolicy(wish) => {
-            state.policy(&wish.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
+        Command::RemovePolicy(target) => {
+            state.policy(&target.id).map_or(Ok(()), |row| roles.require(Developer, row.project.as_ref()))
         }
         Command::AddChannel(_) if !roles.has_in_any_project(Developer) => Err(roles.refusal(Developer, "")),
-        // What a channel is told is decided by the roles of each moment.
+        // The roles at delivery time decide what a channel receives.
         Command::AddChannel(_) => Ok(()),
-        Command::RemoveChannel(wish) if *actor == Actor::User(wish.owner.clone()) => Ok(()),
-        // It is taken from the other projects.
+        Command::RemoveChannel(target) if *actor == Actor::User(target.owner.clone()) => Ok(()),
+        // More weight comes at the expense of the other projects.
         Command::UpdateProject(update) if update.weight.is_some() => roles.require(Operator, None),
         Command::CreateProject(_) | Command::SetSecret(_) => roles.require(Developer, command.project()),
         Command::Kill(kill) => match &kill.selector {
             Selector::Runners(names) => names.iter().try_for_each(|name| of_runner(Developer, name)),
             Selector::Project(project) => roles.require(Developer, Some(project)),
-            // It takes those that the person may end.
+            // Selects only the runners that the person may end.
             Selector::All => Ok(()),
         },
         Command::Restart(restart) => match resolve_runner(state, &restart.runner) {
             Ok(runner) if !runner.spec.god.is_empty() => roles.require(Operator, None),
             _ => of_runner(Developer, &restart.runner),
         },
-        Command::MoveSession(wish) => of_session(wish.session),
-        Command::DeleteSession(wish) => of_session(wish.session),
+        Command::MoveSession(target) => of_session(target.session),
+        Command::DeleteSession(target) => of_session(target.session),
         Command::AdoptSession(found) => {
             of_session(found.session.id).and_then(|()| roles.require(Developer, Some(&found.session.project)))
         }

@@ -1,23 +1,23 @@
-//! Whether a launch finds room at once, as far as can be told before the planner has decided.
+//! Estimates whether a launch finds capacity immediately, before the planner has decided.
 
 use crate::fit::{Misfit, Need, misfit};
 use crate::host::HostRecord;
 use crate::load::HostLoad;
 use crate::state::State;
 
-/// Runners of the queue that are looked at before a launch that must not wait. A longer queue waits for something else
-/// than room, or is being placed.
+/// How many queued runners are considered for a launch that must not wait. A longer queue waits for something other than capacity, or is
+/// being placed.
 const QUEUE_LOOKED_AT: usize = 1000;
 
 pub(crate) enum Room {
     Enough,
-    /// Suitable hosts exist and are full, or spoken for by the queue.
+    /// Suitable hosts exist, but are full or claimed by the queue.
     Full,
     Nowhere,
 }
 
-/// Whether `count` more runners of this need find a place now. An estimate that errs towards queueing never being
-/// reported when there is none; the planner decides.
+/// Whether `count` more runners of this need fit now. An estimate, biased so as never to report queueing when there is none; the planner
+/// decides.
 pub(crate) fn room(state: &State, need: &Need<'_>, count: usize) -> Room {
     let asked = u64::from(need.slots).saturating_mul(count as u64).saturating_add(state.queued_slots());
     let mut hosts = state.placeable().take_while(|(host, load)| !Misfit::Slots.applies(host, load, need));
@@ -32,8 +32,8 @@ pub(crate) fn room(state: &State, need: &Need<'_>, count: usize) -> Room {
     if state.placeable().any(suits) { Room::Full } else { Room::Nowhere }
 }
 
-/// How many of `count` runners of this need have a place when the queue has taken its own: each of the queue on the host
-/// with the most free slots, as the planner spreads them.
+/// How many of `count` runners of this need fit after the queue is placed, with each queued runner on the host with the most free slots,
+/// as the planner spreads them.
 pub(crate) fn places_behind_queue(state: &State, need: &Need<'_>, count: usize) -> usize {
     let mut hosts: Vec<_> = state.placeable().collect();
     for queued in state.queue().take(QUEUE_LOOKED_AT).filter_map(|id| state.runner(id)) {
@@ -56,7 +56,7 @@ pub(crate) fn places_behind_queue(state: &State, need: &Need<'_>, count: usize) 
     places
 }
 
-/// What the first suitable host is short of; slots, where the queue has spoken for the rest.
+/// The resource that the first suitable host is short of; slots, if the queue has claimed the rest.
 pub(crate) fn scarce(state: &State, need: &Need<'_>) -> &'static str {
     let resource =
         |(host, load): (&HostRecord, HostLoad)| misfit(host, &load, need).filter(|m| m.is_resource());

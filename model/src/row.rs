@@ -166,8 +166,7 @@ impl RowKey {
     }
 }
 
-/// One row of replicated state. The large ones are shared: a change is held by the state, by what is to be written, and
-/// by what undoes it.
+/// One row of replicated state. Large rows are shared, since the state, the pending write and the undo record all hold a changed row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Row {
     Cluster(Arc<ClusterRecord>),

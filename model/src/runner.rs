@@ -47,7 +47,7 @@ impl RestartPolicy {
     }
 }
 
-/// What was asked for; immutable for the life of a runner. [`Default`] is an empty command on a PTY-less slot.
+/// The requested configuration; immutable for the life of a runner. [`Default`] is an empty command on a PTY-less slot.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct RunnerSpec {
     /// argv. In a launch empty = the project's; in a record empty = the host's `$SHELL`.
@@ -79,7 +79,7 @@ pub struct RunnerSpec {
     /// None for a plain command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<Box<SessionSpec>>,
-    /// Without a terminal: its input is at its end from the start.
+    /// Without a terminal: its input is at EOF from the start.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub no_stdin: bool,
     /// Higher ones start first; see [`crate::queue`].
@@ -88,15 +88,15 @@ pub struct RunnerSpec {
     /// The runners of its launch are placed all at once, or not at all.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub together: bool,
-    /// Of each start, from its placement; 0 = no limit.
+    /// Time limit of each start, from its placement; 0 = no limit.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_runtime_ms: u64,
-    /// An operator's reason why no quota or budget holds it back; empty = they do. It counts in them all the same.
+    /// An operator's reason for exempting it from quotas and budgets; empty = not exempt. Its usage still counts towards them.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub god: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub constraints: Option<Arc<Constraints>>,
-    /// Of each new session over its whole life; 0 = none.
+    /// Token limit of each new session over its whole life; 0 = none.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub token_limit: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,7 +127,7 @@ pub struct Exit {
     pub detail: String,
 }
 
-/// What the cluster wants of a runner.
+/// The desired state of a runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Want {
     Run,
@@ -137,12 +137,12 @@ pub enum Want {
     },
 }
 
-/// Why a placed runner is shown as lost (P15: an overlay, the epoch lives on).
+/// Why a placed runner is shown as lost (P15: an overlay; the epoch continues).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Lost {
     /// Its host does not renew (P7).
     HostUnreachable,
-    /// Its host is there but did not list it, and had seen its placement (P14).
+    /// Its host is connected and had seen its placement, but did not list it (P14).
     NotListed,
     /// Its host came back under another boot id, and that is not proof enough yet (P8).
     HostRebooted,
@@ -151,7 +151,7 @@ pub enum Lost {
 }
 
 impl Lost {
-    /// As it stands in the `reason` of a runner.
+    /// As written in the `reason` of a runner.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -184,8 +184,8 @@ pub struct RunnerRecord {
     /// Only while placed.
     pub lost: Option<Lost>,
     pub want: Want,
-    /// A restart was asked for while it lived: pending again as soon as its end is reported. Of one that has ended: it goes
-    /// on when nothing of its last start is left.
+    /// A restart was requested while it was live: it becomes pending as soon as its end is reported. For an ended runner: it restarts
+    /// when no process of its last start is left.
     pub restart_wanted: bool,
     /// Counts against its project's quota: pending with a quota place, or placed. False = waits for quota, or ended.
     pub admitted: bool,
@@ -194,13 +194,13 @@ pub struct RunnerRecord {
     pub epoch: Option<Epoch>,
     /// None while pending, and when it ended without ever being placed.
     pub host: Option<HostId>,
-    /// P9: what it was placed under. `keep` while pending, and for `stop` where the host cannot fence (P11).
+    /// P9: the policy it was placed with. `keep` while pending, and for `stop` where the host cannot fence (P11).
     pub on_disconnect: OnDisconnect,
     /// P9: fixed at its placement, between the lease and the longest hold; 0 while pending.
     pub hold_ms: u64,
     /// The only host it may run on.
     pub pinned: Option<HostId>,
-    /// Of the newest report taken in this epoch; counted by the shim from 1 (P15).
+    /// Revision of the newest report applied in this epoch; counted by the shim from 1 (P15).
     pub rev: u64,
     /// 0 until started.
     pub pid: u32,
@@ -221,19 +221,17 @@ pub struct RunnerRecord {
     /// The request that last asked to stop or restart it.
     pub stop_request_id: Option<Uuid>,
     pub restarts: u32,
-    /// False only for an epoch closed without proof that its process tree is gone: its host owes that proof,
-    /// it holds capacity there and cannot be restarted until then (P8).
+    /// False only for an epoch closed without proof that its process tree is gone. Until its host gives that proof, the runner holds
+    /// capacity there and cannot be restarted (P8).
     pub settled: bool,
-    /// Of a runner with a restart policy, or one that went on by itself. Like what follows, no byte where there is none: rows
-    /// of older versions keep their canonical form (P22).
+    /// Set for a runner with a restart policy, or one that restarted automatically. Like the following fields, not serialized when
+    /// absent, so that rows of older versions keep their canonical form (P22).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<Retry>,
-    /// P30: the incarnation in which it was launched, or placed since: nothing of it lives that is older. None where a
-    /// host brought it.
+    /// P30: the incarnation in which it was launched or last placed: none of its processes is older. None if a host brought it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub launched_in: Option<u64>,
-    /// Its starts that are over, the newest last, at most [`crate::restart::EARLIER_STARTS_MAX`]. None before cluster
-    /// version 6.
+    /// Its ended starts, newest last, at most [`crate::restart::EARLIER_STARTS_MAX`]. None before cluster version 6.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<LastStart>,
     /// None before cluster version 6.
@@ -241,26 +239,26 @@ pub struct RunnerRecord {
     pub marks: Marks,
 }
 
-/// What has to be known of a runner when its epoch ends, and at no other time.
+/// Facts about a runner that are only needed when its epoch ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Marks {
-    /// It was asked to stop because its host is emptied: an end of its own counts as such.
+    /// It was asked to stop because its host is being drained: if it exits on its own, that counts as a normal exit.
     pub moves: bool,
-    /// P30: the incarnation in which somebody ended it while a host that may have it had not listed yet.
+    /// P30: the incarnation in which it was killed while a host that may have it had not listed yet.
     pub killed_in: Option<u64>,
-    /// P8: it lived under an earlier boot of its host, and only that one's silence proves its end.
+    /// P8: it ran under an earlier boot of its host, and only that boot's silence proves its end.
     pub boot: Option<EarlierBoot>,
     /// When its `max_runtime_ms` is over.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub deadline: Option<Millis>,
-    /// It was asked to stop for that.
+    /// It was asked to stop because its deadline passed.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub overdue: bool,
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub share: crate::quota::Share,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked: Option<Parked>,
-    /// Of a pending one: where sessions were parked for it.
+    /// For a pending runner: the host on which sessions were parked for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nominated: Option<HostId>,
 }
@@ -273,12 +271,12 @@ impl Marks {
     }
 }
 
-/// A boot that another one has followed, or a machine of which there is a copy.
+/// A boot that a later one has followed, or a machine that has been cloned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct EarlierBoot {
-    /// No renewal of it may come for as long as the hold is.
+    /// No renewal of this host epoch may arrive for the length of the hold.
     pub host_epoch: Epoch,
-    /// P13: what maintenance may have granted it on top.
+    /// P13: the extension that maintenance may have granted it.
     pub widened_ms: u64,
 }
 
@@ -288,7 +286,7 @@ impl RunnerRecord {
         self.created_by == Actor::System && self.spec.command.is_empty()
     }
 
-    /// The state that people see: lost beats a wish to stop, which beats what was last reported.
+    /// The state that people see: lost takes precedence over a stop request, which takes precedence over the last report.
     #[must_use]
     pub const fn shown_state(&self) -> ShownState {
         match (self.state, self.lost, self.want) {
@@ -309,7 +307,7 @@ impl RunnerRecord {
         !self.state.is_ended()
     }
 
-    /// The host on which it takes room: placed, or closed without proof that its tree is gone.
+    /// The host whose capacity it uses: it is placed there, or closed without proof that its tree is gone.
     #[must_use]
     pub const fn occupies(&self) -> Option<HostId> {
         if self.state.is_placed() || !self.settled { self.host } else { None }

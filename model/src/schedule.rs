@@ -8,7 +8,7 @@ use crate::identity::Actor;
 use crate::runner::RunnerSpec;
 use crate::time::Millis;
 
-/// The leader looks at each of them every second.
+/// The leader checks each schedule every second.
 pub const SCHEDULES_MAX: usize = 1000;
 
 /// A schedule.
@@ -18,14 +18,14 @@ pub struct ScheduleRecord {
     pub project: ProjectName,
     pub count: u32,
     pub name: Option<RunnerName>,
-    /// Without the project's defaults, which count as they are when it fires.
+    /// Without the project's defaults, which are applied when it fires.
     pub spec: RunnerSpec,
     pub no_queue: bool,
     pub created_by: Actor,
     /// Empty = once.
     pub cron: String,
     pub time_zone: String,
-    /// None when its last time has come and nothing was launched: it stays to say why.
+    /// None when its last occurrence launched nothing: the schedule stays to show why.
     pub next_at: Option<Millis>,
     /// Of its last launch.
     pub runners: Vec<RunnerId>,

@@ -1,4 +1,4 @@
-//! Secrets: variables that the runners of one person, or of one project, have.
+//! Secrets: environment variables given to the runners of one person or one project.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,13 @@ pub struct SecretRecord {
     pub set_at: Millis,
 }
 
-/// Whose a secret is: the project's if one is named, else the person's.
+/// The owner of a secret: the project if one is named, else the person.
 #[must_use]
 pub fn holder(person: &Actor, project: Option<&ProjectName>) -> String {
     project.map_or_else(|| person.to_string(), |project| format!("project:{project}"))
 }
 
-/// What a person's runner in a project gets, by name. The person's own come before the project's.
+/// The secrets that a person's runner in a project gets, by name. The person's take precedence over the project's.
 #[must_use]
 pub fn variables(state: &State, person: &Actor, project: &ProjectName) -> BTreeMap<String, String> {
     let all = state.secrets_of(holder(person, Some(project))).chain(state.secrets_of(holder(person, None)));

@@ -19,10 +19,10 @@ use crate::time::Millis;
 pub const FEATURE: &str = "sessions";
 /// Followed by a name, the feature of a host that has this agent program.
 pub const PROGRAM_FEATURE: &str = "program:";
-/// Of each sentence in a row.
+/// Size limit for each sentence in a session's row.
 const SENTENCE_BYTES_MAX: usize = 200;
 const LEFT_OUT_MAX: usize = 8;
-/// A host that has lost its files never tells.
+/// A host that has lost its files never reports that it has finished storing.
 const STORING_MS: u64 = 10 * 60 * 1000;
 
 /// Where a session works.
@@ -39,7 +39,7 @@ pub enum Workspace {
 /// What makes a runner the owner of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct SessionSpec {
-    /// In the launch of new sessions, what their ids are made from.
+    /// In a launch of new sessions, the seed of their ids.
     pub id: Uuid,
     /// The session exists.
     pub resumes: bool,
@@ -51,12 +51,12 @@ pub struct SessionSpec {
     pub needs: String,
     /// The object with the person's own settings; may be empty.
     pub home: String,
-    /// What this runner tells the agent first; may be empty.
+    /// The first message that this runner sends the agent; may be empty.
     pub message: String,
     pub origin: Option<Origin>,
 }
 
-/// What a session begins as a copy of: another session, or a tree that a person has sent.
+/// The source that a session is copied from: another session, or a tree that a person has uploaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Origin {
     pub scope: String,
@@ -73,7 +73,7 @@ pub struct Point {
     pub offset: u64,
 }
 
-/// S2: where an epoch takes up the conversation.
+/// S2: the point at which an epoch resumes the conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Joint {
     pub epoch: Epoch,
@@ -83,14 +83,14 @@ pub struct Joint {
     pub at: Millis,
 }
 
-/// What its host last said of a session.
+/// The host's last report about a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Summary {
-    /// starting, working, waiting, idle, throttled, parked or failed; empty where the program does not tell.
+    /// starting, working, waiting, idle, throttled, parked or failed; empty if the program does not report it.
     pub activity: String,
     /// What it waits for, or the error.
     pub detail: String,
-    /// When a throttled one goes on; 0 = not known.
+    /// When a throttled session continues; 0 = not known.
     pub until_ms: u64,
     /// The program's own id of the conversation.
     pub own_id: String,
@@ -128,7 +128,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Within the bounds of a row, whatever a host says.
+    /// Truncated to fit a row, whatever a host sends.
     pub(crate) fn bounded(&self) -> Self {
         let mut cut = Self { tree: bounded(&self.tree), problem: bounded(&self.problem), ..self.clone() };
         let Self { activity, detail, own_id, title, model, last_sentence, checkpoint, left_out, .. } =
@@ -156,21 +156,21 @@ pub struct SessionRecord {
     /// Of its last runner.
     pub name: RunnerName,
     pub project: ProjectName,
-    /// Of its last runner, whose row may be gone.
+    /// The spec of its last runner, whose row may be gone.
     pub spec: Arc<RunnerSpec>,
     pub created_by: Actor,
-    /// The last one that owned it.
+    /// The last runner that owned it.
     pub runner: Option<RunnerId>,
     /// Of its newest epoch.
     pub joint: Option<Joint>,
-    /// Where a person wants its next epoch.
+    /// The host that a person requested for its next epoch.
     pub wish: Option<HostId>,
     pub summary: Summary,
     pub created_at: Millis,
     pub active_at: Millis,
-    /// When hosts have died under it lately.
+    /// When hosts have recently died while running it.
     pub losses: Vec<Millis>,
-    /// S3: the row stays until the store has taken the deletion.
+    /// S3: the row stays until the store has accepted the deletion.
     pub deleted: bool,
 }
 
@@ -191,7 +191,7 @@ pub const STATES: [&str; 12] = [
 ];
 
 impl SessionRecord {
-    /// S1: its runner, from the launch until nothing of it is left.
+    /// S1: its runner, from the launch until none of that runner's processes is left.
     #[must_use]
     pub fn owner<'a>(&self, state: &'a State) -> Option<&'a RunnerRecord> {
         state.runner(self.runner?).filter(|runner| runner.is_live() || !runner.settled)
@@ -203,13 +203,13 @@ impl SessionRecord {
         self.wish.or_else(|| self.joint.map(|joint| joint.host))
     }
 
-    /// What it still has to be copied from.
+    /// The origin that it still has to be copied from.
     #[must_use]
     pub fn awaited_origin(&self) -> Option<&Origin> {
         self.spec.session.as_ref()?.origin.as_ref().filter(|_| self.joint.is_none() && !self.deleted)
     }
 
-    /// Its program has ended, and a host that answers has not told the last of it.
+    /// Its program has ended, and a responsive host has not sent its final report yet.
     #[must_use]
     pub fn is_being_stored(&self, state: &State) -> bool {
         let answers =
@@ -221,7 +221,7 @@ impl SessionRecord {
             && self.joint.is_some_and(answers)
     }
 
-    /// One word for people. What is known of the runner counts before what the program said.
+    /// One word for display. The runner's state takes precedence over what the program reported.
     #[must_use]
     pub fn shown_state(&self, state: &State) -> &'static str {
         let Some(owner) = self.owner(state) else {
@@ -251,7 +251,7 @@ impl SessionRecord {
         parked.and_then(|owner| parking::why(state, owner)).unwrap_or_else(|| self.summary.detail.clone())
     }
 
-    /// S1: refuses what only a session without an owner allows.
+    /// S1: refuses unless the session has no owner.
     pub(crate) fn check_rests(&self, state: &State) -> Result<(), Rejected> {
         let Some(owner) = self.owner(state) else { return Ok(()) };
         let (name, id) = (&self.name, owner.id);
@@ -281,7 +281,7 @@ pub fn of_runner<'a>(state: &'a State, runner: &RunnerRecord) -> Option<&'a Sess
 /// By id, name (the live one, else the newest), id of one of its runners, or unique prefix of its id.
 ///
 /// # Errors
-/// None or several are meant.
+/// No session matches, or several do.
 pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a SessionRecord, Rejected> {
     let text = text.to_ascii_lowercase();
     let all = || state.sessions().filter(|session| !session.deleted);

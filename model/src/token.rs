@@ -13,14 +13,14 @@ use crate::time::Millis;
 /// Lifetime of a token whose creator named none.
 pub const TTL_MS_DEFAULT: u64 = 300_000;
 
-/// A join token is for now: whoever needs it next week makes one next week.
+/// Join tokens are short-lived: one that is needed next week should be created next week.
 pub const TTL_MS_MAX: u64 = 7 * crate::time::DAY_MS;
 
 /// What became of a token. Expiry is not stored: see [`TokenRecord::shown_state`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum TokenState {
     Unused,
-    /// By which key and which identity that became.
+    /// The key that used it, and the identity that the key got.
     Used {
         spki: SpkiHash,
         identity: Actor,
@@ -43,7 +43,7 @@ pub struct TokenRecord {
     pub expires_at: Millis,
     pub created_by: Actor,
     pub state: TokenState,
-    /// Of the person who joins with it; none = admin.
+    /// The roles of the person who joins with it; none = admin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
 }

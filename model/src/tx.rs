@@ -1,4 +1,4 @@
-//! One entry's transaction: changes to the state that either commit whole or leave no trace (P23).
+//! One entry's transaction: changes to the state that either commit completely or leave no trace (P23).
 
 use std::collections::btree_map::{self, BTreeMap};
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use crate::session::SessionRecord;
 use crate::state::State;
 use crate::time::Millis;
 
-/// Events of one segment: small enough to cut finely, large enough that the segments of a full event log are few.
+/// Events per segment: few enough for fine-grained trimming, and enough that a full event log has few segments.
 pub(crate) const SEGMENT_EVENTS: u32 = 1024;
 
-/// What is counted up through an entry, batches included, so that no number is given twice.
+/// Counters that run through an entry, batches included, so that no number is assigned twice.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counters {
     pub(crate) events: u32,
@@ -95,8 +95,8 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Undoes everything. What a person was refused remains as an event; the cluster's own parts are refused whenever
-    /// they lose a race, which tells nobody anything.
+    /// Rolls everything back. A refusal of a person's request is recorded as an event; the cluster's own components are refused whenever
+    /// they lose a race, which is not worth recording.
     pub(crate) fn refuse(&mut self) {
         let now = self.now();
         self.undo();
@@ -150,7 +150,7 @@ impl<'a> Tx<'a> {
     }
 
     pub(crate) fn put_runner(&mut self, runner: RunnerRecord) {
-        // Here, since an epoch has many ways to end.
+        // Done here, since an epoch can end in many ways.
         crate::inbox::close_with_epoch(self, &runner);
         self.put(runner.into());
     }
@@ -172,7 +172,7 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// An event about nothing in particular but the cluster.
+    /// Emits an event about the cluster as a whole.
     pub(crate) fn event(&mut self, kind: EventKind, reason: &str) {
         self.push(kind, reason, |_| {});
     }
@@ -199,7 +199,7 @@ impl<'a> Tx<'a> {
         });
     }
 
-    /// The reason is the session's id. Nothing that was said enters an event.
+    /// The reason is the session's id. No conversation content goes into an event.
     pub(crate) fn session_event(&mut self, kind: EventKind, session: &SessionRecord) {
         self.push(kind, &session.id.to_string(), |event| {
             event.project = Some(session.project.clone());
@@ -218,7 +218,7 @@ impl<'a> Tx<'a> {
         });
     }
 
-    /// Enters the last event into the audit log as a command that a standing rule has given for a person.
+    /// Records the last event in the audit log as a command that a standing rule issued on a person's behalf.
     pub(crate) fn audit_for(&mut self, person: &Actor, command: &Command) {
         if let Some(event) = self.events.last_mut().map(Arc::make_mut) {
             event.actor = person.clone();
@@ -251,7 +251,7 @@ impl<'a> Tx<'a> {
         self.events.push(Arc::new(event));
     }
 
-    /// Cuts the oldest segment off the event log.
+    /// Trims the oldest segment from the event log.
     pub(crate) fn cut_segment(&mut self, segment: SegmentRecord) {
         // The successor exists or will: this entry's own events come after everything kept.
         let next = EventId { ordinal: segment.last.ordinal.saturating_add(1), ..segment.last };
@@ -259,7 +259,7 @@ impl<'a> Tx<'a> {
         self.remove(RowKey::Segment(segment.first));
     }
 
-    /// What a person asked for stands at the first event of it; what led to none gets one.
+    /// Attaches a person's request to its first event; a request without events gets one.
     fn note_command(&mut self) {
         if self.events.is_empty() {
             let refused = self.outcome == audit::REFUSED;
@@ -282,10 +282,10 @@ impl<'a> Tx<'a> {
         }
         for at in 0..self.events.len() {
             let newest = self.state.segments().next_back().copied();
-            // Nobody else has it yet, so nothing is copied.
+            // No other reference exists yet, so nothing is copied.
             let event = Arc::make_mut(&mut self.events[at]);
             if chained && event.reason.contains('\0') {
-                // Postgres has no such character, and its row must give the same link.
+                // Postgres cannot store this character, and its row must give the same link.
                 event.reason = event.reason.replace('\0', "\u{fffd}");
             }
             let encoded = canonical::bytes(event);
@@ -317,7 +317,7 @@ impl<'a> Tx<'a> {
         self.cut_events_to(bound);
     }
 
-    /// P26: beyond its bound the oldest segments go even without a trim, but for what is wanted elsewhere.
+    /// P26: over the limit, the oldest segments are dropped even without a trim, except those not yet exported.
     fn cut_events_to(&mut self, bytes: u64) {
         while self.state.event_totals().bytes > bytes {
             let Some(oldest) = self.state.next_to_cut() else { return };
@@ -325,7 +325,7 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Makes everything final: the digest moves, the changes are noted, the events are handed back.
+    /// Commits: updates the digest, records the changes, and returns the events.
     pub(crate) fn commit(
         mut self,
         changes: &mut Changes,

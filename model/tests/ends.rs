@@ -1,4 +1,4 @@
-//! Ends that once led to the wrong thing, each the way it was seen.
+//! Regression tests for runner ends that were once handled wrongly, each reproduced as it was observed.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod lab;
@@ -68,7 +68,7 @@ fn a_job_that_was_done_when_its_host_was_drained_is_not_run_again() {
     assert_eq!(shown(&lab, moved), ShownState::Pending);
 }
 
-/// Ends `runner` with a process that is left, proves in the given way that it is gone, and says what follows.
+/// Ends `runner` with a leftover process, proves in the given way that the process is gone, and returns what follows.
 fn with_leftovers(policy: RestartPolicy, drained: bool, proof: impl Fn(&mut Lab, HostId, RunnerId, Epoch)) {
     let (mut lab, a, b) = two_hosts();
     let runner = lab.launch_policy(policy).unwrap();
@@ -351,7 +351,7 @@ fn p13_maintenance_does_not_delay_the_fence_of_a_host_that_was_silent_before() {
     lab.unreachable(a).unwrap();
     lab.maintenance(30 * MINUTE).unwrap();
     lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
-    // One that is heard again during it may be granted as much as the others.
+    // A host that makes contact again during it may be granted as much as the others.
     let (other, _) = lab.placed(b, Stop, true);
     lab.unreachable(b).unwrap();
     lab.reachable(b).unwrap();
@@ -385,7 +385,7 @@ fn p9_restartable_work_survives_outages_and_shutdowns_and_hosts_that_cannot_star
         for policy in [RestartPolicy::Never, RestartPolicy::OnFailure, RestartPolicy::Always] {
             let (mut lab, a, _) = two_hosts();
             let runner = lab.launch_policy(policy).unwrap();
-            // What could not even start waits from the first time on.
+            // A runner that could not even start waits from the first failure on.
             let tried = ["start_failed", "workdir_missing"].contains(&reason);
             let growing =
                 [1000, 2000, 4000, 8000, 16_000, 32_000, 64_000, 128_000, 256_000, 300_000, 300_000];
@@ -426,7 +426,7 @@ fn p8_the_copy_of_a_machine_does_not_take_the_originals_sessions_away() {
     claimed.exit = Some(Exit { reason: "host_rebooted".into(), ..Exit::default() });
     lab.connect(a, "boot-copy", 2, vec![claimed]);
     assert_eq!(lab.state.runner(kept).unwrap().lost, Some(Lost::HostRebooted));
-    // While the copy is there the original is told so, and nothing of it is given up.
+    // While the clone exists the original is told so, and nothing of it is dropped.
     let original = lab.connect_command(a, "boot-a", 3, None, alive(&lab));
     assert_eq!(lab.as_host(a, Command::HostConnect(original)).unwrap_err().code, Code::DuplicateHost);
     assert!(lab.confirm_reboot(a, u64::MAX).unwrap().is_empty());

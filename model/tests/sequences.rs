@@ -358,7 +358,7 @@ impl Run {
         self.tokens.push(Token { id, expires: self.lab.now.0 + ttl, used_by: None, revoked: false });
     }
 
-    /// `key` 0 is whoever redeemed it first, others are new keys.
+    /// `key` 0 is the key that redeemed the token first; others are new keys.
     fn redeem(&mut self, token: u8, key: u8) {
         let Some(at) = pick(&self.tokens, token) else { return };
         let now = self.lab.now.0;
@@ -427,7 +427,7 @@ impl Run {
     }
 }
 
-/// The log applied by somebody else.
+/// The log applied by another instance.
 fn replay(log: &[Entry], term: u64) -> (State, Vec<Arc<RecordedEvent>>) {
     let (mut state, mut changes) = (State::new(), Changes::new());
     let mut events = Vec::new();
@@ -442,7 +442,7 @@ fn replay(log: &[Entry], term: u64) -> (State, Vec<Arc<RecordedEvent>>) {
     (state, events)
 }
 
-/// As many cases as PROPTEST_CASES says, and without it so many as take a few seconds.
+/// The number of cases in PROPTEST_CASES, or by default as many as take a few seconds.
 fn config() -> ProptestConfig {
     let asked = ProptestConfig::default();
     let unasked = 256;

@@ -1,14 +1,14 @@
-//! How a loop that is in no hurry follows the applied state.
+//! Lets a non-urgent loop follow the applied state.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Looks at most this often under load: what is followed so (nodes, removed keys) changes in minutes.
+/// Checks at most this often under load: the data followed this way (nodes, removed keys) changes in minutes.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Waits until something was applied since the last look, and a pause longer; false when it is time to end.
+/// Waits until something was applied since the last check, plus a pause; false when it is time to stop.
 pub(crate) async fn next(applied: &mut watch::Receiver<u64>, stop: &CancellationToken) -> bool {
     let changed = async {
         tokio::time::sleep(PAUSE).await;

@@ -1,4 +1,4 @@
-//! When a cron pattern comes next.
+//! The next occurrence of a cron pattern.
 
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::Timestamp;

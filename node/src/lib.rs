@@ -1,8 +1,8 @@
 //! A control-plane node: gRPC API, join service, agents over QUIC, placement and liveness while it leads.
 //!
-//! Two ideas only: **propose** (decide, replicate, apply, reply) and **level-triggered loop** (wait for a change of the
-//! applied state, read it, compare, act). Everything that is remembered lies in the replicated state; a node that
-//! is killed and started again has lost nothing but its connections.
+//! Two ideas only: **propose** (decide, replicate, apply, reply) and **level-triggered loop** (wait for a change of the applied state,
+//! read it, compare, act). Everything that is remembered is in the replicated state; a node that is killed and restarted has lost
+//! nothing but its connections.
 //!
 //! ```text
 //!  listen (TLS) -> grpc -> api ------> raft::Handle <------ leader (placement, liveness, timers, membership)
@@ -11,8 +11,8 @@
 //!  peer (other nodes) <--> raft, renewals to the leader, terminals to the gateway of a host
 //! ```
 //!
-//! Stated absences: no SQL and no message broker outside `history` (which comes later), no openraft or RocksDB, no
-//! `unsafe`, no plaintext port but the one for Prometheus on loopback and, if configured so, `web` for a reverse proxy.
+//! Deliberately absent: SQL and message brokers outside `history` (which comes later), openraft and RocksDB, `unsafe`, and plaintext
+//! ports, except the one for Prometheus on loopback and, if configured, `web` for a reverse proxy.
 
 mod address;
 mod api;

@@ -1,15 +1,15 @@
-//! Batches at a bounded rate: the first item after a rest is taken at once, those of a busy time gather.
+//! Batches at a bounded rate: the first item after an idle period is taken immediately, and items in a busy period are collected.
 
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The rhythm of one consumer.
+/// The pacing of one consumer.
 #[derive(Debug)]
 pub(crate) struct Pace {
     pause: Duration,
-    /// Nothing is taken before.
+    /// Nothing is taken before this time.
     next: Option<Instant>,
 }
 
@@ -27,7 +27,7 @@ impl Pace {
         batch: &mut Vec<T>,
         limit: usize,
     ) -> usize {
-        // The timer rounds up to its next tick: a turn that has come is not waited for.
+        // The timer rounds up to its next tick, so do not sleep for a turn that has already come.
         if let Some(turn) = self.turn(Instant::now()) {
             tokio::time::sleep_until(turn).await;
         }

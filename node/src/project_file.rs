@@ -1,4 +1,4 @@
-//! Asks hosts for the `.stratavore.yaml` of a launch before that is proposed, so that apply knows its limits and the person hears
+//! Asks hosts for the `.stratavore.yaml` of a launch before the launch is proposed, so that apply knows its limits and the person sees
 //! its warnings.
 
 use std::collections::BTreeSet;
@@ -17,10 +17,10 @@ use crate::link::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::peer::terminal::HostRoute;
 
-/// Of hosts whose agent answers.
+/// The feature of hosts whose agent answers this request.
 const FEATURE: &str = "project-file";
 const HOSTS_MAX: usize = 32;
-/// So that one silent host delays no launch.
+/// So that one unresponsive host delays no launch.
 const ASKED_AT_ONCE: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,7 +33,7 @@ pub(crate) struct ProjectFiles {
     pub(crate) channels: Channels,
 }
 
-/// What the hosts have said.
+/// The hosts' replies.
 #[derive(Debug, Default)]
 pub(crate) struct HostReplies {
     /// None: no host that has the directory has answered.
@@ -98,8 +98,9 @@ impl ProjectFiles {
             let host = state.host(host)?;
             Some((host.name.to_string(), HostRoute::to(host, self.node, &self.hub, &self.channels)?))
         })?;
-        let wish = stream_header::Request::ProjectFile(v1::ProjectFileStream { directory: directory.into() });
-        let (up, down) = way.open(host, person, wish).await.ok()?;
+        let stream =
+            stream_header::Request::ProjectFile(v1::ProjectFileStream { directory: directory.into() });
+        let (up, down) = way.open(host, person, stream).await.ok()?;
         up.finish();
         let host_stream_reply::Reply::ProjectFile(reply) = down.one().await.ok()? else { return None };
         reply.has_directory.then_some((name, reply))

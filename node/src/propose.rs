@@ -1,4 +1,4 @@
-//! Proposals that outlive elections: the same entry again until it is committed, or the patience of the caller ends.
+//! Proposals that outlive elections: retries the same entry until it is committed, or the caller's timeout expires.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// (P25), and reports, which are idempotent by runner, epoch and revision. Dropping the future ends it.
 ///
 /// # Errors
-/// What does not pass by waiting, or the last error when `max_wait` is over.
+/// A permanent error, or the last error when `max_wait` is over.
 pub(crate) async fn until_committed(
     raft: &Handle,
     mut entry: Entry,
@@ -35,7 +35,7 @@ pub(crate) async fn until_committed(
     }
 }
 
-/// Whether another attempt may succeed: an election is under way, or the answer was lost.
+/// Whether another attempt may succeed: an election is in progress, or the answer was lost.
 pub(crate) const fn may_pass(error: &ProposeError) -> bool {
     matches!(error, ProposeError::NotLeader { .. } | ProposeError::Unknown(_))
 }

@@ -1,5 +1,5 @@
-//! What a node decides without I/O and without a clock, for whoever runs it in another time than the machine's: the
-//! simulation in `chaos/sim`. The node's own tasks call the same functions.
+//! A node's sans-I/O logic, without a clock, exported for the simulation in `chaos/sim`, which runs it in simulated time. The node's own
+//! tasks call the same functions.
 
 pub use crate::health::clock::{Clocks, is_off};
 pub use crate::hosts::sent_state::{Arrival, SentState, Touched};
@@ -27,7 +27,7 @@ pub mod spending {
     pub use crate::spending::reports::Reports;
 }
 
-/// Requests of the API -> what is proposed, or looked for, and what is said of a refusal.
+/// Maps API requests to proposals and queries, and refusals to replies.
 pub mod requests {
     pub use crate::convert::command::{
         adopt, cordon, create_project, create_token, kill, label, launch, redeem, remove_host, restart,

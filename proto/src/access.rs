@@ -1,4 +1,4 @@
-//! How a runner reaches the cluster without a login: gRPC over a socket of its host's agent, after one line that says who it is.
+//! How a runner reaches the cluster without a login: gRPC over a socket of its host's agent, after one line that identifies the runner.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ pub const VARIABLE: &str = "STRATAVORE_RUNNER_ACCESS";
 /// Of the first line.
 pub const LINE_BYTES_MAX: usize = 256;
 
-/// Works only on that host, under the runner's user id, and while that start of the runner lives.
+/// Works only on that host, under the runner's user id, and while that start of the runner is running.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Access {
     /// The agent's socket, in the abstract namespace: runners under other accounts cannot enter its directories.

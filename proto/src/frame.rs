@@ -11,10 +11,10 @@ pub const FRAME_BYTES_MAX: usize = 1024 * 1024;
 /// A varint of at most this many bytes can name [`FRAME_BYTES_MAX`].
 const LENGTH_BYTES_MAX: usize = 4;
 
-/// Room made at once for the rest of a frame.
+/// Buffer space reserved at a time for the rest of a frame.
 const READ_BYTES: usize = 128 * 1024;
 
-/// A reader's first room, which most never outgrow: renewals and single reports. Thousands of readers are idle.
+/// A reader's initial buffer, which most never outgrow: it fits renewals and single reports. Thousands of readers are idle.
 const FIRST_BYTES: usize = 1024;
 
 /// Why a frame could not be read or written.
@@ -55,7 +55,7 @@ pub fn decode<M: Message + Default>(buffer: &mut BytesMut) -> Result<Option<M>, 
     let Some((length, header)) = peek_length(buffer)? else { return Ok(None) };
     let missing = (header + length).saturating_sub(buffer.len());
     if missing > 0 {
-        // The rest comes in few reads; a forged length alone makes nobody hold a megabyte.
+        // The rest arrives in few reads, and a forged length alone cannot force a megabyte allocation.
         buffer.reserve(missing.min(READ_BYTES));
         return Ok(None);
     }

@@ -1,8 +1,8 @@
-//! Small frames of many calls in one write. A server answers a batch of calls one after the other, and HTTP/2 would write each
-//! answer by itself: a system call, a TLS record and a packet apiece, which was a third of what a call cost.
+//! Coalesces the small frames of many calls into one write. A server answers a batch of calls one after the other, and HTTP/2 would
+//! write each answer separately: a system call, a TLS record and a packet apiece, which was a third of a call's cost.
 //!
-//! What is written is held until the other tasks that are ready have run, then goes out together. gRPC for Go does the same
-//! (`loopyWriter` in `internal/transport/controlbuf.go` lets others run before it flushes a small batch).
+//! Written data is buffered until the other ready tasks have run, then sent together. gRPC for Go does the same (`loopyWriter` in
+//! `internal/transport/controlbuf.go` lets others run before it flushes a small batch).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,18 +11,18 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Held bytes of a connection. A frame of data that does not fit beside them is written with them, without a copy.
+/// Maximum buffered bytes per connection. A data frame that does not fit is written together with them, without a copy.
 const HELD_BYTES_MAX: usize = 16 * 1024;
 
-/// So much is worth a write of its own: above it the cost of the bytes outweighs that of the call.
+/// This much is worth its own write: above it the cost of the bytes outweighs that of the call.
 const ENOUGH_BYTES: usize = 8 * 1024;
 
-/// A connection whose small writes go out together. Nothing stays behind: whoever flushes is woken until all is written.
+/// A connection that coalesces small writes. Nothing is left in the buffer: a flushing task is woken until all is written.
 #[derive(Debug)]
 pub struct Gather<IO> {
     io: IO,
     held: BytesMut,
-    /// The others have had their turn since something was held.
+    /// The other tasks have had their turn since data was buffered.
     waited: bool,
 }
 
@@ -78,8 +78,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Gather<IO> {
         Pin::new(&mut this.io).poll_write(cx, buf)
     }
 
-    /// HTTP/2 copies answers below one KiB behind each other where writes take one slice only, and asks for a flush behind
-    /// each where they take several.
+    /// Without vectored writes, HTTP/2 copies answers below one KiB into one buffer; with them, it asks for a flush after each.
     fn is_write_vectored(&self) -> bool {
         false
     }
@@ -87,7 +86,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Gather<IO> {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.waited && (1..ENOUGH_BYTES).contains(&self.held.len()) {
             self.waited = true;
-            // A task that wakes itself runs behind all that are ready.
+            // A task that wakes itself runs after all ready tasks.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -1,6 +1,5 @@
-//! The wire: generated messages and services, frames over byte streams, writes that go out together, and typed text that
-//! arrives once over connections that break.
-//! Knows no sibling crate.
+//! The wire protocol: generated messages and services, frames over byte streams, write coalescing, and exactly-once delivery of typed
+//! input over connections that break. Depends on no sibling crate.
 
 /// Public API, agent protocol and join service (`stratavore.v1`).
 pub mod v1 {

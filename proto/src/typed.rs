@@ -1,5 +1,5 @@
-//! Typed text that arrives once, over connections that break. Whoever types numbers the bytes and keeps them in [`Typing`]
-//! until the host has them; the host remembers in [`Taken`] how far it is. Pure: no connection, no clock.
+//! Exactly-once delivery of typed input over connections that break. The sender numbers the bytes and keeps them in [`Typing`] until the
+//! host has them; the host records its progress in [`Taken`]. Pure: no connection, no clock.
 
 use std::collections::VecDeque;
 
@@ -9,11 +9,10 @@ use crate::v1::attach_request::Message;
 /// Bytes in one message.
 const PIECE_BYTES: usize = 32 * 1024;
 
-/// Bytes on their way that the host has not confirmed: what every part of the way may have to hold for a program that does
-/// not read.
+/// Maximum bytes in flight that the host has not confirmed: every hop may have to buffer this much for a program that does not read.
 const UNCONFIRMED_MAX: usize = 256 * 1024;
 
-/// Callers whose input a host remembers. Whoever repeats something does so within seconds.
+/// Maximum callers whose input a host remembers. A caller that retries does so within seconds.
 const INPUTS_MAX: usize = 1024;
 
 /// Longest id of an input; a UUID has 36 characters.
@@ -26,28 +25,28 @@ pub struct Typing {
     kept: VecDeque<u8>,
     /// Offset of the first kept byte.
     start: u64,
-    /// Kept bytes that went out over the present connection.
+    /// Kept bytes that were sent over the current connection.
     sent: usize,
-    /// Kept bytes that went out over any.
+    /// Kept bytes that were sent over any connection.
     risked: usize,
-    /// Bytes that went out over the present connection where nobody counts.
+    /// Bytes that were sent over the current connection without being counted.
     unsure: usize,
     way: Way,
     end: End,
 }
 
-/// What the present connection leads to.
+/// Whether the current connection's route counts input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
-    /// Nobody has replied yet.
+    /// There is no reply yet.
     Unknown,
     /// A host that counts.
     Counted,
-    /// Something on the way is of the first release, which only passes bytes on.
+    /// A hop on the route runs the first release, which only forwards bytes.
     Uncounted,
 }
 
-/// The end of the input, behind its last byte.
+/// The end of the input, after its last byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Open,
@@ -82,15 +81,15 @@ impl Typing {
         self.kept.extend(bytes);
     }
 
-    /// No more will be typed, and the program is to know.
+    /// No more will be typed, and the program must be told.
     pub fn finish(&mut self) {
         if self.end == End::Open {
             self.end = End::Reached;
         }
     }
 
-    /// A connection stands; `taken` is what the host said in its `AttachReady`. Returns for how many bytes nobody can tell
-    /// whether they have arrived: they are given up, since they might arrive twice.
+    /// A connection is established; `taken` is what the host reported in its `AttachReady`. Returns the number of bytes whose arrival is
+    /// unknown: they are discarded, since they might arrive twice.
     pub fn opened(&mut self, taken: Option<u64>) -> usize {
         self.sent = 0;
         if self.end == End::Said {
@@ -103,12 +102,12 @@ impl Typing {
         }
         let doubtful = self.risked;
         self.forget(doubtful);
-        // The host counts from elsewhere: some of it went another way, or it has forgotten this input.
+        // The host counts from a different offset: some input took another route, or the host has forgotten this input.
         self.start = taken.unwrap_or(self.start);
         unsure + doubtful
     }
 
-    /// The host has everything before `offset`. False when that cannot be.
+    /// The host has everything before `offset`. False if that is impossible.
     pub fn taken(&mut self, offset: u64) -> bool {
         let had = offset.checked_sub(self.start).and_then(|had| usize::try_from(had).ok());
         let had = had.filter(|had| *had <= self.risked);
@@ -122,7 +121,7 @@ impl Typing {
         self.risked = self.risked.saturating_sub(first);
     }
 
-    /// The next message for the present connection.
+    /// The next message for the current connection.
     pub fn next_message(&mut self) -> Option<Message> {
         if !self.has_message() {
             return None;
@@ -139,7 +138,7 @@ impl Typing {
         if self.way == Way::Counted {
             return Some(Message::Typed(AttachTyped { offset, data: data.into() }));
         }
-        // Nobody will say that it has arrived.
+        // Its arrival will never be confirmed.
         self.unsure += data.len();
         self.forget(until);
         Some(Message::Input(data.into()))
@@ -156,19 +155,19 @@ impl Typing {
         if self.way == Way::Counted { self.kept.len().min(UNCONFIRMED_MAX) } else { self.kept.len() }
     }
 
-    /// Whether the host says what it has.
+    /// Whether the host confirms what it has received.
     #[must_use]
     pub fn is_counted(&self) -> bool {
         self.way == Way::Counted
     }
 
-    /// Bytes that the host does not have, as far as is known.
+    /// Bytes that the host may not have.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.kept.len()
     }
 
-    /// Somebody else types now: forgets what has not arrived, and says how much that is.
+    /// Another caller drives now: discards the input that has not arrived, and returns its size.
     pub fn give_up(&mut self) -> usize {
         let lost = self.kept.len();
         self.forget(lost);
@@ -176,22 +175,22 @@ impl Typing {
     }
 }
 
-/// How much a host has taken of each input that it was sent.
+/// How much of each input a host has accepted.
 #[derive(Debug, Default)]
 pub struct Taken {
-    /// The one that was used last stands last.
+    /// Most recently used last.
     inputs: VecDeque<(String, u64)>,
 }
 
 impl Taken {
-    /// How much of the input there is; `None` for one that is not known.
+    /// How much of the input has arrived; `None` for an unknown input.
     #[must_use]
     pub fn of(&self, id: &str) -> Option<u64> {
         self.inputs.iter().rev().find(|(known, _)| known == id).map(|(_, taken)| *taken)
     }
 
-    /// Remembers the input from now on, and says how much of it there is. Beyond the bound the one that was unused for
-    /// longest is forgotten, unless `in_use` says that its caller is connected.
+    /// Tracks the input from now on, and returns how much of it has arrived. Over the limit, the least recently used input is forgotten,
+    /// unless `in_use` says that its caller is connected.
     pub fn begin(&mut self, id: &str, in_use: impl Fn(&str) -> bool) -> u64 {
         if let Some(at) = self.inputs.iter().rposition(|(known, _)| known == id)
             && let Some(known) = self.inputs.remove(at)
@@ -209,14 +208,14 @@ impl Taken {
         0
     }
 
-    /// The part of a piece that is next; empty when the host has it, or what comes before it is missing.
+    /// The part of a piece that comes next; empty when the host already has it, or earlier bytes are missing.
     #[must_use]
     pub fn fresh<'a>(&self, id: &str, offset: u64, data: &'a [u8]) -> &'a [u8] {
         let had = self.of(id).and_then(|taken| taken.checked_sub(offset));
         had.and_then(|had| data.get(usize::try_from(had).ok()?..)).unwrap_or_default()
     }
 
-    /// The program has been given so many more bytes of the input.
+    /// The program has been given this many more bytes of the input.
     pub fn add(&mut self, id: &str, bytes: usize) {
         if let Some((_, taken)) = self.inputs.iter_mut().rev().find(|(known, _)| known == id) {
             *taken += bytes as u64;
@@ -230,7 +229,7 @@ mod tests {
 
     use super::*;
 
-    /// One connection: what is on its way up, and the answers on their way down.
+    /// One connection: the messages in flight to the host, and the answers in flight back.
     #[derive(Default)]
     struct Connection {
         up: VecDeque<Message>,
@@ -255,11 +254,11 @@ mod tests {
         Type(u8),
         /// The caller writes a message.
         Write,
-        /// The host reads one, of the newest connection or of an older one that nobody needs any more.
+        /// The host reads a message, from the newest connection or from an abandoned one.
         Read(prop::sample::Index),
         /// An answer arrives.
         Answer,
-        /// The connection breaks: what is on its way may still arrive, or not.
+        /// The connection breaks: messages in flight may or may not arrive.
         Cut {
             lost: bool,
         },
@@ -283,7 +282,7 @@ mod tests {
 
         /// Ten bytes are a piece here, so that pieces are cut as well.
         fn write(&mut self) -> bool {
-            // Without a connection the caller takes no message: where nobody counts it would be gone.
+            // Without a connection the caller takes no message: on an uncounted route it would be lost.
             let message = if self.connected { self.typing.next_message() } else { None };
             let Some(message) = message else { return false };
             let up = &mut self.connections.last_mut().unwrap().up;
@@ -348,14 +347,14 @@ mod tests {
             }
         }
 
-        /// What is on its way over the newest connection is lost.
+        /// Messages in flight on the newest connection are lost.
         fn leave(&mut self) {
             if let Some(newest) = self.connections.last_mut() {
                 newest.up.clear();
             }
         }
 
-        /// At last a connection that lasts.
+        /// Finally, a connection that does not break.
         fn settle(&mut self) {
             self.typing.finish();
             self.open(true);
@@ -391,8 +390,8 @@ mod tests {
             prop_assert_eq!(world.doubtful, 0);
         }
 
-        /// During an upgrade some connections pass an old node or agent. Late pieces of connections that were left are no
-        /// part of this: the host takes input from the newest one only.
+        /// During an upgrade some connections pass an old node or agent. Late pieces from abandoned connections are not covered: the
+        /// host accepts input only from the newest one.
         #[test]
         fn where_some_do_not_count_nothing_comes_twice_and_what_may_be_missing_is_said(
             events in prop::collection::vec((event(), any::<bool>()), 0..60),
@@ -446,7 +445,7 @@ mod tests {
         typing.next_message();
         assert!(typing.taken(2));
         assert_eq!(typing.give_up(), 4);
-        // Back at the keyboard, over a new connection: the host goes on where it was.
+        // Driving again, over a new connection: the host resumes where it was.
         assert_eq!(typing.opened(Some(2)), 0);
         typing.push(b"x");
         assert_eq!(typing.next_message(), Some(Message::Typed(AttachTyped { offset: 2, data: "x".into() })));

@@ -1,15 +1,14 @@
 //! The local envelope around log values and meta cells: version byte, bincode header, checksum, chain.
 //!
-//! This is the only file that names bincode. It is unmaintained, so nothing that travels or outlives a
-//! binary depends on it: the body inside the envelope is protobuf, and the envelope's bytes are pinned by
-//! the golden test below.
+//! This is the only file that uses bincode. It is unmaintained, so nothing that is sent or outlives a binary depends on it: the body
+//! inside the envelope is protobuf, and the envelope's bytes are pinned by the golden test below.
 
 use bincode::config::{Configuration, Fixint, LittleEndian, NoLimit};
 
 /// First byte of every envelope. A new layout takes the next number and keeps reading this one.
 const VERSION: u8 = 1;
 
-/// Bytes of the checksum behind the envelope.
+/// Bytes of the checksum after the envelope.
 const CHECKSUM_BYTES: usize = 4;
 
 const BINCODE: Configuration<LittleEndian, Fixint, NoLimit> =
@@ -52,8 +51,7 @@ pub struct Record<'a> {
 pub fn seal(place: u64, chain: u32, body: &[u8]) -> (Vec<u8>, u32) {
     let mut bytes = Vec::with_capacity(body.len() + 32);
     bytes.push(VERSION);
-    // Encoding integers and a slice into a Vec has no failing path; an empty header would be refused on
-    // reading, never taken for something else.
+    // Encoding integers and a slice into a Vec cannot fail; an empty header would be refused on reading, never misread.
     if let Ok(header) = bincode::encode_to_vec(Header { place, chain, body }, BINCODE) {
         bytes.extend_from_slice(&header);
     }

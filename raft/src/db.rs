@@ -1,4 +1,4 @@
-//! How the two databases are opened. Options, names of column families, and RocksDB's errors as ours.
+//! Opens the two databases: options, column family names, and conversion of RocksDB's errors to ours.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,7 +41,7 @@ const OPEN_FILES_MAX: i32 = 256;
 /// What to do with a write-ahead log that does not read to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Recovery {
-    /// A part record at the very end is a crash; anything else is damage and refuses to open (P19).
+    /// A partial record at the very end means a crash; anything else is damage, and opening fails (P19).
     RefuseDamage,
     /// Keep the consistent prefix: for the state database, whose tail is re-applied from the log, and for
     /// `recover --accept-loss`.
@@ -56,7 +56,7 @@ fn options(create: bool, recovery: Recovery) -> Options {
         Recovery::RefuseDamage => DBRecoveryMode::TolerateCorruptedTailRecords,
         Recovery::KeepPrefix => DBRecoveryMode::PointInTime,
     });
-    // A recycled file has old records behind its end, which the tolerant mode cannot tell from damage.
+    // A recycled file has old records after its end, which the tolerant mode cannot tell from damage.
     options.set_recycle_log_file_num(0);
     options.set_paranoid_checks(true);
     options.set_use_fsync(false);
@@ -101,8 +101,8 @@ pub(crate) fn open_log(path: &Path, create: bool, recovery: Recovery) -> Result<
     open(path, &LOG_FAMILIES, &options)
 }
 
-/// Opens a state database. Its write-ahead log is written at once, for whoever reads it after a crash, but never synced: what a
-/// power loss took is applied again.
+/// Opens a state database. Its write-ahead log is written immediately, so that it can be read after a crash, but never synced: entries
+/// lost in a power failure are applied again.
 pub(crate) fn open_state(path: &Path, create: bool) -> Result<DB, OpenError> {
     open(path, &STATE_FAMILIES, &options(create, Recovery::KeepPrefix))
 }
@@ -118,7 +118,7 @@ pub(crate) fn family<'db>(db: &'db DB, name: &str) -> io::Result<&'db ColumnFami
     db.cf_handle(name).ok_or_else(|| io::Error::other(format!("column family {name} is not open")))
 }
 
-/// RocksDB's error with the operating system's kind where it can be told.
+/// Converts RocksDB's error, with the operating system's error kind where it can be determined.
 pub(crate) fn to_io(error: rocksdb::Error) -> io::Error {
     let kind = match error.kind() {
         ErrorKind::Corruption => io::ErrorKind::InvalidData,
@@ -143,7 +143,7 @@ fn refused(path: &Path, error: &rocksdb::Error) -> OpenError {
     OpenError::Io { path: path.to_path_buf(), source: to_io(error.clone()) }
 }
 
-/// The refusal that names the file and the way out.
+/// The error that names the file and the remedy.
 pub(crate) fn corrupt(file: PathBuf, detail: impl Into<String>) -> OpenError {
     OpenError::Corrupt { file, detail: detail.into(), way_out: RECOVERY_ADVICE.into() }
 }

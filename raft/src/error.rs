@@ -1,4 +1,4 @@
-//! What can go wrong at this crate's boundary. Refusals of commands are not errors: they are replies.
+//! This crate's public errors. Refusals of commands are not errors: they are replies.
 
 use std::io;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub enum OpenError {
         dir.display()
     )]
     OtherVoters { dir: PathBuf, voters: usize },
-    /// There is nothing that a forced recovery could go on with.
+    /// There is no data from which a forced recovery could continue.
     #[error("nothing was recovered: {0}")]
     NotRecoverable(String),
     /// A forced recovery was interrupted (P1).
@@ -88,7 +88,7 @@ pub enum ProposeError {
     /// The node is stopping or its storage failed; nothing more will be accepted.
     #[error("this node has stopped: {0}")]
     Stopped(String),
-    /// The leader cannot take the entry; nothing was written, and trying again does not help.
+    /// The leader cannot accept the entry; nothing was written, and retrying does not help.
     #[error("{0}")]
     Refused(String),
     /// Above [`crate::ENTRY_BYTES_MAX`] (P23); nothing was written.
@@ -116,10 +116,10 @@ pub enum TransferError {
     /// Ask the leader.
     #[error("this node does not lead{}", leader.map_or_else(String::new, |id| format!("; node {id} does")))]
     NotLeader { leader: Option<NodeId> },
-    /// Nothing was changed: nobody can take over.
+    /// Nothing was changed: no node can take over.
     #[error("leadership was not handed over: {0}")]
     Refused(String),
-    /// It was given away and nobody was seen to take it.
+    /// Leadership was handed over, but no node was seen to take it.
     #[error("the hand-over failed: {0}")]
     Failed(String),
 }
@@ -130,13 +130,13 @@ pub enum BackupError {
     /// The state could not be confirmed as current.
     #[error("no backup was made: {0}")]
     Read(#[from] ReadError),
-    /// The file is no backup, or not a whole one; or the state to back up is damaged.
+    /// The file is not a backup, or is incomplete; or the state to back up is damaged.
     #[error("{} cannot be used: {detail}", path.display())]
     Damaged { path: PathBuf, detail: String },
     /// A newer program made it (P22).
     #[error("{} was made by a newer version; use that one to restore it", path.display())]
     Newer { path: PathBuf },
-    /// It is of another cluster.
+    /// The backup belongs to another cluster.
     #[error("{} is a backup of cluster {found}, not of {expected}", path.display())]
     OtherCluster { path: PathBuf, expected: String, found: String },
     /// It cannot be restored as it was asked for.
@@ -163,7 +163,7 @@ pub enum RebuildError {
     /// The peer is unknown, unreachable, or its state is damaged too: take another one.
     #[error("{0}")]
     Peer(String),
-    /// This node does not get as far as the peer was: it is cut off.
+    /// This node does not catch up to the peer's position: it is cut off.
     #[error(
         "this node does not reach entry {at}, where the peer's state is; look at its connection to the leader"
     )]
@@ -171,7 +171,7 @@ pub enum RebuildError {
     /// The node is stopping.
     #[error("this node has stopped: {0}")]
     Stopped(String),
-    /// The disk refused, or the log behind the peer's state is gone.
+    /// The disk failed, or the log entries after the peer's state are gone.
     #[error("the state was not rebuilt: {0}")]
     Storage(#[from] io::Error),
 }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::cluster::reserve;
 
-/// Remembers the first failure and tells whoever waits. Cheap to clone.
+/// Remembers the first failure and notifies the waiters. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Fatal {
     reason: Arc<watch::Sender<Option<String>>>,

@@ -1,4 +1,4 @@
-//! Faults for tests from outside: no program of the product calls any of this.
+//! Fault injection for external tests: no product binary calls any of this.
 
 use std::io;
 use std::path::Path;
@@ -13,12 +13,12 @@ use crate::record::{decode_row, encode_row};
 use crate::state::db::{StateDb, put_digest};
 use crate::state::store::active_database;
 
-/// What becomes of the digest that lies beside the rows.
+/// What happens to the digest stored beside the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AlteredDigest {
-    /// It stays, so that the node finds the damage by itself when it starts: a broken disk.
+    /// Unchanged, so that the node detects the damage itself at startup: simulates a broken disk.
     Kept,
-    /// It is made to fit, so that only a comparison with other nodes finds it (P24): a defect in apply.
+    /// Updated to match, so that only a comparison with other nodes detects the damage (P24): simulates a bug in apply.
     Fitted,
 }
 
@@ -35,7 +35,7 @@ const MARK: &str = "/altered";
 /// Changes the path of every project in a stopped node's state database, behind the program's back.
 ///
 /// # Errors
-/// [`OpenError::Locked`] while the node runs; when the directory is no node's.
+/// [`OpenError::Locked`] while the node runs; also when the directory does not belong to a node.
 pub fn alter_rows(data_dir: &Path, digest: AlteredDigest) -> Result<Altered, OpenError> {
     let layout = Layout::new(data_dir);
     if !layout.active().exists() {

@@ -1,4 +1,4 @@
-//! Where everything lies in a node's data directory.
+//! The layout of a node's data directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -44,7 +44,7 @@ impl Layout {
         self.root.join("high-water-mark")
     }
 
-    /// There while a forced recovery is under way.
+    /// Exists while a forced recovery is in progress.
     pub(crate) fn recovering(&self) -> PathBuf {
         self.root.join("recovering")
     }
@@ -54,12 +54,12 @@ impl Layout {
     }
 }
 
-/// Makes a directory entry durable: create, rename and remove are not without it.
+/// Makes a directory entry durable: without it, create, rename and remove are not.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Replaces `path` by `content` so that a crash leaves the old or the new file, never a part.
+/// Replaces `path` by `content` so that a crash leaves the old or the new file, never a partial one.
 pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let parent = path.parent().unwrap_or_else(|| Path::new("."));
     let mut temporary = path.as_os_str().to_owned();

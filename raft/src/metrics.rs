@@ -75,7 +75,7 @@ impl Counters {
     }
 }
 
-/// What a node does in the raft cluster.
+/// A node's role in the raft cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Leader,
@@ -99,7 +99,7 @@ impl Role {
     }
 }
 
-/// One look at the node's raft figures.
+/// A sample of the node's raft metrics.
 #[derive(Debug, Clone)]
 pub struct RaftMetrics {
     pub role: Role,
@@ -123,9 +123,9 @@ pub struct RaftMetrics {
     pub apply_batches: u64,
     /// Commands that panicked in apply and became `internal_error` (P23): alarm above 0.
     pub apply_panics: u64,
-    /// Snapshots of a leader's that took the place of this node's state.
+    /// Snapshots from a leader that replaced this node's state.
     pub snapshots_installed: u64,
-    /// False after the reserve file was freed on a full disk and could not be made again (P26).
+    /// False after the reserve file was freed on a full disk and could not be recreated (P26).
     pub reserve_present: bool,
 }
 

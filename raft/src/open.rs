@@ -28,10 +28,10 @@ use crate::state::machine::StateMachine;
 use crate::state::store::StateStore;
 use crate::types::LogId;
 
-/// How long a single voter may take to lead: two syncs, on a disk that answers at all.
+/// How long a single voter may take to become leader: two syncs, on any disk that responds at all.
 const SINGLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a node opens itself with.
+/// The parameters for opening a node.
 #[derive(Clone)]
 pub struct OpenParams {
     pub data_dir: PathBuf,
@@ -61,8 +61,8 @@ pub(crate) struct Stores {
     pub(crate) fatal: Fatal,
 }
 
-/// Opens the node and starts consensus. When it returns, everything that the node's own committed position
-/// names is applied (P20), and a single voter leads in a new term.
+/// Opens the node and starts consensus. When it returns, everything up to the node's own committed position is applied (P20), and a
+/// single voter leads in a new term.
 ///
 /// # Errors
 /// See [`OpenError`]; nothing was changed then, and the node must not serve.
@@ -124,7 +124,7 @@ pub(crate) fn open_stores(layout: &Layout, identity: Identity) -> Result<Stores,
     assemble(log, tail, file, state, counters, fatal)
 }
 
-/// P22: what entries mean was raised beyond this program; applying them would make nodes differ.
+/// P22: refuses a cluster version newer than this program; applying its entries would make nodes diverge.
 fn check_version(layout: &Layout, state: &StateStore) -> Result<(), OpenError> {
     let known = stratavore_model::COMMAND_VERSION;
     let found = state.image().state.cluster().map_or(0, |cluster| cluster.version);
@@ -147,7 +147,7 @@ pub(crate) fn assemble(
     let durable = Mark { vote: tail.vote, last: tail.last.or(tail.purged), purged: tail.purged };
     let reporter = fatal.clone();
     let start = || {
-        // What was opened may be ahead of the last sync before a crash; it is what the mark vouches for now.
+        // After a crash the opened log may be ahead of its last sync, and the mark is about to attest all of it.
         log.flush_wal(true).map_err(db::to_io)?;
         let mark = MarkKeeper::start(file, durable, move |error| reporter.report(error))?;
         LogStore::start(log, tail, mark, counters.clone(), fatal.clone())
@@ -156,7 +156,7 @@ pub(crate) fn assemble(
     Ok(Stores { log, state, counters, fatal })
 }
 
-/// Opens the mark's file; without it nothing vouches for the log.
+/// Opens the mark's file; without it the log cannot be shown to be complete.
 pub(crate) fn open_mark(layout: &Layout) -> Result<MarkFile, OpenError> {
     let path = layout.mark();
     match MarkFile::open(&path) {
@@ -194,14 +194,14 @@ fn check_mark(layout: &Layout, tail: &Tail, state: &StateStore, mark: &Mark) -> 
             format!("term {}", term(mark.vote)),
         ));
     }
-    // The saved commit is written behind the entries it names, so a sound log never ends before it.
+    // The saved commit position is written after the entries it names, so an intact log never ends before it.
     if tail.committed.next_index() > have.next_index() {
         return Err(below(entry(have), format!("{} committed", entry(tail.committed))));
     }
     Ok(())
 }
 
-/// Whether anything of a cluster lies in the directory.
+/// Whether the directory contains any cluster data.
 pub(crate) fn is_initialized(data_dir: &Path) -> bool {
     let layout = Layout::new(data_dir);
     [layout.log(), layout.state(), layout.mark()].iter().any(|path| path.exists())
@@ -212,7 +212,7 @@ impl Handle {
     async fn elect_if_single(&self) -> Result<(), OpenError> {
         let raft = self.raft();
         let id = *raft.node_id();
-        // Asked of the core: its metrics are empty until its first turn.
+        // Asks the core directly: its metrics are empty until its first iteration.
         let alone = raft
             .with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([id]))
             .await

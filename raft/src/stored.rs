@@ -1,4 +1,4 @@
-//! What is stored or sent between nodes, as a node reads it, without a node: for the fuzz targets in `chaos/sim`.
+//! Decoders for stored data and node-to-node messages that work without a node: for the fuzz targets in `chaos/sim`.
 
 use prost::Message;
 use stratavore_proto::raft as pb;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use stratavore_model as model;
 
 openraft::declare_raft_types!(
-    /// One leader per term (`leader_id_std`), so that a term names its leader: P7 rests on it.
+    /// One leader per term (`leader_id_std`), so that a term identifies its leader: P7 depends on it.
     pub(crate) TypeConfig:
         D = Command,
         R = Response,
@@ -31,7 +31,7 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term), index)
 }
 
-/// What the configuration says about a node: where its raft port is.
+/// A node's entry in the configuration: the address of its raft port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) raft_address: String,

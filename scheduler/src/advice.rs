@@ -1,4 +1,4 @@
-//! What would make a runner fit.
+//! Advice on what would make a runner fit.
 
 use stratavore_model::constraints::shortages;
 use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfits, session};
@@ -7,7 +7,7 @@ use crate::filter::{cores, flag, missing_labels, size, untolerated};
 use crate::score::lacking;
 use crate::view::View;
 
-/// All that has to change for the host that needs the fewest changes; waiting counts less than a change.
+/// All changes needed on the host that needs the fewest; waiting counts less than a change.
 pub(crate) fn advice(view: &View<'_>, need: &Need<'_>) -> String {
     let empty = HostLoad::default();
     let nearest = view.hosts.iter().min_by_key(|(host, load)| {
@@ -18,7 +18,7 @@ pub(crate) fn advice(view: &View<'_>, need: &Need<'_>) -> String {
     });
     let Some((host, load)) = nearest else { return String::new() };
     let mut steps = Vec::new();
-    // The labels that it is told to get count for the conditions.
+    // The labels that the advice adds count for the conditions.
     let mut host = (*host).clone();
     for misfit in Misfit::ALL {
         if misfit.applies(&host, load, need) {

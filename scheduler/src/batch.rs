@@ -1,4 +1,4 @@
-//! Batches that start whole (gang scheduling).
+//! Batches whose runners all start together (gang scheduling).
 
 use stratavore_model::constraints::{Amounts, NOTHING, enough_for};
 use stratavore_model::{HostId, HostLoad, Millis, Need, RunnerId, RunnerRecord, misfit};
@@ -7,8 +7,8 @@ use crate::planner::Planner;
 use crate::reservation::STARVATION_MS;
 use crate::view::View;
 
-/// Hosts for all of the batch, or none. One that has waited long takes the room that it finds all the same, so that those
-/// behind it in the queue do not use up each place as it gets free.
+/// Hosts for the whole batch, or none. A batch that has waited long reserves the capacity that it finds anyway, so that runners after it
+/// in the queue do not use up each slot as it becomes free.
 pub(crate) fn place<'a>(
     planner: &mut Planner<'_, 'a>,
     batch: &[&'a RunnerRecord],
@@ -30,7 +30,7 @@ pub(crate) fn place<'a>(
     if fits { placed } else { Vec::new() }
 }
 
-/// For how many like `runner` the hosts have room under these loads and with so much of the shared resources in use, up to `most`.
+/// How many runners like `runner` fit on the hosts, given these loads and this use of shared resources, up to `most`.
 fn room(
     view: &View<'_>,
     runner: &RunnerRecord,
@@ -46,7 +46,7 @@ fn room(
     places.take(most.min(enough_for(&need.constraints.shared, view.state.shared_resources(), shared))).count()
 }
 
-/// Why the batch of `runner` cannot start; none if it can, or there is none.
+/// Why the batch of `runner` cannot start; none if it can, or if there is no batch.
 pub(crate) fn why(view: &View<'_>, runner: &RunnerRecord) -> Option<String> {
     let (size, project) = (view.state.batch_of(runner).count(), &runner.project);
     let admitted = view.state.batch_of(runner).filter(|runner| runner.admitted).count();

@@ -1,4 +1,4 @@
-//! The hosts that will do for one need, best first, while a plan fills them up.
+//! The feasible hosts for one need, best first, while a plan fills them up.
 
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -14,7 +14,7 @@ use crate::view::View;
 /// The hosts of a view as a plan has filled them so far.
 pub(crate) struct Hosts<'v, 'a> {
     view: &'v View<'a>,
-    /// Those of the view, close together for the processor's cache.
+    /// The view's hosts, contiguous for the processor's cache.
     records: Vec<&'a HostRecord>,
     pub(crate) loads: Vec<HostLoad>,
     /// For a runner without preferences.
@@ -65,7 +65,7 @@ impl<'v, 'a> Hosts<'v, 'a> {
         !Misfit::ALL.into_iter().any(|misfit| asked(misfit) && misfit.applies(host, load, need))
     }
 
-    /// Without the crowd of a label's domain, which [`Spread`] adds.
+    /// Without the count of group members in a label's domain, which [`Spread`] adds.
     fn host_rank(&self, at: usize, need: &Need<'_>, lasting: &[u8]) -> HostRank {
         let (load, constraints) = (&self.loads[at], need.constraints);
         let met = constraints.preferences().filter(|(condition, wanted)| {
@@ -78,7 +78,7 @@ impl<'v, 'a> Hosts<'v, 'a> {
             .with(CHECKED, 1)
     }
 
-    /// For each host, how many it meets of those preferences that are not about a group.
+    /// For each host, how many of the preferences that are not about a group it meets.
     fn lasting(&self, need: &Need<'a>, known: &mut CachedHosts<'a>) -> Rc<[u8]> {
         let asked = need.constraints.preferences().filter(|(condition, _)| condition.group().is_none());
         Rc::clone(known.lasting.entry(asked.collect()).or_insert_with_key(|asked| {
@@ -90,7 +90,7 @@ impl<'v, 'a> Hosts<'v, 'a> {
         }))
     }
 
-    /// Of every host, whether it fits or not.
+    /// The rank of every host, whether it fits or not.
     pub(crate) fn host_ranks(&self, need: &Need<'a>, known: &mut CachedHosts<'a>) -> Vec<HostRank> {
         let (spread, lasting) = (Spread::of(self, need, known), self.lasting(need, known));
         (0..self.loads.len())
@@ -99,7 +99,7 @@ impl<'v, 'a> Hosts<'v, 'a> {
     }
 }
 
-/// What does not change within a plan, and is worked out for all hosts when the first runner asks.
+/// Data that is constant within a plan, computed for all hosts when the first runner needs it.
 #[derive(Default)]
 pub(crate) struct CachedHosts<'a> {
     /// By label, each host's domain: hosts with the same value share a number, and those without the label have 0.
@@ -108,7 +108,7 @@ pub(crate) struct CachedHosts<'a> {
     lasting: BTreeMap<Vec<(&'a Condition, bool)>, Rc<[u8]>>,
 }
 
-/// How a group lies over the values of a label. Without one, all hosts are one domain.
+/// How a group is distributed over the values of a label. Without a label, all hosts are one domain.
 struct Spread {
     domains: Option<Rc<[u32]>>,
     group_members: Vec<u32>,
@@ -150,10 +150,10 @@ impl Spread {
     }
 }
 
-/// A heap of hosts for each domain, and a heap of the domains' best: a placement changes the crowd of a whole domain.
+/// A heap of hosts for each domain, and a heap of the domains' best hosts: a placement changes the group member count of a whole domain.
 ///
-/// An entry begins as the best that its host could be, and is corrected when it comes to the top, so most hosts are never
-/// looked at. That finds the best one as long as standings only fall; where one rises, [`Self::enter`] is called.
+/// An entry starts with the best rank that its host could have, and is corrected when it reaches the top, so most hosts are never
+/// examined. That finds the best host as long as ranks only fall; when one rises, [`Self::enter`] is called.
 pub(crate) struct Candidates<'a> {
     need: Need<'a>,
     spread: Spread,
@@ -163,7 +163,7 @@ pub(crate) struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    /// Of hosts that would do but for what they run.
+    /// The candidates are the hosts that would be feasible if their current runners were ignored.
     pub(crate) fn new(
         hosts: &Hosts<'_, 'a>,
         need: &Need<'a>,
@@ -172,7 +172,7 @@ impl<'a> Candidates<'a> {
     ) -> Self {
         let (spread, lasting) = (Spread::of(hosts, need, known), hosts.lasting(need, known));
         let mut lists = vec![Vec::new(); spread.group_members.len()];
-        // A group is on few hosts: one that is avoided is taken to be absent, and one that is preferred is looked up.
+        // A group is on few hosts: an avoided group is assumed absent, and a preferred one is looked up.
         let avoided: u32 = need.constraints.avoid.iter().filter_map(Condition::group).map(|_| 1).sum();
         let mut sought = Vec::new();
         for group in need.constraints.prefer.iter().filter_map(Condition::group) {
@@ -201,7 +201,7 @@ impl<'a> Candidates<'a> {
         None
     }
 
-    /// A runner of `group` has come to a host.
+    /// A runner of `group` was placed on a host.
     pub(crate) fn note(&mut self, hosts: &Hosts<'_, '_>, at: usize, group: &Group) {
         let constraints = self.need.constraints;
         if self.spread.domains.is_some() && constraints.group.as_ref() == Some(group) {
@@ -214,7 +214,7 @@ impl<'a> Candidates<'a> {
         }
     }
 
-    /// The standing of a host has risen.
+    /// The rank of a host has risen.
     pub(crate) fn enter(&mut self, hosts: &Hosts<'_, '_>, at: usize) {
         if hosts.passes(at, &self.need, |_| true) {
             let host_rank = hosts.host_rank(at, &self.need, &self.lasting);
@@ -233,7 +233,7 @@ fn best_of(
     while let Some(mut top) = heap.peek_mut() {
         let at = top.at();
         let plain = hosts.plain[at];
-        // Whatever changes a host within a plan adds a runner to it.
+        // Within a plan, every change to a host adds a runner to it.
         if top.get(RUNNERS) != plain.get(RUNNERS) {
             *top = plain.with(PREFERENCES, top.get(PREFERENCES)).with(GROUP_MEMBERS, top.get(GROUP_MEMBERS));
         } else if top.get(CHECKED) == 1 {

@@ -22,21 +22,21 @@ use crate::view::View;
 pub struct Explanation {
     /// One sentence.
     pub summary: String,
-    /// What would make it fit; empty unless it waits and no host will do.
+    /// What would make it fit; empty unless it waits and no host is feasible.
     pub advice: String,
     /// Every host that is not removed, best first.
     pub hosts: Vec<HostVerdict>,
-    /// From 1; 0 = not queued. Of those that wait for quota: among the waiting of its project.
+    /// From 1; 0 = not queued. For a runner that waits for quota: its position among its project's waiting runners.
     pub queue_position: u32,
 }
 
-/// What one host would say.
+/// The result for one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostVerdict {
     pub host: HostId,
     pub name: String,
     pub feasible: bool,
-    /// What it fails, or for a feasible one what its score is made of.
+    /// The predicates that it fails or, for a feasible host, the parts of its score.
     pub reasons: Vec<String>,
     pub score: i64,
 }
@@ -94,7 +94,7 @@ fn verdict(
     HostVerdict { host: host.id, name: host.name.to_string(), feasible, reasons, score }
 }
 
-/// What counts before the score.
+/// The criteria that rank above the score.
 fn merits(
     host: &HostRecord,
     load: &HostLoad,
@@ -117,10 +117,10 @@ fn merits(
     merits
 }
 
-/// Whom hosts keep their room for.
+/// The runners for which hosts reserve capacity.
 type Reservations = [(RunnerId, HostId)];
 
-/// What a host carries together with those that it keeps room for before `runner`, and the first of them.
+/// A host's load including the reservations that come before `runner`, and the first of those.
 fn with_kept<'a>(
     view: &View<'a>,
     host: &HostRecord,
@@ -133,7 +133,7 @@ fn with_kept<'a>(
     (others.iter().fold(load.clone(), |load, other| load.with(&Need::of(other))), others.first().copied())
 }
 
-/// Who has the room of a host that would do otherwise.
+/// The runner that has reserved the capacity of an otherwise feasible host.
 fn keeper<'a>(
     view: &View<'a>,
     host: &HostRecord,
@@ -145,7 +145,7 @@ fn keeper<'a>(
     keeper.filter(|_| misfit(host, load, &need).is_none() && misfit(host, &left, &need).is_some())
 }
 
-/// Further back in the queue a position is that of arrival: the true one costs a look at everybody before it.
+/// Further back in the queue, the position is by arrival: the exact one requires scanning every runner before it.
 const POSITION_EXACT: usize = 20_000;
 
 fn position(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> u32 {
@@ -207,7 +207,7 @@ fn ended(runner: &RunnerRecord) -> String {
     text
 }
 
-/// `restart 2 of 3`, `restart 7`; none if it was not started again lately.
+/// `restart 2 of 3`, `restart 7`; none if it was not restarted recently.
 fn count(runner: &RunnerRecord) -> Option<String> {
     match runner.restarts_in_a_row() {
         (0, _) => None,
@@ -216,7 +216,7 @@ fn count(runner: &RunnerRecord) -> Option<String> {
     }
 }
 
-/// What has started it again lately.
+/// What has restarted it recently.
 fn restarted(runner: &RunnerRecord) -> String {
     let (Some(retry), Some(count)) = (&runner.retry, count(runner)) else { return String::new() };
     let how = retry.last.as_ref().map(|last| last.exit.words()).unwrap_or_default();
@@ -224,7 +224,7 @@ fn restarted(runner: &RunnerRecord) -> String {
     format!("; {count}{by}, the start before {how}")
 }
 
-/// Why one waits for its next start, and how long.
+/// Why a runner waits for its next start, and how long.
 fn backs_off(runner: &RunnerRecord, now: Millis) -> Option<String> {
     let until = runner.backs_off(now)?;
     let retry = runner.retry.as_ref()?;
@@ -245,7 +245,7 @@ fn host_name(view: &View<'_>, runner: &RunnerRecord) -> String {
 /// Hosts named in a sentence; more would not be read.
 const NAMED_MAX: usize = 5;
 
-/// P30: the hosts that have not said what they run since a recovery, and what to do about them; none when all have.
+/// P30: the hosts that have not listed their runners since a recovery, and what to do about them; none when all have.
 #[must_use]
 pub fn awaited(state: &State) -> Option<String> {
     let hosts = state.unlisted_hosts().filter_map(|id| state.host(id));
@@ -267,7 +267,7 @@ pub fn awaited(state: &State) -> Option<String> {
     ))
 }
 
-/// P30: why something from before a recovery waits though there is room.
+/// P30: why a runner from before a recovery waits although there is capacity.
 fn expected(view: &View<'_>, runner: &RunnerRecord) -> &'static str {
     if view.state.may_have_forgotten() && view.state.is_from_before(runner) {
         "; runners from before a recovery wait a few seconds after an election, in case hosts connect that joined after \
@@ -285,7 +285,7 @@ fn pending(
     now: Millis,
 ) -> String {
     let project = &runner.project;
-    // One that no host would take has lent its quota place, and a free one would not help it.
+    // A runner that fits no host has lent its quota place, and a free place would not help it.
     let nowhere =
         !hosts.is_empty() && fits_nowhere(view.hosts.iter().map(|(host, _)| *host), &Need::of(runner));
     if !runner.admitted && !nowhere && !quota::never_fits(view.state, runner) {
@@ -343,7 +343,7 @@ fn pending(
         misfits(host, load, &need).into_iter().all(stratavore_model::Misfit::is_resource)
     };
     let full = view.hosts.iter().filter(|host| full(host)).count();
-    // One that requires a group fits no empty host either.
+    // A runner that requires a group fits no empty host either.
     if full > 0 && nowhere && need.constraints.require.iter().all(|condition| condition.group().is_none()) {
         "no_capacity: no host is large enough, even when empty; launch it with less, or add a larger host"
             .into()
@@ -355,7 +355,7 @@ fn pending(
     }
 }
 
-/// What large runners that have waited long mean for this one.
+/// How reservations for large, long-waiting runners affect this one.
 fn kept_room(view: &View<'_>, runner: &RunnerRecord, kept: &Reservations) -> String {
     let own = kept.iter().find(|(id, _)| *id == runner.id).and_then(|(_, host)| view.state.host(*host));
     if let Some(host) = own {

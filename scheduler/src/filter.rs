@@ -1,4 +1,4 @@
-//! Which hosts will do: the predicates of the model, counted and put into words.
+//! Which hosts are feasible: counts failures of the model's predicates and describes them.
 
 use stratavore_model::constraints::{Condition, Shortage, shortages};
 use stratavore_model::{HostLoad, HostRecord, Misfit, Need, misfit, session};
@@ -12,7 +12,7 @@ pub struct Reason {
     pub hosts: u32,
 }
 
-/// Why no host of the view will do, most frequent first. Loads are those at the moment of asking.
+/// Why no host of the view is feasible, most frequent reason first. Loads are those at the time of the call.
 pub(crate) fn reasons(view: &View<'_>, loads: &[HostLoad], need: &Need<'_>) -> Vec<Reason> {
     let mut counts = Misfit::ALL.map(|misfit| Reason { misfit, hosts: 0 });
     for ((host, _), load) in view.hosts.iter().zip(loads) {
@@ -93,7 +93,7 @@ pub(crate) fn shortage(Shortage { name, needed, free, all }: Shortage<'_>) -> St
     if all == 0 { format!("no {name}") } else { format!("{free} of {all} {name} free, {needed} needed") }
 }
 
-/// The option that says a requirement.
+/// The command-line option for a requirement.
 pub(crate) const fn flag(wanted: bool) -> &'static str {
     if wanted { "--require" } else { "--forbid" }
 }
@@ -130,7 +130,7 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{} {name}", decimal(bytes, unit, 2))
 }
 
-/// `amount / unit`, without zeros at the end.
+/// `amount / unit`, without trailing zeros.
 fn decimal(amount: u64, unit: u64, places: u32) -> String {
     let fraction = amount % unit * 10_u64.pow(places) / unit;
     let text = format!("{}.{fraction:0width$}", amount / unit, width = places as usize);

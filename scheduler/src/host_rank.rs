@@ -1,10 +1,10 @@
 //! How good a host is for a runner, as one number: a plan compares these tens of millions of times.
 
-/// The best host has the greatest. Its fields count in the order of the constants below.
+/// The best host has the greatest rank. Fields take precedence in the order of the constants below.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HostRank(u128);
 
-/// Some bits of a standing.
+/// A bit field of a host rank.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Field {
     shift: u32,
@@ -20,7 +20,7 @@ pub(crate) const PREFERENCES: Field = Field { shift: 119, max: 0xff, less_is_bet
 pub(crate) const GROUP_MEMBERS: Field = Field { shift: 87, max: u32::MAX, less_is_better: true };
 pub(crate) const SCORE: Field = Field { shift: 65, max: (1 << 22) - 1, less_is_better: false };
 pub(crate) const RUNNERS: Field = Field { shift: 33, max: u32::MAX, less_is_better: true };
-/// Its place in the view, which is by id.
+/// The host's index in the view, which is ordered by id.
 pub(crate) const PLACE: Field = Field { shift: 1, max: u32::MAX, less_is_better: true };
 /// 1 if the host is known to fit, and to be no worse than this says.
 pub(crate) const CHECKED: Field = Field { shift: 0, max: 1, less_is_better: false };
@@ -33,7 +33,7 @@ impl Field {
 }
 
 impl HostRank {
-    /// Of the host at this place, with all other fields 0.
+    /// The rank of the host at this index, with all other fields 0.
     pub(crate) fn of(place: u32) -> Self {
         Self(0).with(GROUP_MEMBERS, 0).with(RUNNERS, 0).with(PLACE, place)
     }

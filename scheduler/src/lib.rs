@@ -5,8 +5,8 @@
 //!                                                └──────────── the same predicates ─────────────────────> Explanation
 //! ```
 //!
-//! The plan is a proposal: apply asks every predicate again against the newest state. Stated absences: no clock, no
-//! randomness, no I/O, no hash maps; the same view and time give the same plan.
+//! The plan is a proposal: apply checks every predicate again against the newest state. Deliberately absent: clocks, randomness, I/O and
+//! hash maps; the same view and time give the same plan.
 
 mod advice;
 mod batch;

@@ -1,4 +1,4 @@
-//! The plan: who goes where, in the order of the queue.
+//! The plan: which runner goes to which host, in queue order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,32 +13,32 @@ use crate::queue::Queue;
 use crate::reservation::{Preferred, keep_shared, prefer};
 use crate::view::View;
 
-/// Entries that the leader fills from one plan. Each plan looks at all hosts anew, and who is launched meanwhile waits for the next.
+/// Maximum entries that the leader fills from one plan. Each plan examines all hosts again, and runners launched meanwhile wait for the
+/// next.
 pub const ENTRIES_MAX: usize = 32;
 
-/// A plan that places somebody ends when it has looked at so many hosts, since apply waits for it.
+/// A plan that has placed a runner ends after examining this many hosts, since apply waits for it.
 const EFFORT_MAX: usize = 2_000_000;
 
-/// What the leader shall propose.
+/// The placements for the leader to propose.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    /// In the order of the queue behind large ones that have waited long.
+    /// In queue order, after the large runners that have waited long.
     pub assign: Vec<(RunnerId, HostId)>,
     /// Where in `assign` further entries begin.
     breaks: Vec<usize>,
-    /// Large ones that have waited long, and the host whose room is kept for each until it is enough.
+    /// Large runners that have waited long, each with the host whose capacity is reserved until it is enough.
     pub kept: Vec<(RunnerId, HostId)>,
-    /// Who was looked at and fits nowhere. Of many with the same needs only the first are looked at.
+    /// Runners that were examined and fit nowhere. Of many with the same needs, only the first few are examined.
     pub unplaced: Vec<Unplaced>,
-    /// The bound was reached: plan again at once after this one is applied.
+    /// The limit was reached: plan again immediately after this plan is applied.
     pub more: bool,
-    /// No slot is free on any host behind this plan, or the history has no room (P26): whoever else is queued was not
-    /// looked at.
+    /// No slot is free on any host after this plan, or the history is full (P26): the remaining queued runners were not examined.
     pub full: bool,
 }
 
 impl Plan {
-    /// `assign` in parts of at most [`PLACEMENTS_MAX`], with no batch in two.
+    /// `assign` in parts of at most [`PLACEMENTS_MAX`], with no batch split.
     pub fn entries(&self) -> impl Iterator<Item = &[(RunnerId, HostId)]> {
         let starts = std::iter::once(0).chain(self.breaks.iter().copied());
         let ends = self.breaks.iter().copied().chain([self.assign.len()]);
@@ -72,7 +72,7 @@ pub fn plan(view: &View<'_>, now: Millis) -> Plan {
     plan_entries(view, now, 1)
 }
 
-/// As [`plan`], for up to so many entries.
+/// As [`plan`], for up to this many entries.
 #[must_use]
 pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
     let nominated = view.nominees.placements(view.state);
@@ -143,11 +143,11 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
     plan
 }
 
-/// Who waits for a quota place is looked at in this number per project.
+/// How many runners waiting for a quota place are examined per project.
 pub(crate) const QUOTA_WAITERS_MAX: usize = 100;
 
-/// Places runners that wait for a quota place, as many as there are in their project whom no host would take: those would
-/// use the quota up and run never. Apply moves the places.
+/// Places runners that wait for a quota place, one for each runner of their project that fits no host: those would use up the quota and
+/// never run. Apply moves the quota places.
 fn lend(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis) {
     let view = planner.view;
     let state = view.state;
@@ -174,8 +174,8 @@ fn lend(planner: &mut Planner<'_, '_>, plan: &mut Plan, now: Millis) {
     }
 }
 
-/// Where up to `count` runners of one need would go that are not in the state yet, best first. Fewer than asked for when
-/// the hosts fill up; none while others wait, who come first. `now` as in [`plan`]; who backs off does not count.
+/// Where up to `count` runners of one need that are not in the state yet would go, best first. Fewer than requested when the hosts fill
+/// up; none while other runners wait, since those come first. `now` as in [`plan`]; runners in back-off do not count.
 #[must_use]
 pub fn plan_speculatively<'a>(view: &View<'a>, need: &Need<'a>, count: usize, now: Millis) -> Vec<HostId> {
     if view.state.queue().len() > view.state.backing_off(now).count() {

@@ -1,4 +1,4 @@
-//! Finds a host for one runner after the other, and remembers what it has given away.
+//! Finds a host for one runner after another, and tracks the capacity that it has assigned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,21 +13,21 @@ use crate::quota::QuotaLedger;
 use crate::score::Policy;
 use crate::view::View;
 
-/// So many runners that wait for another start because a host could not carry out the last one are not their own fault: new
-/// ones go elsewhere, though that host is the emptiest.
+/// If this many runners await a restart because one host failed to start them, the host is to blame: new runners go elsewhere, although
+/// it is the emptiest.
 const FAILING_SINCE: u32 = 3;
 
 /// Needs whose candidates are kept at a time: 16 bytes for each host.
 const OPEN_MAX: usize = 256;
 
-/// The best host for one runner has the greatest: it has the session's tree, its last starts have not failed there.
+/// Greatest for a runner's best host: one that has the session's tree, and on which its last starts have not failed.
 pub(crate) type Choice = (bool, bool, HostRank);
 
 pub(crate) struct Planner<'v, 'a> {
     pub(crate) view: &'v View<'a>,
-    /// With this plan's placements, and with whoever has room kept for him.
+    /// Includes this plan's placements and reservations.
     pub(crate) hosts: Hosts<'v, 'a>,
-    /// The same of the shared resources.
+    /// The same for the shared resources.
     pub(crate) shared: Amounts,
     pub(crate) quotas: QuotaLedger<'a>,
     /// How many hosts were looked at, as a measure of the time taken.
@@ -35,12 +35,12 @@ pub(crate) struct Planner<'v, 'a> {
     /// Runners with equal needs share their candidates in `open`, or why there are none.
     needs: BTreeMap<Need<'a>, Result<usize, Arc<[Reason]>>>,
     open: Vec<Candidates<'a>>,
-    /// Those of `open` that are of a group, or name it.
+    /// The entries of `open` that belong to a group, or name it.
     watchers: BTreeMap<&'a Group, Vec<usize>>,
-    /// By the fingerprint of a need, the hosts that would do but for what they run, or why none would.
+    /// By the fingerprint of a need, the hosts that would be feasible if their current runners were ignored, or why none would be.
     suitable: BTreeMap<u64, Result<Vec<usize>, Arc<[Reason]>>>,
     known: CachedHosts<'a>,
-    /// Needs that were asked about, and whether no host would meet them even if it were empty.
+    /// Needs checked so far, and whether no host would meet them even if it were empty.
     nowhere: BTreeMap<Need<'a>, bool>,
 }
 
@@ -80,7 +80,7 @@ impl<'v, 'a> Planner<'v, 'a> {
         self.place_admitted(runner)
     }
 
-    /// The same for one that the quotas have just admitted.
+    /// The same for a runner that the quotas have just admitted.
     pub(crate) fn place_admitted(&mut self, runner: &'a RunnerRecord) -> Result<HostId, Arc<[Reason]>> {
         let (need, failed) = (Need::of(runner), failed_on(runner));
         self.check_shared(&need)?;
@@ -101,7 +101,7 @@ impl<'v, 'a> Planner<'v, 'a> {
         Ok(self.take(at, &need))
     }
 
-    /// Places a runner that has no past.
+    /// Places a runner that has no previous starts.
     pub(crate) fn place(&mut self, need: &Need<'a>) -> Result<HostId, Arc<[Reason]>> {
         self.check_shared(need)?;
         let at = self.best(need)?;
@@ -124,7 +124,7 @@ impl<'v, 'a> Planner<'v, 'a> {
         self.view.place_of(host).filter(|_| !failed.contains(&host))
     }
 
-    /// For how many more runners of this need the shared resources are enough.
+    /// How many more runners of this need the shared resources allow.
     pub(crate) fn shared_room(&self, need: &Need<'_>) -> usize {
         enough_for(&need.constraints.shared, self.view.state.shared_resources(), &self.shared)
     }
@@ -162,7 +162,7 @@ impl<'v, 'a> Planner<'v, 'a> {
         reasons(self.view, &self.hosts.loads, need).into()
     }
 
-    /// Takes the hosts out of `suitable` that have no room left for a need; why, if those are all.
+    /// Removes from `suitable` the hosts with no capacity left for a need; returns the reasons if none remains.
     fn narrow(&mut self, need: &Need<'_>) -> Option<Arc<[Reason]>> {
         let (hosts, key) = (&self.hosts, need.fingerprint());
         let suitable = match self.suitable.get_mut(&key)? {
@@ -227,7 +227,7 @@ impl<'v, 'a> Planner<'v, 'a> {
     }
 }
 
-/// Where a runner goes only if no other host will do.
+/// Hosts that a runner goes to only if no other is feasible.
 fn failed_on(runner: &RunnerRecord) -> Vec<HostId> {
     // A host that shuts down counts as ready until its lease is over.
     let down = runner.earlier.last().filter(|start| start.exit.reason == "host_shutdown");

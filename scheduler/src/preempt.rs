@@ -1,8 +1,8 @@
-//! Preemption: a runner that fits nowhere gets room by parking sessions. Which ones may be parked is the model's
-//! ([`Victim`]); this chooses among them.
+//! Preemption: parks sessions to make room for a runner that fits nowhere. The model decides which sessions may be parked ([`Victim`]);
+//! this module chooses among them.
 //!
-//! The victims of one runner are parked together, when all of them are between turns, and their host is nominated for it. From
-//! then on its room there is taken, or the first victim to leave would get its own place back.
+//! The victims of one runner are parked together, when all of them are between turns, and their host is nominated for the runner. From
+//! then on its capacity there counts as taken; otherwise the first victim to leave would get its own slot back.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,12 +20,12 @@ use crate::plan::plan;
 use crate::queue::Queue;
 use crate::view::View;
 
-/// Of the queue, in its order.
+/// How many queued runners are examined, in queue order.
 const LOOKED_AT: usize = 1000;
-/// Of one host, when one victim is sought that does instead of several.
+/// How many candidates per host are tried when looking for a single victim instead of several.
 const SINGLES_TRIED: usize = 32;
 
-/// Who has to leave a host.
+/// The sessions that have to leave a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Victims<'a> {
     pub host: &'a HostRecord,
@@ -44,7 +44,7 @@ impl Victims<'_> {
     }
 }
 
-/// What the leader shall propose.
+/// The preemptions for the leader to propose.
 #[must_use]
 pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
     if view.state.queue().len() == 0 || view.history_is_full {
@@ -65,7 +65,7 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
         return Vec::new();
     }
     let (plan, mut rooms) = (plan(view, now), rooms(view, candidates));
-    // Room that is free goes first.
+    // Free capacity is used first.
     if plan.more {
         return Vec::new();
     }
@@ -108,8 +108,8 @@ pub fn preemptions(view: &View<'_>, now: Millis) -> Vec<Preempt> {
     found
 }
 
-/// Who would be parked for a runner of this need and priority. None if that would not help, or if it fits without, now or
-/// when those have left that are being stopped.
+/// The sessions that would be parked for a runner of this need and priority. None if that would not help, or if it fits anyway, now or
+/// once the stopping runners have left.
 #[must_use]
 pub fn victims_for<'a>(view: &View<'a>, need: &Need<'_>, priority: i32, now: Millis) -> Option<Victims<'a>> {
     let candidates = Some(candidates(view.state, now)).filter(|all| !all.is_empty())?;
@@ -125,7 +125,7 @@ fn may_preempt(view: &View<'_>, runner: &RunnerRecord, now: Millis) -> bool {
     runner.admitted && runner.batch().is_none() && view.may_start(runner, now)
 }
 
-/// What holds a runner back on every host: quotas and shared resources. Nobody is parked for those.
+/// Limits that hold a runner back on every host: quotas and shared resources. No session is parked for those.
 struct Limits<'a> {
     state: &'a State,
     quotas: Usage<'a>,
@@ -160,7 +160,7 @@ impl<'a> Limits<'a> {
 
 type Candidate<'a> = (&'a RunnerRecord, Victim);
 
-/// Of each host, the first to go first: who waits for a budget, then the lowest priority, then the youngest.
+/// Each host's candidates in preemption order: those waiting for a budget, then the lowest priority, then the youngest.
 fn candidates(state: &State, now: Millis) -> BTreeMap<HostId, Vec<Candidate<'_>>> {
     let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for runner in state.sessions().filter_map(|session| session.owner(state)) {
@@ -178,7 +178,7 @@ const fn is_blocked((_, victim): &Candidate<'_>) -> bool {
     matches!(victim, Victim::Blocked(_))
 }
 
-/// The younger is the greater.
+/// Greater for younger runners.
 const fn age(runner: &RunnerRecord) -> (Millis, u32) {
     (runner.created_at, runner.ordinal)
 }
@@ -191,13 +191,13 @@ fn with<'a>(load: &HostLoad, runners: impl IntoIterator<Item = &'a RunnerRecord>
     runners.into_iter().fold(load.clone(), |load, runner| load.with(&Need::of(runner)))
 }
 
-/// A host as it will be when those have left that are being stopped.
+/// A host as it will be once its stopping runners have left.
 struct ProjectedHost<'a> {
     host: &'a HostRecord,
-    /// Of those that stay whatever happens.
+    /// The load of the runners that stay in any case.
     fixed: HostLoad,
     candidates: Vec<Candidate<'a>>,
-    /// Large runners that have waited long: nobody else may use what has become free for them.
+    /// Large runners that have waited long: no other runner may use the capacity freed for them.
     kept_for: Vec<RunnerId>,
 }
 
@@ -255,7 +255,7 @@ impl<'a> ProjectedHost<'a> {
         Some(single.unwrap_or(victims))
     }
 
-    /// Takes all away that `may_go`, and gives back each that leaves room enough, the last to go first.
+    /// Removes all candidates that `may_go`, then puts back each one that leaves enough capacity, in reverse preemption order.
     fn needed_of(
         &self,
         need: &Need<'_>,
@@ -278,7 +278,7 @@ impl<'a> ProjectedHost<'a> {
     }
 }
 
-/// Waiting runners whose nomination holds: they fit their host once those have left it that are being stopped.
+/// Waiting runners whose nomination holds: they fit their host once its stopping runners have left.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Nominees(BTreeMap<HostId, Vec<RunnerId>>);
 
@@ -309,12 +309,12 @@ impl Nominees {
         runner.marks.nominated.and_then(|host| self.0.get(&host)).is_some_and(|all| all.contains(&runner.id))
     }
 
-    /// What others find on a host.
+    /// A host's load as other runners see it.
     pub(crate) fn load(&self, state: &State, host: HostId) -> HostLoad {
         self.on(state, host).fold(state.host_load(host), |load, runner| load.with(&Need::of(runner)))
     }
 
-    /// Those whose room has become free.
+    /// The nominees whose capacity has become free.
     pub(crate) fn placements(&self, state: &State) -> Vec<(RunnerId, HostId)> {
         let mut placements = Vec::new();
         for host in self.0.keys().filter_map(|id| state.host(*id)) {
@@ -335,7 +335,7 @@ impl Nominees {
     }
 }
 
-/// The summary of an explanation, with who is parked for whom.
+/// The summary of an explanation, extended by which sessions are parked for which runner.
 pub(crate) fn explained(view: &View<'_>, runner: &RunnerRecord, summary: String, now: Millis) -> String {
     let (state, why) = (view.state, parking::why(view.state, runner));
     if runner.state != RunnerState::Pending {

@@ -1,4 +1,4 @@
-//! What would come of launches: they are applied to a copy of the state and planned like any others.
+//! Previews launches: they are applied to a copy of the state and planned like any others.
 
 use stratavore_model::command::{Assign, Placement};
 use stratavore_model::{
@@ -8,7 +8,7 @@ use stratavore_model::{
 use crate::plan::{ENTRIES_MAX, plan_entries};
 use crate::view::View;
 
-/// A state that is nobody's but the caller's.
+/// The caller's private copy of the state.
 #[derive(Debug)]
 pub struct Preview {
     pub state: State,
@@ -17,16 +17,16 @@ pub struct Preview {
 }
 
 impl Preview {
-    /// `index` lies behind all that the state has applied.
+    /// `index` comes after everything that the state has applied.
     #[must_use]
     pub fn new(state: State, index: u64, now: Millis) -> Self {
         Self { now: now.max(state.now()), state, index }
     }
 
-    /// Applies a person's command; the runners that it launches.
+    /// Applies a person's command; returns the runners that it launches.
     ///
     /// # Errors
-    /// The refusal that the real one would get.
+    /// The refusal that the real command would get.
     pub fn ask(&mut self, person: &Actor, command: Command) -> Result<Vec<RunnerId>, Rejected> {
         match self.apply(person, command).into_result()? {
             Reply::Launched { runners, .. } => Ok(runners),
@@ -34,7 +34,7 @@ impl Preview {
         }
     }
 
-    /// Places what the leader would, until all of `runners` are placed or nobody else can be.
+    /// Places runners as the leader would, until all of `runners` are placed or no more can be.
     pub fn settle(&mut self, runners: &[RunnerId]) {
         let waits = |state: &State, id: &RunnerId| {
             state.runner(*id).is_some_and(|runner| runner.state == RunnerState::Pending)

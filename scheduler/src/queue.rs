@@ -1,5 +1,5 @@
-//! Which project is next: one that has gone without for long, else by priority, else by weighted dominant share.
-//! The order within a project is the model's, since quota places are given in the same one.
+//! Chooses the next project: a starved one first, else by priority, else by weighted dominant share. The model defines the order within
+//! a project, since quota places are given in that same order.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -11,13 +11,13 @@ use stratavore_model::{HostState, Millis, Need, QueuePlace, REVISED_SINCE, Runne
 use crate::plan::QUOTA_WAITERS_MAX;
 use crate::reservation::STARVATION_MS;
 
-/// A project that has waited so long without a start has the next one, whatever the priorities and weights are.
+/// A project that has waited this long without a start gets the next one, regardless of priorities and weights.
 const STARVED_MS: u64 = 30 * 60_000;
 
 /// The whole farm, in the unit of shares.
 const WHOLE: u128 = 1 << 44;
 
-/// The pending runners with a quota place, in the order in which they shall be placed.
+/// The pending runners with a quota place, in placement order.
 pub(crate) struct Queue<'a> {
     state: &'a State,
     now: Millis,
@@ -30,14 +30,14 @@ pub(crate) struct Queue<'a> {
 }
 
 struct Project<'a> {
-    /// Whose place is in the heap.
+    /// The runner that represents the project in the heap.
     head: Option<&'a RunnerRecord>,
     placed: [u128; 3],
     weight: u32,
     served_at: Millis,
     named: Amounts,
     rest: InOrder<'a>,
-    /// By the fingerprint of their need, those for whom no host was left.
+    /// Counts the runners for which no host was left, by the fingerprint of their need.
     misses: BTreeMap<u64, usize>,
 }
 
@@ -47,13 +47,13 @@ struct QueueKey {
     starved_ms: Reverse<u64>,
     priority: Reverse<i32>,
     share: u128,
-    /// Under a global quota: whom it was kept for must not lose it on a tie, when the others have ended.
+    /// Under a global quota: a project for which quota was reserved must not lose it on a tie once the other runners have ended.
     unserved_ms: Reverse<u64>,
     queued: QueuePlace,
     project: usize,
 }
 
-/// Somebody at the head of the queue; hand it back with what became of it.
+/// The runner at the head of the queue; hand it back with the outcome.
 pub(crate) struct Next<'a> {
     pub(crate) runner: &'a RunnerRecord,
     project: usize,
@@ -93,8 +93,8 @@ impl<'a> Queue<'a> {
         Some(Next { runner: self.projects[place.project].head?, project: place.project })
     }
 
-    /// No host is left for its need. A queue of a million that fit nowhere must not cost a look at each; so many are looked at as
-    /// can lend their quota places.
+    /// No host is left for the runner's need. A queue of a million runners that fit nowhere must not cost a check of each; only as many
+    /// are examined as can lend their quota places.
     pub(crate) fn miss(&mut self, next: &Next<'a>) {
         let (project, fingerprint) = (&mut self.projects[next.project], Need::of(next.runner).fingerprint());
         let misses = project.misses.entry(fingerprint).or_default();
@@ -104,7 +104,7 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// The project's next one takes its place in line, with this one counted if it was placed.
+    /// The project's next runner moves up, with this one counted if it was placed.
     pub(crate) fn done(&mut self, next: &Next<'a>, placed: bool) {
         if placed {
             let project = &mut self.projects[next.project];

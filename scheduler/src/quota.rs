@@ -1,5 +1,5 @@
-//! Quotas within a plan. The queue's order says who gets what is free of one, and what gets free is kept for whoever has waited
-//! long: else small runners would take it, a little at a time, for ever.
+//! Quotas within a plan. Queue order decides which runner gets free quota, and freed quota is reserved for runners that have waited
+//! long: otherwise small runners would take it, a little at a time, forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +11,15 @@ use crate::queue::Queue;
 use crate::reservation::STARVATION_MS;
 use crate::view::View;
 
-/// Of the queue, for an explanation.
+/// How many queued runners are examined for an explanation.
 const LOOKED_AT: usize = 1000;
 
-/// What a plan has given out of the quotas, and whom it keeps them for.
+/// The quota that a plan has allocated, and the runners that it reserves quota for.
 pub(crate) struct QuotaLedger<'a> {
     state: &'a State,
     usage: Usage<'a>,
     kept: BTreeMap<(Scope, Option<&'a ProjectName>), (&'a RunnerRecord, Excess)>,
-    /// Quotas of which somebody who was passed needs most of what is free.
+    /// Quotas of which a passed runner needs most of what is free.
     scarce: BTreeSet<(Scope, Option<&'a ProjectName>)>,
 }
 
@@ -33,18 +33,20 @@ impl<'a> QuotaLedger<'a> {
         self.excess(runner, 1).is_none() && self.keeper(runner).is_none()
     }
 
-    /// Whether one that was just passed may be placed ahead of its turn. The last of a global quota goes by priority and fair share.
+    /// Whether a runner that was just passed may be placed ahead of its turn. The last of a global quota is allocated by priority and
+    /// fair share.
     pub(crate) fn can_spare(&self, runner: &'a RunnerRecord) -> bool {
         let scopes = [Scope::Project, Scope::File, Scope::Global];
         self.allows(runner) && !scopes.into_iter().any(|scope| self.scarce.contains(&key(scope, runner)))
     }
 
-    /// Counts one that is placed.
+    /// Counts a placed runner.
     pub(crate) fn take(&mut self, runner: &'a RunnerRecord) {
         self.usage.take(&runner.project, &runner.spec);
     }
 
-    /// Whether `count` like the runner whose turn it is may be placed. If not, and it has waited long, those behind it wait too.
+    /// Whether `count` runners like the one whose turn it is may be placed. If not, and it has waited long, the runners after it wait
+    /// too.
     pub(crate) fn admits(
         &mut self,
         view: &View<'_>,
@@ -66,7 +68,7 @@ impl<'a> QuotaLedger<'a> {
         false
     }
 
-    /// Notes what is kept for a runner, on a walk through the queue that is not the plan's own.
+    /// Records what is reserved for a runner, on a walk through the queue other than the plan's own.
     pub(crate) fn pass(&mut self, view: &View<'_>, runner: &'a RunnerRecord, now: Millis) {
         let state = self.state;
         if state.batch_of(runner).next().is_some_and(|first| first.id != runner.id) {
@@ -82,7 +84,7 @@ impl<'a> QuotaLedger<'a> {
         }
     }
 
-    /// Before another walk: what is kept binds only those behind.
+    /// Call before another walk: a reservation binds only the runners after it.
     pub(crate) fn rewind(&mut self) {
         self.kept.clear();
     }

@@ -1,8 +1,8 @@
-//! Room for large runners. What becomes free is a small part at a time, and somebody small takes it at once. So whoever has
-//! waited long is given a host on which nobody as large runs: what becomes free there counts as his, until it is enough.
+//! Reserves capacity for large runners. Capacity becomes free a little at a time, and small runners take it immediately. So a runner
+//! that has waited long is given a host that runs nothing as large: capacity freed there is reserved for it until it is enough.
 //!
-//! Then the rest of that host is for others, and of equal runners one at a time is given a host. So most hosts go on as
-//! before, and large runners keep out small ones as little as small ones do them.
+//! The rest of that host is then available to others, and only one of several equal runners is given a host at a time. So most hosts
+//! work as before, and neither large nor small runners starve the other kind.
 
 use std::collections::BTreeSet;
 
@@ -14,23 +14,23 @@ use crate::planner::Planner;
 use crate::queue::Queue;
 use crate::score::{lacking, size, taken};
 
-/// Most have found room by themselves until then.
+/// Most runners have found capacity without a reservation by then.
 pub(crate) const STARVATION_MS: u64 = 5 * 60_000;
 
-/// Of the queue, in its order.
+/// How many queued runners are examined, in queue order.
 const LOOKED_AT: usize = 1000;
 
-/// What is settled before the queue has its turn.
+/// The placements and reservations made before the queue has its turn.
 #[derive(Debug, Default)]
 pub(crate) struct Preferred {
     pub(crate) placed: Vec<(RunnerId, HostId)>,
-    /// Whose host has not room enough yet.
+    /// Runners whose host does not have enough capacity yet.
     pub(crate) kept: Vec<(RunnerId, HostId)>,
     /// Free slots that this takes.
     pub(crate) slots: u64,
 }
 
-/// Places those who have waited long and are larger than all that a host carries, or keeps its room for them.
+/// Places runners that have waited long and are larger than every runner on a host, or reserves that host's capacity for them.
 pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
     let state = planner.view.state;
     let has_waited = |runner: &RunnerRecord| now.since(runner.created_at) >= STARVATION_MS;
@@ -51,7 +51,7 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
             highest = runner.spec.priority;
         }
         planner.quotas.pass(planner.view, runner, now);
-        // Size overtakes a higher priority only after the wait that this is worth.
+        // Size overtakes a higher priority only after the wait that the priority difference is worth.
         let steps = u64::try_from(highest.saturating_sub(runner.spec.priority)).unwrap_or(0);
         let waits = has_waited(runner)
             && now.since(runner.created_at) >= steps * PRIORITY_STEP_MS
@@ -83,7 +83,7 @@ pub(crate) fn prefer(planner: &mut Planner<'_, '_>, now: Millis) -> Preferred {
     preferred
 }
 
-/// Keeps what is free of the shared resources from those behind a runner that has waited long for more of them.
+/// Reserves the free shared resources for a runner that has waited long for more of them, against the runners after it.
 pub(crate) fn keep_shared<'a>(planner: &mut Planner<'_, 'a>, runner: &'a RunnerRecord, now: Millis) {
     let need = Need::of(runner);
     let shared = &need.constraints.shared;
@@ -104,17 +104,17 @@ pub(crate) fn keep_shared<'a>(planner: &mut Planner<'_, 'a>, runner: &'a RunnerR
 enum Given {
     /// There is room.
     Now,
-    /// What becomes free on this host of the view.
+    /// The capacity that becomes free on this host of the view.
     Later(usize),
 }
 
-/// What a runner is given; none where it is as others are, and has its turn like them.
+/// What a runner is given; none if it is no different from the others, and waits its turn like them.
 fn give(planner: &Planner<'_, '_>, runner: &RunnerRecord, need: &Need<'_>) -> Option<Given> {
     let (view, empty) = (planner.view, HostLoad::default());
     let would_do = |host: &HostRecord| {
         misfit(host, &empty, need).is_none() && runner.failed_on().all(|failed| failed != host.id)
     };
-    // Its runners' mean size rules most hosts out without a look at them.
+    // The mean size of a host's runners rules out most hosts without examining each runner.
     let may_be_largest = |at: usize| {
         let (host, load) = &view.hosts[at];
         taken(host, load) < size(host, need) * u64::from(load.runners.max(1))
@@ -130,7 +130,7 @@ fn give(planner: &Planner<'_, '_>, runner: &RunnerRecord, need: &Need<'_>) -> Op
             suitable.extend(may_be_largest(at).then(|| (is_full, lacking(host, load, need), at)));
         }
     }
-    // The one that lacks least comes first.
+    // The host that lacks least comes first.
     suitable.sort_unstable();
     let is_largest = |at: usize| {
         let host = view.hosts[at].0;

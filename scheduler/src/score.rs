@@ -61,7 +61,7 @@ fn largest_share<'a>(
     usual.into_iter().chain(named).max().unwrap_or(0)
 }
 
-/// Taken of whole in millionths; what is not known is not scarce.
+/// `taken / whole` in millionths; an unknown total does not count as scarce.
 fn share(taken: u64, whole: u64) -> u64 {
     if whole == 0 || taken == 0 {
         return 0;

@@ -1,4 +1,4 @@
-//! What the planner may see.
+//! The planner's view of the state.
 
 use stratavore_model::{HostId, HostLoad, HostRecord, HostState, Millis, RunnerRecord, State, parking};
 
@@ -9,16 +9,16 @@ use crate::score::Policy;
 #[derive(Debug, Clone)]
 pub struct View<'a> {
     pub(crate) state: &'a State,
-    /// Hosts that are not removed, by id, with what they carry.
+    /// Hosts that are not removed, by id, with their load.
     pub(crate) hosts: Vec<(&'a HostRecord, HostLoad)>,
-    /// Those for whom sessions are being parked; their room counts as taken.
+    /// Runners for which sessions are being parked; their capacity counts as taken.
     pub(crate) nominees: Nominees,
-    /// Theirs, side by side for a quick search.
+    /// The hosts' ids, contiguous for a quick search.
     ids: Vec<HostId>,
     pub(crate) policy: Policy,
-    /// P26: there is no room for what a start would bring.
+    /// P26: the history has no space for the events that a start would produce.
     pub(crate) history_is_full: bool,
-    /// P30: hosts that nobody here knows may still turn up, with what is from before a recovery.
+    /// P30: unknown hosts may still turn up, with runners from before a recovery.
     expects_hosts: bool,
 }
 

@@ -52,7 +52,7 @@ struct Wish {
     tolerates: bool,
     group: Option<u8>,
     spread: &'static str,
-    /// What must hold or must not; what should or should not.
+    /// Conditions that must or must not hold, and that should or should not.
     required: Vec<(Is, bool)>,
     preferred: Vec<(Is, bool)>,
 }
@@ -194,7 +194,7 @@ impl Farm {
         LICENCES - self.running.iter().map(|(.., wish)| wish.licences).sum::<u64>()
     }
 
-    /// The hosts that will do, best first.
+    /// The feasible hosts, best first.
     fn ranking(&self, wish: &Wish, policy: Policy) -> Vec<usize> {
         let mut fitting: Vec<_> =
             (0..self.hosts.len()).filter(|at| self.objections(*at, wish).is_empty()).collect();
@@ -374,7 +374,7 @@ impl Both {
         self.lab.report(self.farm.ids[at], vec![ended]).unwrap();
     }
 
-    /// Of everybody who waits; whether one of them could start.
+    /// Checks the explanation of every waiting runner; returns whether one of them could start.
     fn check_explanations(&self) -> bool {
         let view = View::of(&self.lab.state).with_policy(self.policy);
         let waiting = self
@@ -418,7 +418,7 @@ impl Both {
                     other.project == wish.project
                         && other.group.is_some_and(|group| wish.required.contains(&(Is::Group(group), true)))
                 };
-                // Those that it needs beside it stay, as far as their names go.
+                // The runners that it needs on the same host stay, judging by their names.
                 farm.running.retain(|(_, host, other)| *host != at || sought(other));
                 for (.., other) in farm.running.iter_mut().filter(|(_, host, _)| *host == at) {
                     *other = Wish {

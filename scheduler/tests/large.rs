@@ -1,4 +1,4 @@
-//! Everybody gets a turn: large runners among small ones, batches, low priorities, light projects.
+//! Tests that nothing starves: large runners among small ones, batches, low priorities, low-weight projects.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -15,7 +15,7 @@ use stratavore_scheduler::{View, explain, plan, plan_entries};
 
 const MINUTE: u64 = 60_000;
 
-/// A farm on which one runner ends each minute, the oldest first, and whoever waits is placed.
+/// A farm on which one runner ends each minute, the oldest first, and waiting runners are placed.
 struct Farm {
     lab: Lab,
     running: VecDeque<(RunnerId, HostId)>,
@@ -60,7 +60,7 @@ impl Farm {
         }
     }
 
-    /// Whoever is placed now.
+    /// Returns the runners that are placed now.
     fn place(&mut self) -> Vec<RunnerId> {
         let assign = plan(&View::of(&self.lab.state), self.lab.now).assign;
         self.running.extend(&assign);

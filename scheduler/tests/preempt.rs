@@ -1,4 +1,4 @@
-//! Who is parked for whom, and what becomes of the room.
+//! Tests preemption: which sessions are parked for which runners, and who gets the freed capacity.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -56,7 +56,7 @@ impl Farm {
         id
     }
 
-    /// Who is placed; sessions are idle then.
+    /// Returns the placed runners; sessions are idle afterwards.
     fn place(&mut self) -> Vec<RunnerId> {
         let assign = plan(&View::of(&self.lab.state), self.lab.now).assign;
         let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();

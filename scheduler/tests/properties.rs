@@ -1,4 +1,5 @@
-//! Over random clusters: what is planned is feasible, complete, deterministic, taken by apply, and explained alike.
+//! Property tests over random clusters: plans are feasible, complete, deterministic, accepted by apply, and consistent with the
+//! explanations.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -119,7 +120,7 @@ fn loads_after(lab: &Lab, plan: &Plan) -> BTreeMap<HostId, HostLoad> {
         assert_eq!(misfit(lab.state.host(*host).unwrap(), load, &need), None, "{runner:?} on {host}");
         load.take(&need);
     }
-    // Whoever has room kept for him counts as if he were there.
+    // A runner with a reservation counts as if it were placed there.
     for (runner, host) in &plan.kept {
         let load = loads.get_mut(host).unwrap();
         *load = load.with(&Need::of(lab.state.runner(*runner).unwrap()));
@@ -139,7 +140,7 @@ proptest! {
         let mut lab = build(&hosts, &wishes);
         let plan = planned(&lab, policy);
         let loads = loads_after(&lab, &plan);
-        // Everyone in the queue was looked at, once, unless every slot is taken.
+        // Every queued runner was considered exactly once, unless every slot is taken.
         let admitted = |id: &RunnerId| lab.state.runner(*id).unwrap().admitted;
         let placed = plan.assign.iter().map(|(id, _)| *id).filter(admitted);
         let looked_at: Vec<RunnerId> = placed.chain(plan.unplaced.iter().map(|u| u.runner)).collect();
@@ -153,7 +154,7 @@ proptest! {
         } else {
             prop_assert_eq!(once, queue);
         }
-        // Nobody was left out who fits even now.
+        // No runner that still fits was left out.
         for unplaced in &plan.unplaced {
             let need = Need::of(lab.state.runner(unplaced.runner).unwrap());
             let fits = lab.state.hosts().any(|host| misfit(host, &loads[&host.id], &need).is_none());
@@ -166,7 +167,7 @@ proptest! {
         for host in lab.state.hosts() {
             prop_assert_eq!(invariant::check_placed(&lab.state, host.id), vec![]);
         }
-        // Kept room may be that of another host by then.
+        // By then the reservation may be on another host.
         prop_assert!(!plan.kept.is_empty() || planned(&lab, policy).assign.is_empty(), "a second plan finds nothing");
     }
 
@@ -184,7 +185,7 @@ proptest! {
         let mut plan = planned(&lab, policy);
         let view = View::of(&lab.state).with_policy(policy);
         if let Some((runner, host)) = plan.assign.first().filter(|_| plan.kept.is_empty()) {
-            // Whoever was placed first saw the hosts as they are: it got the best one.
+            // The first runner placed saw the hosts as they are, so it got the best one.
             let explained = explain(&view, *runner, lab.now).unwrap();
             prop_assert!(explained.hosts[0].feasible);
             let chosen = explained.hosts.iter().find(|verdict| verdict.host == *host).unwrap();
@@ -386,7 +387,7 @@ fn where_starts_fail_nobody_is_sent_who_can_go_elsewhere() {
         failed.exit = Some(Exit { reason: "start_failed".into(), ..Exit::default() });
         lab.report(bad, vec![failed]).unwrap();
     };
-    // The other one has less room, so by load alone everybody would go to where nothing starts.
+    // The other host has less free capacity, so by load alone every runner would go to the host where nothing starts.
     let busy = lab.launch("p0", 1)[0];
     lab.assign(busy, good).unwrap();
     fails(&mut lab);
@@ -424,7 +425,7 @@ fn explanations_name_the_reason_and_the_way_out() {
     assert_eq!(explain(&View::of(&lab.state), unknown, lab.now), None);
 }
 
-/// What apply holds back after a recovery the plan holds back, too: else the leader would propose it for ever.
+/// The plan holds back the same runners as apply after a recovery; otherwise the leader would propose them forever.
 #[test]
 fn p30_a_plan_places_nothing_that_may_live_on_a_host_that_has_not_listed() {
     let mut lab = farm(&[4, 4], &[0]);
@@ -435,7 +436,7 @@ fn p30_a_plan_places_nothing_that_may_live_on_a_host_that_has_not_listed() {
     let raise = RaiseIncarnation { n: 2, nonce: [9; 16], reason: "restore".into() };
     lab.system(Command::RaiseIncarnation(raise)).unwrap();
     lab.connect(host, "boot-h0", 2, vec![]);
-    // It has a new place in the queue now, behind the recovery.
+    // It has a new position in the queue now, after the recovery.
     lab.restart(runner).unwrap();
     assert!(lab.assign(runner, host).is_err(), "apply waits for the other host's list");
     assert_eq!(planned(&lab, Policy::Spread).assign, []);

@@ -1,4 +1,4 @@
-//! Quotas in plans: apply takes all that is planned, shares stay fair, and nobody starves.
+//! Quotas in plans: apply accepts everything that is planned, shares stay fair, and no runner starves.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -18,24 +18,24 @@ pub struct AgentConfig {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AgentSection {
-    /// Segmentation offload of the UDP socket. Off: some network drivers fail with it, and an agent gains nothing.
+    /// Segmentation offload of the UDP socket. Off by default: some network drivers fail with it, and an agent gains nothing.
     pub udp_gso: bool,
     /// Socket on which systemd starts services for runners, apart from the agent's own; the shipped units name theirs.
     pub runners_socket: Option<PathBuf>,
-    /// How long the output of ended runners stays, once the cluster has acknowledged their end, and the files of sessions.
+    /// How long to keep the output of ended runners, once the cluster has acknowledged their end, and the files of sessions.
     pub retain_days: u32,
-    /// At most so many of them, the newest.
+    /// Keep at most this many ended runners, the newest.
     pub retain_runners: u32,
-    /// At most so much of their output.
+    /// Keep at most this much of their output.
     pub retain_bytes: u64,
     /// Between two checkpoints within a turn.
     pub checkpoint_seconds: u32,
     pub model_proxy: ModelProxy,
-    /// Programs that are run with `--version`, for launches that require one; commas between them.
+    /// Comma-separated programs that are run with `--version`, for launches that require a version.
     pub programs: String,
-    /// With less of its memory available the host takes nothing new, with half of it sessions are parked; 0 = never.
+    /// Below this share of available memory the host takes no new runners; below half of it, sessions are parked; 0 = never.
     pub memory_reserve_percent: u32,
-    /// The least that runners of this host get.
+    /// The minimum isolation of this host's runners.
     pub isolation: Isolation,
     /// Homes and sessions of people's accounts. Every user must be able to reach it.
     pub accounts_dir: PathBuf,
@@ -65,7 +65,7 @@ impl Default for AgentSection {
     }
 }
 
-/// As which user runners run: the agent's, or an account for each person.
+/// Which user runners run as: the agent's, or an account for each person.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Isolation {

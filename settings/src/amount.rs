@@ -43,7 +43,7 @@ pub fn cpu_milli(text: &str) -> Result<u32, String> {
     Ok(milli.round() as u32)
 }
 
-/// `17` or `2.5M` in units of so many `decimals`. By moving the decimal point, so nothing is rounded.
+/// Parses `17` or `2.5M` into units with this many `decimals`. Moves the decimal point, so nothing is rounded.
 #[must_use]
 pub fn scaled(text: &str, decimals: usize) -> Option<u64> {
     let suffixes = [(['k', 'K'], 3), (['m', 'M'], 6), (['g', 'G'], 9)];

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{SECTIONS, file, tilde, tree, write, yaml};
 
-/// What can be wrong with contexts.
+/// Errors about contexts.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ContextError {
@@ -84,7 +84,7 @@ pub struct Contexts {
 }
 
 impl Contexts {
-    /// What is in `path`; empty when it is not there.
+    /// The contexts in `path`; empty when the file does not exist.
     ///
     /// # Errors
     /// [`ContextError::Exposed`], [`ContextError::Malformed`], [`ContextError::TooLarge`] or [`ContextError::Io`].
@@ -129,7 +129,7 @@ impl Contexts {
         })
     }
 
-    /// Replaces `path`, mode 0600, whole or not at all.
+    /// Replaces `path` atomically, with mode 0600.
     ///
     /// # Errors
     /// [`ContextError::Io`] or [`ContextError::Shape`].
@@ -145,7 +145,7 @@ impl Contexts {
     /// Loads `path`, lets `change` work on it and saves it, while no other program does the same.
     ///
     /// # Errors
-    /// Those of [`Contexts::load`], [`Contexts::save`] and `change`; after one of `change` nothing is saved.
+    /// The errors of [`Contexts::load`], [`Contexts::save`] and `change`; nothing is saved if `change` fails.
     pub fn edit<R>(
         path: &Path,
         change: impl FnOnce(&mut Self) -> Result<R, ContextError>,

@@ -1,4 +1,4 @@
-//! Where things lie on this machine.
+//! Directory and file locations on this machine.
 
 use std::fs;
 use std::io;
@@ -14,7 +14,7 @@ pub const SOCKET_PATH_MAX: usize = 107;
 /// Room that a directory from [`socket_dir`] leaves for `/NAME`: a runner id, an epoch and a suffix.
 pub const SOCKET_NAME_MAX: usize = 42;
 
-/// Why a place cannot be used.
+/// Why a directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirsError {
     #[error("there is no home directory; set HOME")]
@@ -57,13 +57,12 @@ pub fn host_scope(host_id: &str) -> String {
     Sha256::digest(host_id).iter().take(4).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The directory for the sockets of one agent, made if needed: ours, mode 0700, and short enough that names of
-/// [`SOCKET_NAME_MAX`] bytes fit. `/run/stratavore/SCOPE` for root, else below `$XDG_RUNTIME_DIR`, else in `/tmp`.
-/// Sockets outlive the agent, and another login may have another `$XDG_RUNTIME_DIR`: whoever must find them again
-/// writes the path down.
+/// The directory for one agent's sockets, created if needed: owned by us, mode 0700, and short enough that names of [`SOCKET_NAME_MAX`]
+/// bytes fit. `/run/stratavore/SCOPE` for root, else under `$XDG_RUNTIME_DIR`, else in `/tmp`. Sockets outlive the agent, and another
+/// login may have a different `$XDG_RUNTIME_DIR`, so a caller that must find them again has to save the path.
 ///
 /// # Errors
-/// [`DirsError::NoSocketDir`] with the reason for each place.
+/// [`DirsError::NoSocketDir`] with the reason for each candidate.
 pub fn socket_dir(scope: &str) -> Result<PathBuf, DirsError> {
     let uid = rustix::process::geteuid();
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
@@ -98,7 +97,7 @@ fn first_usable(parents: &[PathBuf], scope: &str, uid: u32) -> Result<PathBuf, D
     Err(DirsError::NoSocketDir { tried })
 }
 
-/// Makes `dir` with mode 0700, or takes it over if it is a real directory of ours: in /tmp, others can put things first.
+/// Creates `dir` with mode 0700, or reuses it if it is a real directory that we own: in /tmp, other users can create the path first.
 fn private(dir: &Path, uid: u32) -> io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),

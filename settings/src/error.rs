@@ -1,9 +1,9 @@
-//! What can be wrong with a configuration, and how an error is told. Values of secrets are never repeated.
+//! Configuration errors, and how an error is formatted. Values of secrets are never echoed.
 
 use std::error::Error;
 use std::path::PathBuf;
 
-/// An error and its causes on one line. What a cause has said already is not said again.
+/// An error and its causes on one line, without repeating any text.
 #[must_use]
 pub fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
@@ -30,15 +30,15 @@ pub enum ConfigError {
     Read { path: PathBuf, source: std::io::Error },
     #[error("the configuration file {} has more than {limit} bytes", path.display())]
     TooLarge { path: PathBuf, limit: u64 },
-    /// Not YAML, an unknown key, a value of the wrong type, a missing variable. `message` has the place and, for an
-    /// unknown key, the keys that are known.
+    /// Not YAML, an unknown key, a value of the wrong type, a missing variable. `message` has the location and, for an unknown key, the
+    /// known keys.
     #[error("{}:{line}:{column}: {message}", path.display())]
     File { path: PathBuf, line: u64, column: u64, message: String },
     #[error("the environment variable {name} is wrong: {message}")]
     Variable { name: String, message: String },
     #[error("{name} is wrong: {message}")]
     Flag { name: String, message: String },
-    /// A type that does not survive its own serialisation: an error of the program, not of the person.
+    /// A type that does not survive its own serialisation: a bug, not a user error.
     #[error("the configuration cannot be put together: {0}")]
     Shape(#[from] serde_json::Error),
 }

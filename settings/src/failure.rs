@@ -1,4 +1,4 @@
-//! What a person reads when one of the programs fails: what, why, and the next step, with an exit code.
+//! The message shown when one of the programs fails: what, why, and the next step, with an exit code.
 
 use std::error::Error;
 use std::fmt;
@@ -46,7 +46,7 @@ impl<C: Code> Failure<C> {
         Self::new(code, error, cause, next)
     }
 
-    /// `what` failed because of `error`, and no code says more.
+    /// `what` failed because of `error`, and there is no more specific code.
     pub fn generic(what: &str, error: &dyn Error) -> Self {
         Self::new(C::GENERIC, what, chain(error), "")
     }

@@ -10,14 +10,14 @@ pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The text of a file in UTF-8 or UTF-16, without its byte order mark. `None` when it has more than 1 MiB.
 ///
 /// # Errors
-/// Those of reading, and [`io::ErrorKind::InvalidData`] for another encoding.
+/// Read errors, and [`io::ErrorKind::InvalidData`] for another encoding.
 pub fn read(path: &Path) -> io::Result<Option<String>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     (bytes.len() as u64 <= FILE_BYTES_MAX).then(|| decode(&bytes)).transpose()
 }
 
-/// As [`read`], for what has been read already.
+/// As [`read`], for bytes that have already been read.
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`].
@@ -25,7 +25,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = match bytes {
         [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        // A guessed code page would give another password without a word.
+        // A guessed code page would silently produce a different password.
         _ => str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
             let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
             format!("line {line} is not UTF-8 (perhaps Latin-1 or Windows-1252)")

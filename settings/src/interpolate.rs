@@ -6,7 +6,7 @@ use serde_saphyr::PropertySyntax;
 use crate::sources::Environment;
 use crate::yaml;
 
-/// `text` with its variables filled in. `warn` hears of what may not be meant as it is read.
+/// `text` with its variables filled in. `warn` is called for syntax that may not mean what the author intended.
 ///
 /// # Errors
 /// A required variable is missing, or a `${` is malformed.
@@ -34,7 +34,7 @@ pub(crate) fn fill(
     })
 }
 
-/// Into the syntax of Docker Compose, where every `$` means something and `$$` is the sign itself.
+/// Converts to Docker Compose syntax, where every `$` is special and `$$` is a literal dollar sign.
 fn escape(text: &str, is_secret: bool, environment: &Environment, warn: &mut dyn FnMut(String)) -> String {
     let (mut escaped, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once('$') {

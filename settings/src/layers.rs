@@ -1,4 +1,4 @@
-//! Puts defaults, files, variables and flags together. A value is read in the same way wherever it comes from.
+//! Merges defaults, files, variables and flags. A value is parsed the same way wherever it comes from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,13 +13,13 @@ use crate::sources::{Environment, Flag, Sources};
 use crate::yaml::{Leaf, Place};
 use crate::{file, interpolate, quotas, sections, tilde, tree, yaml};
 
-/// Keys that end so name a file or a directory.
+/// Keys with these suffixes name a file or a directory.
 const PATHS: [&str; 3] = ["_file", "_dir", "_socket"];
 
 /// Puts the layers of `sources` together.
 ///
 /// # Errors
-/// [`ConfigError`] for the first thing that is wrong, with its place.
+/// [`ConfigError`] for the first problem, with its location.
 pub fn load<T: DeserializeOwned + Serialize + Default>(sources: Sources) -> Result<Loaded<T>, ConfigError> {
     let defaults = serde_json::to_value(T::default())?;
     let loaded = Loaded {
@@ -72,7 +72,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         let mut leaves = yaml::leaves(&text).map_err(wrong)?;
         let old_quotas = leaves.iter_mut().filter(|_| self.own.contains("quotas")).filter_map(quotas::rename);
         self.loaded.warnings.extend(old_quotas.map(|text| format!("{}: {text}", path.display())));
-        // Today's name of a key wins over its old one.
+        // A key's current name wins over its old one.
         leaves.sort_by_key(|leaf| sections::renamed(&leaf.path).is_none());
         for mut leaf in leaves {
             let renamed = sections::renamed(&leaf.path).map(|(old, new)| {
@@ -108,7 +108,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         .map_err(wrong)?;
         let default = tree::get(&self.defaults, &path).cloned().unwrap_or_default();
         let is_unset = value.is_null() || (value == "" && !(was_empty && default.is_string()));
-        // An empty section says nothing, and an empty variable takes nothing back that a weaker file has said.
+        // An empty section sets nothing, and an empty variable does not override a value from a lower-priority file.
         if is_unset
             && (default.is_object() || (value == "" && !was_empty && self.loaded.origins.contains_key(&path)))
         {
@@ -126,7 +126,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
             if section.is_string() {
                 return Err((depth, "text is expected here; put it in quotes".into()));
             }
-            // An empty map by default has keys of the person's choice.
+            // A map that is empty by default has user-chosen keys.
             let Some(known) = section.as_object().filter(|known| !known.is_empty()) else { break };
             section = known.get(key).ok_or_else(|| {
                 let known = known.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -184,7 +184,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
         Ok(())
     }
 
-    /// The first reading that the key takes: the text itself, that in lower case, the number or truth value that it spells.
+    /// The first interpretation that the key accepts: the text itself, the text in lower case, or the number or boolean that it spells.
     fn typed(&self, path: &str, mut value: Value) -> Result<Value, String> {
         if let Some(text) = value.as_str().filter(|_| PATHS.iter().any(|end| path.ends_with(end))) {
             value = tilde::expand(text, self.environment.get("HOME")).into();
@@ -214,7 +214,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
     }
 
     fn put(&mut self, path: &str, value: Value, origin: &Origin) {
-        // A weaker layer may have said something inside of what is now replaced.
+        // A lower-priority layer may have set keys inside the value that is now replaced.
         let inside = format!("{path}.");
         self.loaded.origins.retain(|known, _| !known.starts_with(&inside));
         tree::leaves(&value, path, &mut |leaf, _| {

@@ -1,8 +1,8 @@
-//! What the three programs share about being configured: layers of values with their origins, log output, context
-//! files of the command line, where things lie on this machine, and the three lines of a failure.
+//! Configuration code shared by the three programs: layered values with their origins, log output, the command line's context files,
+//! locations on this machine, and the three-line failure message.
 //!
-//! A value comes from the first of: flag, environment variable `STRATAVORE_SECTION__KEY`, configuration file, default.
-//! This crate knows no other crate of the project: what may be configured is the type that the caller asks for.
+//! A value comes from the first of: flag, environment variable `STRATAVORE_SECTION__KEY`, configuration file, default. This crate
+//! depends on no other crate of the project: the type that the caller asks for defines what may be configured.
 
 pub mod agent;
 pub mod amount;

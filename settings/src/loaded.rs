@@ -32,9 +32,9 @@ impl fmt::Display for Origin {
 #[derive(Debug, Clone)]
 pub struct Loaded<T> {
     pub value: T,
-    /// The files that were read, the weakest first.
+    /// The files that were read, lowest priority first.
     pub files: Vec<PathBuf>,
-    /// What is accepted, but probably not meant.
+    /// Warnings about values that are accepted, but probably unintended.
     pub warnings: BTreeSet<String>,
     pub(crate) tree: Value,
     pub(crate) origins: BTreeMap<String, Origin>,
@@ -69,7 +69,7 @@ impl<T> Loaded<T> {
         rows
     }
 
-    /// One line for each value, with `# origin` behind it if wanted.
+    /// One line for each value, optionally followed by `# origin`.
     #[must_use]
     pub fn show(&self, with_source: bool) -> String {
         let rows = self.rows();

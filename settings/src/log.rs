@@ -1,5 +1,5 @@
-//! Log output: to standard error, for people when that is a terminal, as JSON lines otherwise. Nothing here waits for
-//! whoever reads it, but for errors and [`finish`], which wait a moment.
+//! Log output to standard error: human-readable on a terminal, JSON lines otherwise. Logging never blocks on the reader, except that
+//! errors and [`finish`] wait briefly.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{IsTerminal, Write};
@@ -47,9 +47,8 @@ impl FromStr for LogFormat {
 #[serde(default, deny_unknown_fields)]
 pub struct LogOptions {
     pub format: LogFormat,
-    /// `error`, `warn`, `info`, `debug` or `trace`, which is about the programs of this project (others say warnings
-    /// and errors at most), or directives like `info,stratavore_raft=debug`, which are taken as they are. Empty means
-    /// `info`.
+    /// `error`, `warn`, `info`, `debug` or `trace`, which applies to this project's programs (others log only warnings and errors), or
+    /// directives like `info,stratavore_raft=debug`, which are used as they are. Empty means `info`.
     pub level: String,
 }
 
@@ -80,14 +79,14 @@ impl LogOptions {
     pub fn filter(&self) -> Result<EnvFilter, LogError> {
         let refused = |source| LogError::Level { text: self.level.clone(), source };
         let directives = self.directives();
-        // To the filter any word is the name of a program that may say everything: all others, ours too, fall silent.
+        // The filter takes any word for the name of a program that may log everything, which silences all others, ours too.
         if directives.split(',').all(is_unknown_word) {
             return Err(refused(None));
         }
         EnvFilter::try_new(directives).map_err(|source| refused(Some(source)))
     }
 
-    /// The same, with a level of its own for each of the `libraries` that this one does not name.
+    /// The same options, with a separate level for each of the `libraries` that they do not name.
     #[must_use]
     pub fn quieter(&self, libraries: &[(&str, &str)]) -> Self {
         let mut level = self.directives();
@@ -97,7 +96,7 @@ impl LogOptions {
         Self { format: self.format, level }
     }
 
-    /// Libraries speak of every step of theirs at `info`: an election alone is twenty lines.
+    /// Libraries log every step at `info`: an election alone is twenty lines.
     fn directives(&self) -> String {
         match self.level.trim().to_ascii_lowercase().as_str() {
             "" => "warn,stratavore=info".to_owned(),
@@ -128,18 +127,17 @@ pub fn init(options: &LogOptions) -> Result<(), LogError> {
     Ok(())
 }
 
-/// The process ends: writes `last` behind what was logged, and waits a moment for all of it to leave. Works without
-/// [`init`] too.
+/// Call at process exit: writes `last` after what was logged, and waits briefly for all of it to be flushed. Works without [`init`] too.
 pub fn finish(last: &str) {
     if QUEUE.start(std::io::stderr(), |_| ()).is_ok() {
         QUEUE.finish(last.as_bytes());
     } else {
-        // With a full process table, waiting for the reader is better than ending without a word.
+        // With a full process table, blocking on the reader is better than exiting silently.
         std::io::stderr().write_all(last.as_bytes()).ok();
     }
 }
 
-/// Makes a writer for each line.
+/// Creates a writer for each line.
 struct Lines;
 
 impl<'a> MakeWriter<'a> for Lines {
@@ -173,7 +171,7 @@ fn is_unknown_word(directive: &str) -> bool {
     is_word && directive.parse::<LevelFilter>().is_err() && !directive.starts_with("stratavore")
 }
 
-/// Said in the form of those that are missing, by the thread that writes them: it may wait.
+/// Reports dropped lines in the log's own format. Runs on the writer thread, so it may block.
 fn missing(options: &LogOptions, lines: u64) {
     if let Ok(dispatch) = dispatch(options, std::io::stderr) {
         tracing::dispatcher::with_default(&dispatch, || {
@@ -182,7 +180,7 @@ fn missing(options: &LogOptions, lines: u64) {
     }
 }
 
-/// What the standard library would write to standard error itself, and wait for its reader.
+/// Logs the panic message, which the standard library would write directly to standard error, blocking on its reader.
 fn panicked(panic: &PanicHookInfo<'_>) {
     let backtrace = Backtrace::capture();
     let thread = std::thread::current();
@@ -203,7 +201,7 @@ mod tests {
         let with = |level: &str| LogOptions { level: level.to_owned(), ..LogOptions::default() }.directives();
         assert_eq!(with("debug"), "warn,stratavore=debug");
         assert_eq!(with("error"), "error");
-        // What other programs call it, and what a compose file hands on that has no value.
+        // Other programs' name for the level, and what a compose file passes for an unset variable.
         assert_eq!(with("warning"), "warn");
         assert_eq!(with(""), with("info"));
         assert_eq!(with("debug,hyper=off"), "debug,hyper=off");

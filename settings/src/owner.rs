@@ -1,5 +1,5 @@
-//! Root works in the data directory of a service, which must be able to read afterwards what root has made. systemd does not
-//! see to that: it looks at the top directory only.
+//! When root works in a service's data directory, the service must be able to read the files that root created. systemd does not ensure
+//! that: it only checks the top directory.
 
 use std::fs::File;
 use std::io;
@@ -8,10 +8,10 @@ use std::path::Path;
 
 use rustix::fs::{Dir, Mode, OFlags, openat};
 
-/// Databases and the records of runners lie no deeper. Work trees do, and are not ours to change.
+/// Databases and runner records are stored no deeper than this. Work trees are, and are not ours to change.
 const DEPTH: u32 = 3;
 
-/// Runs `work`. What it has made in `dir` as root then belongs to whoever owned the file `identity` there before.
+/// Runs `work`, then gives the files that it created in `dir` as root to the previous owner of the file `identity` there.
 pub fn keeping<T>(dir: &Path, identity: &str, work: impl FnOnce() -> T) -> T {
     let owner = dir.join(identity).symlink_metadata().ok().map(|found| (found.uid(), found.gid()));
     let done = work();
@@ -23,7 +23,7 @@ pub fn keeping<T>(dir: &Path, identity: &str, work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// By descriptors and past all links, since the owner can change the directory meanwhile.
+/// Uses descriptors and follows no links, since the owner can change the directory meanwhile.
 fn give(dir: &File, (user, group): (u32, u32), depth: u32) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;

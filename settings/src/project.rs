@@ -14,13 +14,13 @@ use crate::{amount, file};
 
 pub const NAME: &str = ".stratavore.yaml";
 
-/// Whoever may launch can make a host read it, so it costs little.
+/// Anyone who may launch can make a host read the file, so it must be cheap.
 const BYTES_MAX: u64 = 64 * 1024;
 const TEXT_BYTES_MAX: usize = 256;
 const WARNINGS_MAX: usize = 10;
 const SECTIONS: [&str; 3] = ["project", "quotas", "claude"];
 
-/// What the file says; 0 and empty = nothing.
+/// The file's content; 0 and empty = not set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProjectFile {
     pub name: String,
@@ -33,12 +33,12 @@ pub struct ProjectFile {
 }
 
 impl ProjectFile {
-    /// Nothing, if the tree has no such file.
+    /// Empty if the tree has no such file.
     ///
     /// # Errors
     /// Why it cannot be used, with the line.
     pub fn read(tree: &Path) -> Result<Self, String> {
-        // A host reads with more rights than whoever made the tree, so no link is followed; and a pipe must not block it.
+        // A host reads with more rights than the tree's author, so no link is followed; and a pipe must not block it.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let opened = match rustix::fs::open(tree.join(NAME), flags, Mode::empty()) {
             Ok(opened) => File::from(opened),
@@ -83,7 +83,7 @@ impl ProjectFile {
         Ok(read)
     }
 
-    /// Takes one key; a warning about it.
+    /// Applies one key; returns a warning about it, if any.
     fn take(&mut self, leaf: &Leaf) -> Result<Option<String>, String> {
         let path = leaf.path.as_str();
         let (section, key) = path.split_once('.').unwrap_or((path, ""));
@@ -141,7 +141,7 @@ impl ProjectFile {
     }
 }
 
-/// Fit for a row and a terminal, whatever a repository brings.
+/// Sanitizes text for a row and a terminal, whatever a repository contains.
 fn one_line(text: &str) -> String {
     let words: Vec<_> =
         text.split(|it: char| it.is_control() || it == ' ').filter(|it| !it.is_empty()).collect();

@@ -1,15 +1,15 @@
-//! The section `quotas`, which `.stratavore.yaml` and the configuration of nodes write alike, and its amounts as `quotas set`
-//! takes them.
+//! The `quotas` section, which has the same form in `.stratavore.yaml` and in node configuration, and its amounts as `quotas set`
+//! accepts them.
 
 use serde_json::Value;
 
 use crate::amount;
 use crate::yaml::Leaf;
 
-/// Of an amount: no limit.
+/// Amounts that mean no limit.
 const NONE: [&str; 2] = ["none", "unlimited"];
 
-/// Keys of the predecessor, what they are called today, and the unit that their names have said.
+/// The predecessor's keys, their current names, and the unit that the old names implied.
 const RENAMED: [(&str, Quota, &str); 3] = [
     ("max_concurrent_runners", Quota::Runners, ""),
     ("max_memory_mb", Quota::Memory, "M"),
@@ -73,7 +73,7 @@ fn cpu_milli(text: &str) -> Option<u64> {
     }
 }
 
-/// A bare number is MiB. With a point it may be thousands.
+/// A bare number is MiB. A point in it could be a thousands separator.
 fn memory_bytes(text: &str) -> Option<u64> {
     if text.ends_with(|last: char| last.is_ascii_digit()) {
         return text.parse::<u64>().ok()?.checked_mul(1 << 20);
@@ -84,7 +84,7 @@ fn memory_bytes(text: &str) -> Option<u64> {
     amount::bytes(text).ok().filter(|_| !is_grouped)
 }
 
-/// Gives a key of the predecessor today's name, and its value the unit that the old name has said; the warning for that.
+/// Gives a predecessor's key its current name, and its value the unit that the old name implied; returns the warning for that.
 pub(crate) fn rename(leaf: &mut Leaf) -> Option<String> {
     let (old, quota, unit) =
         RENAMED.into_iter().find(|(old, ..)| leaf.path.strip_prefix("quotas.") == Some(old))?;

@@ -1,4 +1,4 @@
-//! One file configures node and agent: each reads its own sections and passes over those of the other.
+//! One file configures node and agent: each reads its own sections and skips the other's.
 
 use std::collections::BTreeSet;
 
@@ -19,16 +19,16 @@ pub const SECTIONS: [&str; 13] = [
     "web",
 ];
 
-/// True for a section that another program reads and the caller, who knows `own`, does not.
+/// True for a section that another program reads and the caller, whose sections are `own`, does not.
 pub(crate) fn is_foreign(section: &str, own: &BTreeSet<String>) -> bool {
     !own.contains(section) && SECTIONS.contains(&section)
 }
 
-/// Sections of the predecessor, and what they are called today.
+/// The predecessor's sections, and their current names.
 const RENAMED: [(&str, &str); 2] =
     [("docker.rabbitmq", "messaging.rabbitmq"), ("docker.prometheus", "metrics.prometheus")];
 
-/// The old and the new name of the section that `path` lies in, if it was renamed.
+/// The old and the new name of the section that contains `path`, if it was renamed.
 pub(crate) fn renamed(path: &str) -> Option<(&'static str, &'static str)> {
     RENAMED.into_iter().find(|(old, _)| is_within(path, old))
 }

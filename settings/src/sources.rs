@@ -16,7 +16,7 @@ const SYSTEM_FILE: &str = "/etc/stratavore/stratavore.yaml";
 pub struct Sources {
     /// `--config FILE`: replaces the search, and must be there.
     pub config: Option<PathBuf>,
-    /// The files looked for without it, the strongest first; those that are not there are passed over.
+    /// The files searched without it, highest priority first; missing ones are skipped.
     pub search: Vec<PathBuf>,
     /// The strongest layer.
     pub flags: Vec<Flag>,
@@ -73,7 +73,7 @@ const SHORT: [(&str, &str); 3] = [
 const PREFIX: &str = "STRATAVORE_";
 
 impl Environment {
-    /// Of this process. Variables that are not UTF-8 are passed over.
+    /// The environment of this process. Variables that are not UTF-8 are skipped.
     #[must_use]
     pub fn process() -> Self {
         let utf8 = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
@@ -92,7 +92,7 @@ impl Environment {
         self.0.iter()
     }
 
-    /// An empty variable is not set: compose files and units hand unset ones on that way.
+    /// An empty variable counts as unset: that is how compose files and units pass unset ones.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
@@ -102,8 +102,8 @@ impl Environment {
         format!("{PREFIX}{}", path.to_ascii_uppercase().replace('.', "__"))
     }
 
-    /// Variables that set a key, the weakest first: the [`SHORT`] ones, and those with `__` between section and key. Every
-    /// other `STRATAVORE_` variable is for `${NAME}` or for the command line, so it is no error here.
+    /// Variables that set a key, lowest priority first: the [`SHORT`] ones, and those with `__` between section and key. Every other
+    /// `STRATAVORE_` variable is for `${NAME}` or for the command line, so it is not an error here.
     pub(crate) fn overrides(&self) -> impl Iterator<Item = (&str, String, &str)> {
         let short = SHORT.into_iter().map(|(name, path)| (name, path.to_owned()));
         let long = self.0.keys().filter_map(|name| {

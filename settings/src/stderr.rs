@@ -1,5 +1,5 @@
-//! Standard error for log lines, behind a queue and a thread: a reader that has stopped, like a full pipe or a terminal
-//! held with Ctrl-S, costs lines and never the time of who has something to say.
+//! Writes log lines to standard error through a queue and a thread. A stalled reader, like a full pipe or a terminal held with Ctrl-S,
+//! causes dropped lines but never blocks the code that logs.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -7,20 +7,20 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// Bytes that wait for the reader: what a node says in a bad hour.
+/// Maximum bytes queued for the reader: what a node logs in a bad hour.
 const WAITING_BYTES_MAX: usize = 1024 * 1024;
 
-/// How long the end of the process waits for the last lines to leave.
+/// How long process exit waits for the last lines to be written.
 const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long an error waits to have left: what it tells of may end the process at once.
+/// How long an error waits to be written: the failure that it reports may end the process immediately.
 const ERROR_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What is to be written, in order.
 #[derive(Debug, PartialEq, Eq)]
 enum Piece {
     Line(Vec<u8>),
-    /// So many lines found no room here.
+    /// This many lines were dropped here for lack of space.
     Dropped(u64),
 }
 
@@ -31,7 +31,7 @@ struct Waiting {
     /// A piece has been taken and is not written yet.
     is_writing: bool,
     has_writer: bool,
-    /// The last error did not leave in time, and nothing has left since.
+    /// The last error was not written in time, and nothing has been written since.
     is_stuck: bool,
 }
 
@@ -42,7 +42,7 @@ impl Waiting {
     }
 }
 
-/// Lines on their way to one writer.
+/// Lines queued for one writer.
 #[derive(Debug)]
 pub(crate) struct Queue {
     waiting: Mutex<Waiting>,
@@ -62,10 +62,10 @@ impl Queue {
         Self { waiting: Mutex::new(waiting), changed: Condvar::new() }
     }
 
-    /// Starts the thread that writes to `out`, unless there is one. `notice` says there how many are missing.
+    /// Starts the thread that writes to `out`, unless there is one. `notice` reports there how many lines were dropped.
     ///
     /// # Errors
-    /// The system gives no further thread.
+    /// The system cannot start another thread.
     pub(crate) fn start(
         &'static self,
         mut out: impl Write + Send + 'static,
@@ -77,7 +77,7 @@ impl Queue {
         let write = move || {
             loop {
                 match self.next() {
-                    // Nobody can be told that standard error is closed.
+                    // There is nowhere to report that standard error is closed.
                     Piece::Line(line) => drop(out.write_all(&line)),
                     Piece::Dropped(lines) => notice(lines),
                 }
@@ -91,7 +91,7 @@ impl Queue {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a line, or counts it when there is no room.
+    /// Adds a line, or counts it as dropped when the queue is full.
     pub(crate) fn push(&self, line: &[u8]) {
         let mut waiting = self.waiting();
         if waiting.bytes + line.len() <= WAITING_BYTES_MAX {
@@ -124,7 +124,7 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    /// Waits a moment for all to leave; while the reader has stopped, only once.
+    /// Waits briefly for the queue to drain; only once while the reader is stalled.
     fn settle(&self) {
         let is_stuck = self.waiting().is_stuck;
         if !is_stuck && !self.drain(ERROR_TIMEOUT) {
@@ -132,14 +132,14 @@ impl Queue {
         }
     }
 
-    /// Waits until all has left. False when the reader did not take it in time.
+    /// Waits until everything is written. False when the reader did not take it in time.
     fn drain(&self, timeout: Duration) -> bool {
         let busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.pieces.is_empty();
         let waited = self.changed.wait_timeout_while(self.waiting(), timeout, busy);
         !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
-    /// Adds the last words, whatever waits, and gives everything a moment to leave.
+    /// Adds the final message, however full the queue is, and waits briefly for it to drain.
     pub(crate) fn finish(&self, last: &[u8]) {
         if !last.is_empty() {
             self.waiting().add(last);
@@ -149,7 +149,7 @@ impl Queue {
     }
 }
 
-/// One line of the log: `tracing` makes a writer for each and fills it with one call.
+/// One line of the log: `tracing` creates a writer for each and fills it with one call.
 pub(crate) struct LineWriter {
     pub(crate) queue: &'static Queue,
     pub(crate) is_error: bool,
@@ -198,7 +198,7 @@ mod tests {
             queue.push(format!("line {n} {:60}\n", "").as_bytes());
         }
         assert!(!queue.drain(MOMENT), "a pipe holds less than this");
-        // Who reads again gets what waited, and in the place of the rest how much it was.
+        // When the reader resumes, it gets the queued lines, and a count in place of the dropped ones.
         let mut lines = reader.lines().map(Result::unwrap);
         let (mut next, mut told) = (0, 0);
         while next < pushed {

@@ -1,4 +1,4 @@
-//! Finds a full process table before a runtime or a database does: those panic or abort without saying why.
+//! Detects a full process table before a runtime or a database does: those panic or abort without saying why.
 
 use std::sync::RwLock;
 use std::thread;
@@ -8,10 +8,10 @@ use crate::failure::{Code, Failure};
 /// What to do about it.
 pub const NEXT: &str = "end some processes, or raise the limit (ulimit -u, TasksMax=, kernel.pid_max)";
 
-/// Whether `count` more threads can live at once.
+/// Whether `count` more threads can run concurrently.
 ///
 /// # Errors
-/// That they cannot, with a code for which a service is started again.
+/// If they cannot, with an exit code on which a service is restarted.
 pub fn check_room<C: Code>(count: usize) -> Result<(), Failure<C>> {
     let gate = RwLock::new(());
     thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! `~` where no shell has replaced it: in files, in quotes, and behind the `=` of an option.
+//! Expands `~` where no shell has: in files, in quotes, and after the `=` of an option.
 
 use std::ffi::OsString;
 

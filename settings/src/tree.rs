@@ -22,7 +22,7 @@ pub(crate) fn get<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(tree, |value, key| value.get(key))
 }
 
-/// Puts `value` at `path`, making maps on the way and replacing what is in it.
+/// Puts `value` at `path`, creating intermediate maps and replacing anything in the way.
 pub(crate) fn set(tree: &mut Value, path: &str, value: Value) {
     let mut at = tree;
     for key in path.split('.') {

@@ -1,14 +1,14 @@
-//! Private files that are whole or absent after a crash.
+//! Writes private files that are complete or absent after a crash.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-/// Replaces `path` by `bytes` with mode 0600, making its directory (0700) if needed.
+/// Replaces `path` by `bytes` with mode 0600, creating its directory (0700) if needed.
 ///
 /// # Errors
-/// Those of the file system; what was there is then still there.
+/// File system errors; the previous content is then unchanged.
 pub fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = directory_of(path);
     if !dir.exists() {

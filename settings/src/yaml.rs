@@ -1,5 +1,5 @@
-//! A YAML file as a flat list of keys, each with its place and its text as it was written. The key decides later what that
-//! text is: `007` is a number for a port and three characters for a password.
+//! A YAML file as a flat list of keys, each with its location and its text as written. The key later decides the type of that text:
+//! `007` is a number for a port and three characters for a password.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ pub(crate) type Place = (u64, u64);
 pub(crate) struct Leaf {
     /// Dotted.
     pub(crate) path: String,
-    /// Of each part of the path.
+    /// The location of each part of the path.
     pub(crate) keys_at: Vec<Place>,
     pub(crate) value_at: Place,
     /// A string, a list, or null for a key without a value.
@@ -22,10 +22,10 @@ pub(crate) struct Leaf {
 }
 
 /// # Errors
-/// Where the text is no YAML, and why.
+/// Where the text is not valid YAML, and why.
 pub(crate) fn leaves(text: &str) -> Result<Vec<Leaf>, (Place, String)> {
     let wrong = |error| explain(&error, text);
-    // The parser gives the text of a scalar only to a caller who knows beforehand that one comes.
+    // The parser only returns a scalar's text to a caller that knows in advance that a scalar comes next.
     let shape: Value = serde_saphyr::from_str_with_options(text, options()).map_err(wrong)?;
     let mut found = Vec::new();
     match shape {

@@ -1,4 +1,4 @@
-//! The trait behind which all programs are alike.
+//! The trait that gives all agent programs a common interface.
 
 use std::path::{Path, PathBuf};
 
@@ -23,17 +23,17 @@ pub(crate) trait Adapter {
 
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch>;
 
-    /// Whether its settings choose another way to the model than the environment. `has_url`: that has named an endpoint.
+    /// Whether the program's settings route to the model differently from the environment. `has_url`: the environment names an endpoint.
     fn has_own_route(&self, _start: &Start, _host: &Host, _has_url: bool) -> bool {
         false
     }
 
-    /// Completes a plan with what needs more than files.
+    /// Completes a plan with the steps that need more than files.
     fn prepare(&self, _start: &Start, _host: &Host, _launch: &mut Launch) -> Result<()> {
         Ok(())
     }
 
-    /// Adds what the program's own files say to what `run` has left.
+    /// Adds the status from the program's own files to the one that `run` wrote.
     fn status(&self, _dir: &Path, ours: Status) -> Status {
         ours
     }
@@ -52,7 +52,7 @@ pub(crate) trait Adapter {
         file.to_owned()
     }
 
-    /// The command that goes on with a conversation in the person's own `home`.
+    /// The command that resumes a conversation in the user's own `home`.
     fn local_resume(&self, _id: &str, _provider: Option<String>, _home: &Path, _read: Read) -> String {
         String::new()
     }
@@ -68,9 +68,9 @@ pub(crate) struct Facts {
     pub(crate) home: Option<(&'static str, &'static str)>,
     /// The folder of transcripts.
     pub(crate) transcripts: Option<&'static str>,
-    /// What checkpoints carry.
+    /// The paths that checkpoints include.
     pub(crate) carried: &'static [&'static str],
-    /// What a person brings along, the most important first.
+    /// The user's personal files to copy along, the most important first.
     pub(crate) personal: &'static [&'static str],
     /// The file with the login.
     pub(crate) login: Option<&'static str>,
@@ -96,7 +96,7 @@ pub(crate) struct Host<'a> {
     /// The directories in which the person asked the program to work.
     pub(crate) trusted: Vec<String>,
     pub(crate) transcripts: Vec<String>,
-    /// The conversation to go on with. Its transcript is there.
+    /// The conversation to resume. Its transcript exists.
     pub(crate) resume: Option<String>,
     /// The provider that this conversation is bound to.
     pub(crate) provider: Option<String>,
@@ -127,7 +127,7 @@ pub(crate) struct Launch {
     pub(crate) notes: Vec<String>,
     /// The program would wait for the end of a pipe that never ends.
     pub(crate) no_stdin: bool,
-    /// Without one the program takes the place of this process.
+    /// Without a dialogue the program replaces this process.
     pub(crate) dialogue: Option<Box<dyn Dialogue>>,
     /// The first message of the dialogue.
     pub(crate) message: Option<String>,

@@ -1,4 +1,4 @@
-//! A command line taken apart, far enough to tell the prompt from the values of options.
+//! Parses a command line far enough to distinguish the prompt from option values.
 
 /// Names of options, with spaces between them. Any other takes the next word, unless that is an option.
 pub(crate) struct Grammar {

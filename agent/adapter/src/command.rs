@@ -1,4 +1,4 @@
-//! Any command: it runs as it was typed.
+//! The adapter for any other command, which runs as it was typed.
 
 use crate::adapter::{Adapter, Facts, Host, Launch};
 use crate::{Mode, Result, Start};

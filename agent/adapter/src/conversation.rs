@@ -1,4 +1,4 @@
-//! Conversations on a laptop: finding one that was begun without Stratavore, and bringing one back.
+//! Conversations on a laptop: finds one that was started without Stratavore, and installs one that comes back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -32,7 +32,7 @@ pub(crate) struct Head {
     changed: Option<SystemTime>,
 }
 
-/// Of the transcripts that hold a conversation, the newest last.
+/// The heads of the transcripts that hold a conversation, the newest last.
 pub(crate) fn heads(kind: Kind, home: &Path, transcripts: &[String]) -> Vec<Head> {
     let head = |file: &String| {
         let (path, mut thread) = (home.join(file), Thread::default());
@@ -61,7 +61,7 @@ pub(crate) fn heads(kind: Kind, home: &Path, transcripts: &[String]) -> Vec<Head
     heads
 }
 
-/// Fit for a file's name and a command line.
+/// Whether it is safe in a file name and on a command line.
 fn is_id(id: &str) -> bool {
     !id.is_empty() && !id.starts_with('-') && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }
@@ -81,7 +81,7 @@ fn real(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-/// On a laptop the folder of transcripts may be a link, which a slash at its end follows.
+/// On a laptop the transcript folder may be a symlink; a trailing slash follows it.
 fn local_transcripts(kind: Kind, home: &Path) -> Vec<String> {
     let root = format!("{}/", kind.adapter().facts().transcripts.unwrap_or_default());
     files::below(home, &root)
@@ -107,7 +107,7 @@ impl Conversation {
         }
         let fits = |head: &&Head| match what {
             Some(what) => head.id.starts_with(what),
-            // One that came back from the farm began elsewhere, but lies in the folder of this directory.
+            // A conversation that came back from the farm started elsewhere, but is stored in this directory's folder.
             None => {
                 Path::new(&head.cwd) == cwd
                     || (head.kind == Kind::Claude
@@ -182,8 +182,8 @@ impl Conversation {
         Ok(Conversation { kind, own_id: id, files: found })
     }
 
-    /// Puts it into the person's own home and gives the shell command that resumes it. A local file that has gone another way
-    /// is kept beside it, and a comment after the command says so.
+    /// Installs the conversation in the user's own home and returns the shell command that resumes it. A local file that has diverged is
+    /// kept beside it, and a comment after the command says so.
     pub fn install(&self, env: Env, cwd: &Path) -> Result<String> {
         let (adapter, cwd) = (self.kind.adapter(), real(cwd));
         let invalid = |text: &str| Error::Invalid(format!("the conversation cannot be installed: {text}"));
@@ -205,7 +205,7 @@ impl Conversation {
                 self.own_id
             )));
         }
-        // Of two files with one id the program might resume either, so a local one is replaced where it lies.
+        // Given two files with one id the program might resume either, so a local one is replaced in place.
         let key = |file: &str| match self.kind {
             Kind::Claude => adapter.local_path(file, &cwd),
             _ => adapter.thread_of(file).to_owned(),

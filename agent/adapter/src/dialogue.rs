@@ -1,4 +1,4 @@
-//! A program's side of a task or chat, as a state machine: lines of JSON in, effects out. `drive` carries them out.
+//! A program's side of a task or chat, as a state machine: JSON lines in, effects out. `drive` executes the effects.
 
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ pub(crate) enum Effect {
     Ask(Question),
     /// The question with this id needs no answer any more.
     Withdraw(Value),
-    /// For the next message; with the error that ended the last turn.
+    /// Ready for the next message; carries the error that ended the last turn.
     Ready(Option<String>),
     /// There is no way on.
     GiveUp(String),
@@ -96,7 +96,7 @@ pub(crate) struct Question {
 pub(crate) struct Part {
     /// What the session waits for.
     pub(crate) what: String,
-    /// Uncut: people must see all that they allow.
+    /// Not truncated: users must see everything that they allow.
     pub(crate) shown: String,
     pub(crate) asked: questions::Question,
 }

@@ -1,4 +1,4 @@
-//! Files in a directory that an agent program writes to as well: anything may lie under any name.
+//! File access in a directory that an agent program also writes to, so any name may refer to anything.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::{Error, Result};
 
-/// Of a file of settings.
+/// Size limit for a settings file.
 const SMALL_MAX: u64 = 16 << 20;
 
 pub(crate) fn base_name(path: &str) -> &str {
@@ -88,7 +88,7 @@ pub(crate) fn make_folder(path: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create", path))
 }
 
-/// Replaces a file at once, and never through a link below `dir`.
+/// Replaces a file atomically, and never through a link below `dir`.
 pub(crate) fn write(dir: &Path, path: &str, bytes: &[u8], mode: u32) -> Result<()> {
     let target = dir.join(path);
     if !is_safe(path) || target.ancestors().skip(1).take_while(|up| *up != dir).any(Path::is_symlink) {

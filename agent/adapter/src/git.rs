@@ -1,4 +1,4 @@
-//! The person's name and token for git, given through the environment: no file of the tree or the host changes.
+//! Passes the user's git name and token through the environment, so no file in the tree or on the host changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

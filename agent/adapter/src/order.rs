@@ -1,4 +1,4 @@
-//! Input of a chat from a program. Unlike a typed line it can hold line ends, and is never taken for the answer to a question.
+//! Chat input sent by a program. Unlike a typed line it can contain newlines, and is never taken as the answer to a question.
 
 /// Begins the line: Ctrl-P, which a terminal passes on as it is. `node/src/api/for_runner.rs` knows it, too.
 const MARK: char = '\x10';
@@ -24,7 +24,7 @@ impl Order {
         }
     }
 
-    /// None for a typed line. Whatever stands before the mark was left unfinished by somebody else, and is dropped.
+    /// None for a typed line. Text before the mark is another writer's unfinished line, and is dropped.
     pub(crate) fn read(line: &str) -> Option<serde_json::Result<Order>> {
         let (_, order) = line.rsplit_once(MARK)?;
         Some(if order == CANCEL { Ok(Order::Cancel) } else { serde_json::from_str(order).map(Order::Say) })

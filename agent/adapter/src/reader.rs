@@ -1,4 +1,4 @@
-//! Follows the lines of a session's transcripts and keeps what they add up to.
+//! Follows the lines of a session's transcripts and keeps the accumulated state.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,9 +8,9 @@ use serde_json::Value;
 use crate::said::{self, Loose, TranscriptEntry};
 use crate::{Activity, Kind, Status, status};
 
-/// Conversations and sub-agents that are remembered; the one that was silent longest goes first.
+/// How many conversations and sub-agents are tracked; the one idle longest is evicted first.
 const THREADS_MAX: usize = 128;
-/// Answers of a thread whose lines may still come: one for each sub-agent that works.
+/// How many answers per thread may still receive lines: one for each working sub-agent.
 const ANSWERS_MAX: usize = 64;
 /// What a program waits for if it does not say more. The transcript knows the tool.
 pub(crate) const PERMISSION: &str = "permission";
@@ -23,8 +23,8 @@ pub struct Summary {
     pub model: Option<String>,
     /// Ended turns of the main thread.
     pub turns: u32,
-    /// The transcript ends within a turn. It also does after Esc has taken a message back from Claude Code, which writes
-    /// no line then: [`Reader::activity`] is the truth about a program that runs.
+    /// The transcript ends within a turn. That is also so after Esc has withdrawn a message in Claude Code, which writes no line then:
+    /// [`Reader::activity`] is authoritative for a running program.
     pub in_turn: bool,
     pub last_sentence: String,
     /// Without `cache_tokens`.
@@ -37,7 +37,7 @@ pub struct Summary {
 /// Input, output, cache.
 pub(crate) type Tokens = [u64; 3];
 
-/// `sum`, with what `now` has more than `before`.
+/// `sum` plus the increase from `before` to `now`.
 pub(crate) fn grown(sum: Tokens, before: Tokens, now: Tokens) -> Tokens {
     [0, 1, 2].map(|at| sum[at].saturating_add(now[at].saturating_sub(before[at])))
 }
@@ -91,7 +91,7 @@ impl Thread {
         known.is_none()
     }
 
-    /// The program's own running total. It comes seldom, but knows requests that have no line.
+    /// The program's own running total. It is reported rarely, but includes requests that have no line.
     pub(crate) fn report(&mut self, total: Tokens) {
         self.reported = grown(self.reported, self.reported, total);
     }
@@ -126,7 +126,7 @@ impl Reader {
         Reader { kind, ..Reader::default() }
     }
 
-    /// Lines that are torn or unknown say nothing.
+    /// Torn or unknown lines yield nothing.
     pub fn read(&mut self, file: &str, line: &[u8]) -> Vec<TranscriptEntry> {
         let Ok(line) = serde_json::from_slice::<Value>(line) else { return Vec::new() };
         let key = self.kind.adapter().thread_of(file);

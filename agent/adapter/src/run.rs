@@ -1,4 +1,4 @@
-//! Starts the program of a runner: looks at the host, asks the adapter for a plan, and carries it out.
+//! Starts a runner's program: inspects the host, asks the adapter for a plan, and executes it.
 
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::process::CommandExt;
@@ -23,7 +23,7 @@ pub struct Start {
     pub command: Vec<String>,
     /// A UUID.
     pub session: String,
-    /// The program's id of the conversation to go on with. Without one it is the newest in `dir`, if there is any.
+    /// The program's id of the conversation to resume. Defaults to the newest in `dir`, if there is any.
     pub own_id: Option<String>,
     pub name: String,
     /// As last seen. One that the command names wins.
@@ -42,7 +42,7 @@ pub struct Start {
     pub hook: Option<PathBuf>,
 }
 
-/// For a process of its own inside the runner: terminals and plain commands take its place.
+/// Call in a dedicated process inside the runner: terminals and plain commands replace that process.
 pub fn run(start: &Start) -> Result<ExitCode> {
     turns(start.clone()).map(ExitCode::from).inspect_err(|error| {
         let activity = Activity::Failed { error: said::one_line(&error.to_string()) };
@@ -50,8 +50,8 @@ pub fn run(start: &Start) -> Result<ExitCode> {
     })
 }
 
-/// Whether the program's settings choose their own way to the model, which a proxy must not replace. `has_url`: the person
-/// has named an endpoint in the environment, which goes before theirs.
+/// Whether the program's settings choose their own route to the model, which a proxy must not replace. `has_url`: the user has named an
+/// endpoint in the environment, which takes precedence over the settings.
 pub fn has_own_route(start: &Start, has_url: bool) -> bool {
     start.kind.adapter().has_own_route(start, &look(start), has_url)
 }

@@ -1,11 +1,11 @@
-//! The parts of a conversation as people read them.
+//! The entries of a conversation in human-readable form.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Of a tool call, a result, an error or a sentence, in bytes.
+/// Length limit for a tool call, a result, an error or a sentence, in bytes.
 const SHORT: usize = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl fmt::Display for TranscriptEntry {
     }
 }
 
-/// At most about `most` bytes, and nothing that a terminal would obey.
+/// At most about `most` bytes, and no terminal control sequences.
 pub(crate) fn cut(text: &str, most: usize) -> String {
     let (mut kept, mut rest) = (String::new(), text.trim().chars());
     while let Some(c) = rest.next() {
@@ -83,7 +83,7 @@ pub(crate) fn last_sentence(text: &str) -> String {
     )
 }
 
-/// A tool with the part of its input that tells most.
+/// A tool with the most informative part of its input.
 pub(crate) fn call(name: &str, input: &Value) -> String {
     let keys = [
         "/command",

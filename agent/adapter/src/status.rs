@@ -1,4 +1,4 @@
-//! What a session is doing. It lies in files, so that the host's agent may restart at any time.
+//! A session's current activity. It is stored in files, so that the host's agent may restart at any time.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -27,7 +27,7 @@ pub enum Activity {
     Throttled {
         until_ms: Option<u64>,
     },
-    /// The last turn ended with an error. The program may live on.
+    /// The last turn ended with an error. The program may keep running.
     Failed {
         error: String,
     },

@@ -1,4 +1,4 @@
-//! Which part of a repository's configuration travels. A list of what may: any unknown key can hold a token or a command.
+//! Selects the part of a repository's configuration that is copied. It is an allowlist: any unknown key can hold a token or a command.
 
 use crate::error::Result;
 use crate::git::{Git, quoted, records, text};
@@ -57,14 +57,14 @@ pub(crate) fn for_other_machine(config: &Config) -> Config {
         .collect()
 }
 
-/// For a clone on the same machine, which shall reach its remotes as the source does.
+/// For a clone on the same machine, which must reach its remotes as the source does.
 pub(crate) fn staying(config: &Config) -> Config {
     let also = ["credential.", "http.", "url.", "core.sshcommand", "core.excludesfile"];
     let stays = |key: &str| is_harmless(key) || also.iter().any(|start| key.starts_with(start));
     config.iter().filter(|entry| stays(&entry.0)).cloned().collect()
 }
 
-/// Takes logins and queries out of all URLs. A token often stands where the name does, so only ssh keeps that.
+/// Strips logins and queries from all URLs. A token often takes the place of the user name, so only ssh URLs keep the name.
 pub(crate) fn without_logins(content: &[u8]) -> Vec<u8> {
     let mut clean = Vec::with_capacity(content.len());
     for piece in content.split_inclusive(u8::is_ascii_whitespace) {

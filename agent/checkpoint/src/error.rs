@@ -1,4 +1,4 @@
-//! What can go wrong, in sentences for a person.
+//! The crate's errors, with messages for the user.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -31,7 +31,7 @@ pub(crate) struct Git {
     dir: PathBuf,
     settings: usize,
     limit: Duration,
-    /// An exit code besides 0 that is an answer.
+    /// An exit code besides 0 that is not a failure.
     accepted: i32,
 }
 
@@ -101,7 +101,7 @@ impl Git {
         Self { accepted, ..self }
     }
 
-    /// For calls that only look: a pipe in place of a file of the repository would hold them for ever.
+    /// For read-only calls: a pipe in place of a repository file would block them forever.
     pub(crate) fn brief(self) -> Self {
         Self { limit: Duration::from_mins(2), ..self }
     }
@@ -124,7 +124,7 @@ impl Git {
         Ok(text(self.run()?.trim_ascii_end()))
     }
 
-    /// For questions that git denies with exit code 1.
+    /// For queries where git's exit code 1 means no.
     pub(crate) fn answer(self) -> Result<Option<String>> {
         Ok(Some(self.accept(1).line()?).filter(|line| !line.is_empty()))
     }
@@ -154,7 +154,7 @@ impl Git {
         })
     }
 
-    /// For questions that depend on earlier answers.
+    /// For queries that depend on earlier replies.
     pub(crate) fn talk<T>(
         self,
         talk: impl FnOnce(&mut dyn Write, &mut dyn BufRead) -> io::Result<T>,

@@ -1,4 +1,4 @@
-//! Turns files into blobs and trees, byte for byte: no filter or attribute is ever asked.
+//! Turns files into blobs and trees, byte for byte: no filter or attribute is ever applied.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ pub(crate) const MEMORY: &str = "hashes";
 pub(crate) struct Secrets<'a>(Vec<&'a str>);
 
 impl<'a> Secrets<'a> {
-    /// A value like `1` or `true` stands in every other file.
+    /// A value like `1` or `true` appears in every other file.
     pub(crate) fn new(values: &'a [String]) -> Self {
         Self(values.iter().map(|value| value.trim()).filter(|value| value.len() >= 8).collect())
     }
@@ -41,7 +41,7 @@ impl<'a> Secrets<'a> {
         self.0.iter().fold(text(content), |content, secret| content.replace(secret, "[secret]")).into()
     }
 
-    /// Copies as far as it can read; says how far that was, and whether a secret went by.
+    /// Copies as much as it can read; returns the byte count, and whether the data contained a secret.
     pub(crate) fn copy(&self, from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(u64, bool)> {
         let overlap = self.0.iter().map(|secret| secret.len()).max().unwrap_or(0);
         let (mut window, mut copied, mut seen) = (Vec::with_capacity(8192), 0, false);
@@ -96,7 +96,7 @@ impl<'a> Hasher<'a> {
         }
     }
 
-    /// Gives each file its hash. One that is refused gets that of its committed content, or leaves the listing.
+    /// Sets each file's hash. A rejected file gets the hash of its committed content, or is removed from the listing.
     pub(crate) fn files(&mut self, listing: &mut Listing, limit: u64) -> Result<()> {
         for file in &mut listing.files {
             file.id = file.stamp.and_then(|stamp| self.remembered.remove(&stamp)).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Shared packs: which of the project's serve a tree, and a new one for what they lack.
+//! Shared packs: selects the project's packs that a tree can use, and builds a new one for the objects they lack.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -18,7 +18,7 @@ pub(crate) struct Held {
     pub(crate) lfs: BTreeSet<String>,
 }
 
-/// The tips behind which there is all that `wanted` would find there. Those of a shallow clone are no use to a whole one.
+/// The tips whose history has everything that `wanted` would reach from them. Tips of a shallow clone are no use to a full one.
 pub(crate) fn known<'a>(reaches: impl IntoIterator<Item = &'a Reach>, wanted: &Reach) -> Vec<String> {
     let serves = |reach: &&Reach| {
         (wanted.partial || !reach.partial)
@@ -85,7 +85,7 @@ impl Held {
         Ok(held)
     }
 
-    /// Packs what is lacking, if anything is. `lfs` is sorted.
+    /// Packs the missing objects, if any. `lfs` is sorted.
     pub(crate) fn complete(
         &mut self,
         store: &Store,

@@ -1,4 +1,4 @@
-//! A repository's index as its difference from HEAD. The file itself is megabytes of inode numbers and times, which mean
+//! Represents a repository's index as its difference from HEAD. The file itself is megabytes of inode numbers and times, which mean
 //! nothing elsewhere and differ in every clone.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -55,7 +55,7 @@ impl Index {
         head: Option<&str>,
         store: &Store,
     ) -> Result<(Self, Tracked)> {
-        // A copy, since all answers must be about one moment.
+        // A copy, since all queries must see the same state.
         let (file, copy) = (repository.git_dir.join("index"), store.temporary(b"")?);
         match if file.is_file() { std::fs::copy(&file, &copy) } else { Err(ErrorKind::NotFound.into()) } {
             Err(error) if error.kind() == ErrorKind::NotFound => std::fs::remove_file(&copy).at(&copy)?,

@@ -61,7 +61,7 @@ pub struct Pack {
     pub bytes: u64,
     /// History, stored once for the project.
     pub shared: bool,
-    /// The caller's, to tell stored copies of the same bytes apart; 0 in a new pack.
+    /// Set by the caller, to tell stored copies of the same bytes apart; 0 in a new pack.
     pub copy: u64,
 }
 
@@ -77,7 +77,7 @@ pub struct History {
     pub lfs: Vec<String>,
 }
 
-/// All objects that can be reached from some.
+/// All objects reachable from a set of tips.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reach {
     pub tips: Vec<String>,
@@ -98,14 +98,14 @@ pub struct Checkpoint {
     pub packs: Vec<Pack>,
     /// Against the first checkpoint of this line.
     pub files_changed: u32,
-    /// At most 20, those first that a person does not expect.
+    /// At most 20, the most unexpected first.
     pub left_out: Vec<String>,
     /// How many things were left out although git does not ignore them. Unless 0, removing the tree loses work.
     pub unsaved: u32,
     pub line: Line,
 }
 
-/// What a checkpoint hands on to the next. Of no meaning outside this crate.
+/// State that a checkpoint passes to the next. Opaque outside this crate.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Line {
@@ -115,7 +115,7 @@ pub struct Line {
     /// The last checkpoint that built on no other, and how many of the packs are its own.
     floor: String,
     floor_packs: usize,
-    /// Who has these commits needs no shared pack for work tree and HEAD. None: that cannot be said in short.
+    /// A repository with these commits needs no shared pack for the work tree and HEAD. None: there is no such short list.
     anchors: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     within: Option<manifest::Within>,
@@ -128,7 +128,7 @@ pub struct Take<'a> {
     pub agent_dir: Option<&'a Path>,
     /// Files or folders relative to `agent_dir`; they may be missing.
     pub agent_files: &'a [PathBuf],
-    /// What the store has and keeps.
+    /// A checkpoint that the store has and retains.
     pub base: Option<&'a Checkpoint>,
     pub last: Option<&'a Checkpoint>,
     pub histories: &'a [History],
@@ -146,7 +146,7 @@ impl std::fmt::Debug for Take<'_> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Taken {
     pub checkpoint: Checkpoint,
-    /// They lie at [`Vault::pack_path`]; that of `history` is among them.
+    /// Stored at [`Vault::pack_path`]; includes the pack of `history`.
     pub new_packs: Vec<Pack>,
     pub history: Option<History>,
 }

@@ -1,4 +1,4 @@
-//! What a checkpoint holds besides the contents of files.
+//! The manifest: everything in a checkpoint besides file contents.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -40,7 +40,7 @@ impl AsRef<[u8]> for Raw {
     }
 }
 
-/// Where a tree belongs that is only a part of a repository.
+/// The location of a tree that is only a part of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Within {
     /// Ends with a slash.
@@ -55,7 +55,7 @@ pub(crate) struct Manifest {
     pub(crate) repositories: Vec<State>,
     pub(crate) tree: Shape,
     pub(crate) agent: Shape,
-    /// Ignored, and taken all the same: they must enter no commit.
+    /// Files that are ignored but included anyway: they must not enter any commit.
     pub(crate) carried: BTreeSet<Raw>,
     /// Files whose content was not taken. The tree has the committed one, if there is any.
     pub(crate) withheld: BTreeSet<Raw>,
@@ -78,7 +78,7 @@ impl Manifest {
     }
 }
 
-/// What git's trees do not keep.
+/// The metadata that git's trees do not store.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Shape {
     /// Permissions of most files, programs and directories: under another umask all would be exceptions.

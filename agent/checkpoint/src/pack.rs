@@ -1,4 +1,4 @@
-//! A session's own packs: what a checkpoint has and the store lacks, as differences from what it has.
+//! Builds a session's own packs: the objects that a checkpoint has and the store lacks, as deltas against stored objects.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
@@ -26,7 +26,7 @@ pub(crate) struct Ground {
 }
 
 impl Ground {
-    /// `base`, or when its packs are too many the first of its line. None if that is not here.
+    /// `base`, or the first checkpoint of its line if `base` has too many packs. None if that one is not available locally.
     pub(crate) fn of(store: &Store, base: &Checkpoint) -> Option<Self> {
         let (commit, packs) = if base.packs.iter().filter(|pack| !pack.shared).count() < OWN_MAX {
             (&base.commit, &base.packs[..])
@@ -63,7 +63,7 @@ pub(crate) fn write(store: &Store, listing: &Path, shared: bool) -> Result<Pack>
             let _alive = alive;
             git.run()
         });
-        // The disk works while git does, so that little is left to wait for at the end.
+        // Sync while git is writing, so that little is left to wait for at the end.
         while ended.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
             opened.sync_data().at(&file)?;
         }
@@ -128,7 +128,7 @@ fn lines(output: &[u8]) -> impl Iterator<Item = &[u8]> {
     output.split(|byte| *byte == b'\n').filter(|line| !line.is_empty())
 }
 
-/// `earlier`, and the commits of the shared packs on which these repositories stand.
+/// `earlier`, plus the commits of the shared packs that these repositories build on.
 pub(crate) fn anchors(
     store: &Store,
     states: &[State],

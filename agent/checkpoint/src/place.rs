@@ -14,7 +14,7 @@ use crate::manifest::{DIRECTORY, LINK, Shape};
 use crate::store::{Entry, Store};
 
 pub(crate) fn is_allowed(name: &[u8]) -> bool {
-    // Some file systems do not see these characters.
+    // Some file systems ignore these characters.
     let unseen = |c| matches!(c, '\u{200c}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{206a}'..='\u{206f}' | '\u{feff}');
     name.split(|byte| *byte == b'/').all(|part| {
         !matches!(part, b"" | b"." | b"..")
@@ -38,19 +38,19 @@ pub(crate) fn check(name: &[u8]) -> Result<()> {
 
 pub(crate) struct Place {
     root: PathBuf,
-    /// Known to be real ones. No file or link can replace a directory, so they stay that.
+    /// Known to be real directories. No file or link can replace a directory, so they stay directories.
     directories: BTreeSet<Vec<u8>>,
     made: Vec<Vec<u8>>,
     replaces: bool,
 }
 
 impl Place {
-    /// A directory that nobody else sees yet.
+    /// For a directory that no other process sees yet.
     pub(crate) fn fresh(root: &Path) -> Self {
         Self { root: root.into(), directories: BTreeSet::new(), made: Vec::new(), replaces: false }
     }
 
-    /// One in use: each file appears whole.
+    /// For a directory in use: each file appears atomically.
     pub(crate) fn live(root: &Path) -> Result<Self> {
         fs::create_dir_all(root).at(root)?;
         Ok(Self { replaces: true, ..Self::fresh(root) })

@@ -187,7 +187,7 @@ impl Pull<'_> {
         let git = |words| {
             let git =
                 local.git_in(&dir, words).personal().env("GIT_INDEX_FILE", scratch.path().join("index"));
-            // In every call: whichever writes the index may run filters on files of the same second.
+            // In every call: any command that writes the index may run filters on files modified in the same second.
             with_filters(git, local, &theirs, lfs)
                 .set("core.sparseCheckout", "false")
                 .set("core.safecrlf", "false")

@@ -1,4 +1,4 @@
-//! Finds a person's repository and asks it questions.
+//! Finds and queries a user's repository.
 
 use std::path::{Path, PathBuf};
 
@@ -111,7 +111,7 @@ impl Repository {
         commits
     }
 
-    /// The way from the top to `dir`: empty, or with a slash at its end.
+    /// The path from the top to `dir`: empty, or with a trailing slash.
     pub(crate) fn prefix(&self, dir: &Path) -> Vec<u8> {
         dir.strip_prefix(&self.top).map(|way| bytes(&way.join("")).to_vec()).unwrap_or_default()
     }

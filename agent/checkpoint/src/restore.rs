@@ -1,4 +1,4 @@
-//! From a checkpoint back to files: in a new directory, or in place.
+//! Restores a checkpoint's files, into a new directory or in place.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Permissions};
@@ -17,7 +17,7 @@ use crate::vault::Need;
 use crate::{Checkpoint, Progress, Vault, config};
 
 impl Vault {
-    /// `tree` is absent or empty. It appears whole, and needs nothing of the vault afterwards.
+    /// `tree` must be absent or empty. It appears atomically, and does not depend on the vault afterwards.
     pub fn restore(&self, checkpoint: &Checkpoint, tree: &Path, progress: Progress<'_>) -> Result<()> {
         let _lock = self.lock()?;
         atomically(tree, |dir| {
@@ -50,7 +50,7 @@ impl Vault {
         place.finish(&manifest.agent)
     }
 
-    /// Makes the files those of `to`. HEAD, index and refs stay, and so does whatever `present` does not hold.
+    /// Makes the files match `to`. HEAD, index and refs are unchanged, as is any file that `present` does not contain.
     pub fn rewind(&self, to: &Checkpoint, present: &Checkpoint, tree: &Path) -> Result<()> {
         let _lock = self.lock()?;
         let now = self.load(present, Need::Files)?.1;

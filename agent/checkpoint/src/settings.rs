@@ -1,4 +1,4 @@
-//! `.stratavore.yaml` at the top of a work tree.
+//! Reads `.stratavore.yaml` at the top of a work tree.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -14,7 +14,7 @@ pub(crate) const NAME: &str = ".stratavore.yaml";
 pub struct Settings {
     /// Ignored files that are taken all the same: paths or globs from the top of the tree.
     pub carry: Vec<String>,
-    /// A shell command that makes again what was left out.
+    /// A shell command that recreates the files that were left out.
     pub setup: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The state of one repository, without its objects: how it is read, and how a new repository is made from it.
+//! The state of one repository, without its objects: reading it, and creating a new repository from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -99,7 +99,7 @@ impl State {
         self.refs.extend(self.head.clone().map(|head| (Raw(branch.into()), head)));
     }
 
-    /// There, these are no files.
+    /// With reftable, these are not files.
     fn read_reftable(&mut self, repository: &Repository) -> Result<()> {
         for name in ["ORIG_HEAD", "CHERRY_PICK_HEAD", "REVERT_HEAD", "REBASE_HEAD", "MERGE_AUTOSTASH"] {
             self.files.extend(repository.resolve(name)?.map(|id| (Raw(name.into()), Raw(list([id], b'\n')))));

@@ -1,4 +1,4 @@
-//! A git directory of our own. Objects are read and walked only through it, so that no foreign configuration has a say.
+//! Our own git directory. Objects are read and walked only through it, so that no foreign configuration applies.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -135,7 +135,7 @@ impl Store {
             .collect())
     }
 
-    /// Runs `git`, a call of `rev-list`, over what `reach` has and `known` lack. These need not exist.
+    /// Runs `git`, a `rev-list` call, over the objects in `reach` but not in `known`. The latter need not exist.
     pub(crate) fn walk(&self, git: Git, reach: &Reach, known: &[String]) -> Result<Vec<u8>> {
         let shallow = self.temporary(&list(&reach.shallow, b'\n'))?;
         let known = if known.is_empty() { BTreeSet::new() } else { self.existing(known, None)? };

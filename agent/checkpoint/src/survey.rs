@@ -1,5 +1,5 @@
-//! Which files belong in a checkpoint. We walk, since git tells of no empty directory, permission or nested file; what is
-//! ignored is for the repository to say in which the file lies.
+//! Selects the files for a checkpoint. We walk the tree, since git reports no empty directories, permissions or nested files; the
+//! repository that contains a file decides whether it is ignored.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, Metadata};
@@ -59,7 +59,7 @@ pub(crate) struct Found {
     pub(crate) kind: u32,
     pub(crate) mode: u32,
     pub(crate) size: u64,
-    /// Changes with the content. None if it was written so lately that the next write could get the same time.
+    /// Changes with the content. None if the file was written so recently that the next write could get the same timestamp.
     pub(crate) stamp: Option<u64>,
     /// Kind and hash in HEAD.
     pub(crate) committed: Option<(u32, String)>,
@@ -73,7 +73,7 @@ pub(crate) fn digest(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// What lies below one directory.
+/// The entries under one directory.
 pub(crate) struct Listing {
     pub(crate) root: PathBuf,
     /// Sorted by path.
@@ -208,7 +208,7 @@ pub(crate) struct Survey {
     carry: Vec<String>,
 }
 
-/// The part of the tree for which one repository, or none, has the say.
+/// The part of the tree that one repository, or none, governs.
 struct Region<'a> {
     prefix: Vec<u8>,
     dir: PathBuf,
@@ -280,7 +280,7 @@ impl Survey {
                     all.filter_map(|(name, it)| Some((name.strip_prefix(&prefix[..])?.into(), it))).collect();
                 let whole =
                     Region { prefix: Vec::new(), dir: above.top.clone(), repository: Some(above), store };
-                // A tree that the repository ignores, as one of dotfiles does, has nothing to do with it.
+                // A tree that the repository ignores, as a dotfiles repository does, is not part of that repository.
                 if !ours.is_empty() || whole.ignored(parents(&prefix).take(1))?.is_empty() {
                     region.repository = whole.repository;
                 }

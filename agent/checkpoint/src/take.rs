@@ -18,7 +18,7 @@ use crate::vault::{changes, sweep};
 use crate::{Checkpoint, FILE_BYTES_MAX, History, Progress, Reach, Take, Taken, Vault};
 
 const LEFT_OUT_MAX: usize = 20;
-/// Where git never rests, a checkpoint with a slightly older index is better than none.
+/// If git is constantly active, a checkpoint with a slightly older index is better than none.
 const ATTEMPTS_MAX: u32 = 4;
 
 impl Vault {
@@ -33,7 +33,7 @@ impl Vault {
         let take = Take { tree: &tree, ..*take };
         let once = || undisturbed(&store, &take, around.clone(), progress).inspect_err(|_| sweep(&store));
         match once() {
-            // A `git gc` of the person's may have taken objects that we remember.
+            // The user's `git gc` may have removed objects that we remember.
             Err(Error::Git { .. } | Error::File { .. } | Error::Damaged { .. }) => {
                 fs::remove_file(store.dir.join(MEMORY)).ok();
                 fs::remove_file(store.dir.join("lenders")).ok();
@@ -51,7 +51,7 @@ fn undisturbed(
     around: Option<Repository>,
     progress: Progress<'_>,
 ) -> Result<Option<Taken>> {
-    // Git replaces its index and HEAD by renaming, which shows at their directory. A first checkpoint is too long to repeat.
+    // Git replaces its index and HEAD by renaming, which is visible on their directory. A first checkpoint takes too long to repeat.
     let watched = around.as_ref().filter(|_| take.last.is_some());
     let stamp = || watched.and_then(|repository| repository.git_dir.metadata().ok()?.modified().ok());
     for _ in 1..ATTEMPTS_MAX {
@@ -165,7 +165,7 @@ fn repositories(
         if state.format == store.format {
             wanted.push(history);
         } else {
-            // One pack cannot hold both formats, so these objects travel as a file.
+            // One pack cannot hold both formats, so these objects are stored as a file.
             let (listing, file) = (store.temporary(b"")?, store.temporary(b"")?);
             theirs.enumerate(&state.reach, &[], &listing)?;
             theirs.git("pack-objects -q --stdout --threads=1").reading(&listing)?.appending(&file)?.run()?;

@@ -1,4 +1,4 @@
-//! Changed files as whole texts, for editors, which compute the difference themselves.
+//! Returns changed files as full texts, for editors, which compute the diff themselves.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -10,7 +10,7 @@ use crate::vault::{Need, changes};
 use crate::{Change, Checkpoint, Vault};
 
 const TEXT_BYTES_MAX: u64 = 512 << 10;
-/// Of one side of a comparison.
+/// Limit for one side of a comparison.
 const ALL_BYTES_MAX: usize = 4 << 20;
 const FILES_MAX: usize = 200;
 /// In the mode of a tree's entry. The others are links and submodules.

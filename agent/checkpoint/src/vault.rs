@@ -1,4 +1,4 @@
-//! One session's objects on this machine: which are here, how packs get in, what goes again, and comparing.
+//! Manages one session's objects on this machine: checking which are present, importing packs, pruning and diffing.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -82,7 +82,7 @@ impl Vault {
         store.write(BORROWING, b"")
     }
 
-    /// The packs to put at [`Self::pack_path`] before the checkpoint is used. Not those that lie there.
+    /// The packs to put at [`Self::pack_path`] before the checkpoint is used, excluding those already there.
     pub fn missing(&self, checkpoint: &Checkpoint) -> Vec<Pack> {
         let lacking = self.lock().and_then(|_lock| {
             let store = self.store_of(checkpoint)?;
@@ -209,7 +209,7 @@ fn lacking(store: &Store, checkpoint: &Checkpoint) -> Vec<Pack> {
     checkpoint.packs.iter().filter(|pack| !is_here(pack)).cloned().collect()
 }
 
-/// Looks each time, since borrowed objects can go without notice.
+/// Checks each time, since borrowed objects can disappear without notice.
 fn ready(store: &Store, checkpoint: &Checkpoint, need: Need) -> Result<Manifest> {
     let manifest = store.manifest(&checkpoint.commit)?;
     let commits =

@@ -1,4 +1,4 @@
-//! A tree of its own for a session, from one on the same machine. Not `git worktree`, where all share one stash.
+//! Creates a session's own tree from one on the same machine. Does not use `git worktree`, where all trees share one stash.
 
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! Whether a request may leave now, and its slot in the ledger from then on.
+//! Decides whether a request may be sent now, and manages its slot in the ledger from then on.
 
 use std::io;
 use std::path::PathBuf;
@@ -108,7 +108,7 @@ impl Ticket {
             self.show(Waiting { need: Some(need), parked, ..Waiting::default() }, now)?;
             return Ok(AdmitDecision::Parked);
         }
-        // A further request has to leave room for all of this answer, so only one of a session can overrun.
+        // A further request must leave budget for this entire response, so only one request per session can overrun.
         let most = cost(&self.item, Tokens { output: self.output_max, ..self.estimate }.priced(price));
         let item = UsageItem { estimated: true, unpriced: price.is_none(), ..self.item.clone() };
         let slot = Slot { item, usage, unix_ms: unix_ms(), running: Some(most) };
@@ -148,7 +148,7 @@ impl Drop for Ticket {
     }
 }
 
-/// A request in the ledger. It ends, with what is known by then, when this is dropped.
+/// A request in the ledger. Dropping this finalizes it with the usage known by then.
 #[derive(Debug)]
 pub struct Entry {
     pub(crate) position: Position,
@@ -159,7 +159,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The next piece of the answer, or its end; whether the count is final.
+    /// Feeds the next chunk of the response, or its end; returns whether the count is final.
     pub fn follow(&mut self, chunk: Option<&[u8]>) -> bool {
         let Some(counter) = &mut self.counter else { return true };
         let before = counter.said;

@@ -1,4 +1,4 @@
-//! The files between agent and proxy. They are protobuf, since two releases meet in them during an upgrade.
+//! The files that agent and proxy share. They are protobuf, since two releases use them during an upgrade.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ pub(crate) const ROUTE: &str = "route";
 pub(crate) const TERMS: &str = "terms";
 pub(crate) const WAITING: &str = "waiting";
 pub(crate) const LIMITS: &str = "limits";
-/// A proxy repeats this often that a request waits; what one that was killed has left is soon ignored.
+/// How often a proxy renews the record that a request is waiting; a record left by a killed proxy is soon ignored.
 pub(crate) const WAITING_RENEW_MS: u64 = 3000;
 
 /// The proxy's directory.
@@ -26,7 +26,7 @@ impl Dir {
         self.0.join("routes").join(runner)
     }
 
-    /// Those whose last report has not been taken.
+    /// The runners whose final report has not been accepted.
     pub fn runners(&self) -> Vec<String> {
         let entries = fs::read_dir(self.0.join("routes")).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
@@ -59,7 +59,7 @@ impl Dir {
 pub(crate) struct Terms {
     #[prost(message, required, tag = "1")]
     pub(crate) given: SpendingTerms,
-    /// The grants are on their way back to the cluster.
+    /// The grants are being returned to the cluster.
     #[prost(bool, tag = "2")]
     pub(crate) returned: bool,
     /// The request that a refusal is for.
@@ -110,14 +110,14 @@ pub(crate) struct Limits {
     pub(crate) all: Vec<RateLimit>,
 }
 
-/// Held while a request is checked against the terms and entered, and while grants are returned: so none slips between.
+/// Held while a request is checked against the terms and recorded, and while grants are returned, so that no request slips in between.
 pub(crate) fn lock(route: &Path) -> io::Result<File> {
     let file = File::open(route.join(ROUTE))?;
     file.lock()?;
     Ok(file)
 }
 
-/// For the agent, which must not wait for a proxy that is frozen. None while that has it.
+/// For the agent, which must not wait for a frozen proxy. None while the proxy holds the lock.
 pub(crate) fn try_lock(route: &Path) -> io::Result<Option<File>> {
     let file = File::open(route.join(ROUTE))?;
     match file.try_lock() {
@@ -135,7 +135,7 @@ pub(crate) fn read<T: Message + Default>(path: &Path) -> io::Result<T> {
     }
 }
 
-/// Readers see all of it or nothing. Not synced: it matters only while runners live.
+/// Atomic for readers. Not synced: it matters only while runners are running.
 pub(crate) fn write(path: &Path, message: &impl Message) -> io::Result<()> {
     let new = path.with_extension(std::process::id().to_string());
     fs::write(&new, message.encode_to_vec())?;

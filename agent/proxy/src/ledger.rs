@@ -1,5 +1,5 @@
-//! S9: the requests of one runner through one process. Each has a slot of one sector, written with its estimate before it
-//! leaves and overwritten with its count: so the count needs no new room, and a crash leaves one or the other.
+//! S9: records the requests of one runner through one process. Each has a one-sector slot, written with its estimate before it is sent
+//! and overwritten with its count, so the count needs no new disk space and a crash leaves one or the other.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ use crate::usage::{cost, plus};
 
 const PREFIX: &str = "ledger-";
 const SLOT_BYTES: usize = 512;
-/// Slots are laid out ahead: a sync is quicker when the file does not grow.
+/// Slots are preallocated: a sync is quicker when the file does not grow.
 const SLOTS_AHEAD: usize = 64;
 
 /// One request.
@@ -28,7 +28,7 @@ pub(crate) struct Slot {
     pub(crate) usage: Usage,
     #[prost(uint64, tag = "3")]
     pub(crate) unix_ms: u64,
-    /// While it is under way, the most that it can cost. Afterwards the slot never changes.
+    /// While the request is in flight, the most that it can cost. Afterwards the slot never changes.
     #[prost(message, optional, tag = "4")]
     pub(crate) running: Option<Cost>,
 }
@@ -89,14 +89,14 @@ impl Position {
     }
 }
 
-/// None behind the last slot.
+/// None past the last slot.
 fn sector(file: &File, offset: u64) -> io::Result<Option<[u8; SLOT_BYTES]>> {
     let mut bytes = [0; SLOT_BYTES];
     let length = file.read_at(&mut bytes, offset)?;
     Ok((length == SLOT_BYTES && bytes != [0; SLOT_BYTES]).then_some(bytes))
 }
 
-/// None of a slot that is being written.
+/// None for a slot that is being written.
 fn decode(bytes: [u8; SLOT_BYTES]) -> Option<Slot> {
     (bytes[..4] == crc32fast::hash(&bytes[4..]).to_le_bytes())
         .then(|| Slot::decode_length_delimited(&bytes[4..]).ok())?
@@ -145,7 +145,7 @@ impl Tally {
         sums.map(|sum| cost(&sum.item, sum.usage)).fold(Cost::default(), plus)
     }
 
-    /// None while no request is under way.
+    /// None while no request is in flight.
     pub(crate) fn running(&self) -> Option<Cost> {
         self.ledgers.values().flat_map(|progress| progress.running.values().copied()).reduce(plus)
     }

@@ -36,7 +36,7 @@ pub use route::{Provider, Route, Variables, choose_accounts, is_login, set_aside
 /// S8: whether the runner of this name has ended, or has reached its deadline.
 pub type IsOver = fn(&Dir, &str) -> bool;
 
-/// What admits, counts and reports requests without a socket, for whoever runs it in another time than the machine's: the
+/// The logic that admits, counts and reports requests without a socket, for callers that run it on a clock other than the machine's: the
 /// simulation in `chaos/sim`.
 pub mod sans_io {
     pub use crate::admit::{AdmitDecision, Entry, Runner, Ticket};

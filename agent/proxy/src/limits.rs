@@ -1,4 +1,4 @@
-//! What the headers of an answer say about the provider's limits. No I/O.
+//! Parses the provider's rate limits from response headers. No I/O.
 
 use http::HeaderMap;
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -7,7 +7,7 @@ use stratavore_proto::v1::RateWindow;
 
 /// A provider that keeps saying "now" is not asked in a loop.
 const WAIT_MS_MIN: u64 = 1000;
-/// The longest window is a week. A longer wait is for the person to hear of.
+/// The longest window is a week. A longer wait should be reported to the user.
 const WAIT_MS_MAX: u64 = 8 * 86_400_000;
 const WINDOWS_MAX: usize = 16;
 
@@ -27,7 +27,7 @@ fn from_now(headers: &HeaderMap, name: &str, unix_ms: u64) -> Option<u64> {
         text(headers, "date").and_then(date).map_or_else(|| unix_ms.cast_signed(), Timestamp::as_millisecond);
     let said = text(headers, name)?;
     let ms = match (number(headers, name), date(said)) {
-        // So many seconds are a Unix time.
+        // A number this large is a Unix time.
         (Some(seconds), _) if seconds > 1e9 => ((seconds * 1e3) as i64).saturating_sub(now),
         (Some(seconds), _) => (seconds * 1e3).ceil() as i64,
         (None, Some(then)) => then.as_millisecond() - now,

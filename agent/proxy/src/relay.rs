@@ -1,5 +1,5 @@
-//! One request: it waits for its turn, goes out, and its answer comes back as it is. When the program hangs up all of this is
-//! dropped, wherever it stands.
+//! Relays one request: it waits for its turn, is sent, and its response is returned unchanged. When the program disconnects, all of this
+//! is dropped at whatever stage it is in.
 
 use std::io;
 use std::pin::pin;
@@ -26,9 +26,9 @@ use crate::serve::Proxy;
 use crate::usage::{self, Counter, Question};
 use crate::{ENDED, Provider, boot_ms, limits, random, unix_ms, upstream};
 
-/// Twice what providers take.
+/// Twice what providers accept.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// Of what a request announces, before it has come.
+/// How much of a request's announced size is reserved before the body arrives.
 const RESERVED_BYTES_MAX: u64 = 4 << 20;
 /// Programs give up a stream that is silent for minutes.
 const PING: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Htt
     let Some(body) = whole(body).await else {
         return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is incomplete, or has more than 64 MiB");
     };
-    // No one status makes all programs give up at once.
+    // No single status makes all programs give up immediately.
     let status = if provider == Provider::ANTHROPIC.name {
         StatusCode::PAYMENT_REQUIRED
     } else {
@@ -184,8 +184,8 @@ impl Exchange {
         self.client.request(self.method.clone(), &self.url).headers(self.headers.clone())
     }
 
-    /// S9: no provider acts on a request that lacks a byte. So all the rest, and the connection, need not wait for the disk.
-    /// None if another request was told to wait meanwhile.
+    /// S9: no provider acts on a request that lacks a byte, so the other bytes and the connection need not wait for the disk. None if
+    /// another request was told to wait meanwhile.
     async fn send(
         &self,
         (mut entry, synced): Admitted,
@@ -258,7 +258,7 @@ impl Exchange {
         }
     }
 
-    /// S8: the last thing before it leaves, since the ledger may have taken long, and not all requests are in it.
+    /// S8: the last check before the request is sent, since the ledger may have taken long, and not all requests are in it.
     fn check_fence(&self) -> Result<(), Failure> {
         match (self.proxy.is_over)(&self.proxy.dir, &self.ticket.runner.name) {
             true => Err(Failure::Final(ENDED.into())),
@@ -340,7 +340,8 @@ fn relayed(mut response: reqwest::Response, entry: Option<Box<Entry>>) -> HttpRe
     answer
 }
 
-/// Begins the stream before the provider has. A refusal then breaks it, and the program hears that at its next try.
+/// Starts the stream before the provider does. A refusal then breaks the stream, and the program receives the refusal on its next
+/// attempt.
 fn pinging(answer: BoxFuture<'static, HttpResponse>, api: &str) -> HttpResponse {
     let ping =
         if api == "completions" { ": ping\n\n" } else { "event: ping\ndata: {\"type\": \"ping\"}\n\n" };

@@ -1,4 +1,4 @@
-//! The agent's side: a runner's files as a report to the cluster, and the answer as its terms. All of it blocks.
+//! The agent's side: builds a report to the cluster from a runner's files, and stores the reply as the runner's terms. All calls block.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use crate::{Clocks, Dir, Route, unix_ms};
 const TRANSCRIPT: &str = "transcript";
 /// The same time comes back a little different with each answer, which is not worth a write.
 const JITTER_MS: u64 = 1000;
-/// P5: a host's clock may be so slow. Over a day without contact that is a quarter of an hour.
+/// P5: a host's clock may run this much slow. Over a day without contact that is a quarter of an hour.
 const SLOW_BY_ONE_IN: u64 = 100;
 
-/// Of one runner. A new one reports the same.
+/// Reports for one runner. A new instance reports the same.
 #[derive(Debug)]
 pub struct Reporter {
     path: PathBuf,
@@ -55,7 +55,7 @@ impl Reporter {
             .is_some_and(|waiting| waiting.ticket != self.sent.ticket)
     }
 
-    /// Whether the grants should go back, for new ones or for good.
+    /// Whether the grants should be returned, for new ones or permanently.
     fn would_return(&self, terms: &Terms, waiting: &Waiting, now: u64) -> bool {
         let is_recalled = || terms.given.allowances.iter().any(|allowance| allowance.recalled);
         match waiting.need {
@@ -64,7 +64,8 @@ impl Reporter {
         }
     }
 
-    /// Grants that it returns are unusable from here on. Never waits for the proxy: while that admits a request, they stay.
+    /// Grants that it returns are unusable from here on. Never waits for the proxy: while the proxy is admitting a request, the grants
+    /// are kept.
     pub fn report(&mut self, has_ended: bool) -> io::Result<UsageReport> {
         self.tally.refresh(&self.path, true)?;
         let (terms, now): (Terms, _) = (files::read(&self.path.join(TERMS))?, (self.clocks.boot_ms)());
@@ -103,7 +104,7 @@ impl Reporter {
         Ok(report)
     }
 
-    /// The answer to the last report. After the closing one the runner's files go.
+    /// Applies the reply to the last report. After the closing report the runner's files are removed.
     pub fn accept(&mut self, mut given: SpendingTerms) -> io::Result<()> {
         if self.sent.closed {
             return std::fs::remove_dir_all(&self.path);
@@ -114,7 +115,7 @@ impl Reporter {
         self.told_limits = self.sent.limits.clone();
         let (before, Sent { at_ms, spent, ticket, .. }): (Terms, _) =
             (files::read(&self.path.join(TERMS))?, &self.sent);
-        // A grant counts from the question and a wait from the answer, so delays err on the safe side.
+        // A grant counts from the request and a wait from the reply, so delays err on the safe side.
         for allowance in &mut given.allowances {
             allowance.amount =
                 allowance.amount.saturating_add(if allowance.usd { spent.micro_usd } else { spent.tokens });

@@ -1,7 +1,7 @@
 //! Which accounts a runner uses, and what it gets in place of their keys.
 //!
-//! It gets each key encrypted, and its route holds what decrypts it. So a proxy that starts again needs no agent and no node,
-//! the host stores no key, and what a runner prints is worthless anywhere else and after its end.
+//! The runner gets each key encrypted, and its route holds the decryption key. So a restarted proxy needs no agent and no node, the host
+//! stores no key, and anything a runner prints is useless elsewhere and after the runner ends.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -70,8 +70,8 @@ impl Provider {
         env.get(&self.replaced()).map(|url| !url.is_empty())
     }
 
-    /// Undoes [`Route::apply`] for a program whose own settings lead past the proxy. Its keys do not come back: those
-    /// settings may be the repository's, and could send them anywhere.
+    /// Undoes [`Route::apply`] for a program whose own settings bypass the proxy. Its keys are not restored: those settings may be the
+    /// repository's, and could send them anywhere.
     pub fn bypass(self, env: &mut Variables) {
         let url = env.remove(&self.replaced()).filter(|url| !url.is_empty());
         env.retain(|name, value| {
@@ -223,7 +223,7 @@ impl Route {
     ) {
         for provider in Provider::ALL {
             let given = value(env, provider.endpoint).is_some();
-            // Nobody gets the host's key sent to an address of their choice.
+            // The host's key is never sent to an address that the user chose.
             let lent = of_host.filter(|keys| {
                 !given
                     && provider.login(env).is_none()
@@ -314,7 +314,7 @@ impl Route {
         UnboundKey::new(&AES_256_GCM, &self.cipher_key).ok().map(LessSafeKey::new)
     }
 
-    /// Bound to the URL, so that it does not open on the way to the other provider.
+    /// Bound to the URL, so that it cannot be decrypted for a request to the other provider.
     fn seal(&self, endpoint: &Endpoint, key: &str) -> io::Result<String> {
         let (nonce, mut bytes) = (random::<NONCE_LEN>()?, key.as_bytes().to_vec());
         let seal = |cipher: LessSafeKey| {

@@ -1,4 +1,4 @@
-//! The process that serves: connections, and what its requests share.
+//! The proxy's server process: its connections, and the state that its requests share.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -28,14 +28,14 @@ use crate::route::Network;
 use crate::{Clocks, Dir, IsOver, boot_ms, locked, relay, upstream, watchdog};
 
 const CONNECTIONS_MAX: usize = 16_384;
-/// A buffer stays as large as it once was, for as long as the answer streams.
+/// A buffer keeps its peak size for as long as the response streams.
 const BUFFER_BYTES_MAX: usize = 12 * 1024;
-/// Longer than programs keep an unused connection, so that it is they who close it.
+/// Longer than programs keep an idle connection, so that they are the ones to close it.
 const IDLE: Duration = Duration::from_secs(600);
 const TEND: Duration = Duration::from_secs(1);
-/// Between two requests that have waited for a provider.
+/// Delay between two requests that have waited for a provider.
 const SPACING: Duration = Duration::from_millis(100);
-/// A limit of days may end when somebody pays. It binds sessions that were not told themselves only this long.
+/// A limit of several days may end early through a payment. It holds back sessions that were not refused themselves only this long.
 const SHARED_WAIT_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl Gate {
         self.until_ms.fetch_max(until_ms.min(boot_ms() + SHARED_WAIT_MS), Ordering::Relaxed);
     }
 
-    /// One after the other, so that a new refusal stops those behind.
+    /// One request at a time, so that a new refusal stops the later ones.
     pub(crate) async fn turn(&self) {
         let _first = self.queue.lock().await;
         if self.until() <= boot_ms() {
@@ -74,7 +74,7 @@ impl Gate {
 }
 
 impl Proxy {
-    /// Of `/r/RUNNER_SECRET/PROVIDER/PATH`.
+    /// Parses `/r/RUNNER_SECRET/PROVIDER/PATH`.
     pub(crate) fn find<'a>(&self, path: &'a str) -> Option<(Arc<Runner>, &'a str, &'a str)> {
         let mut parts = path.strip_prefix("/r/")?.splitn(3, '/');
         let ((name, secret), provider) = (parts.next()?.split_once('_')?, parts.next()?);
@@ -109,7 +109,7 @@ impl Proxy {
     }
 }
 
-/// Until no runner needs it, or until it is retired and its last answer has ended.
+/// Serves until no runner needs the proxy, or until it is retired and its last response has ended.
 pub(crate) async fn serve(listener: TcpListener, dir: Dir, is_over: IsOver, retire: CancellationToken) {
     let proxy = Arc::new(Proxy {
         dir,
@@ -129,7 +129,7 @@ pub(crate) async fn serve(listener: TcpListener, dir: Dir, is_over: IsOver, reti
             },
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                 Ok((stream, _)) => drop(connections.spawn(connection(Arc::clone(&proxy), stream, retire.clone()))),
-                // Out of files; those that are open go on.
+                // Out of file descriptors; open connections continue.
                 Err(_) => tokio::time::sleep(SPACING).await,
             },
         }

@@ -1,4 +1,4 @@
-//! The proxy between a program and a provider that the test plays, both on loopback.
+//! Tests the proxy between a mock program and a mock provider, both on loopback.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

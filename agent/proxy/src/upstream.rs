@@ -1,4 +1,4 @@
-//! The way to the provider: clients, and the headers that change on it.
+//! The connection to the provider: HTTP clients, and the headers that are rewritten.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use reqwest::{Certificate, Client, NoProxy, Proxy};
 use crate::route::{Endpoint, Network, Route, SEALED_KEY_PREFIX};
 
 const CONNECT: Duration = Duration::from_secs(30);
-/// Providers end an answer without streaming after ten minutes.
+/// Providers end a non-streaming response after ten minutes.
 const SILENCE: Duration = Duration::from_secs(630);
 const OF_ONE_HOP: [&str; 10] = [
     "connection",
@@ -24,7 +24,7 @@ const OF_ONE_HOP: [&str; 10] = [
     "transfer-encoding",
 ];
 
-/// It follows no redirect, which would carry the key elsewhere, and repeats nothing behind the ledger's back.
+/// The client follows no redirects, which would send the key elsewhere, and makes no retries that the ledger would miss.
 pub(crate) fn client(network: &Network) -> reqwest::Result<Client> {
     let mut builder = Client::builder()
         .redirect(reqwest::redirect::Policy::none())
@@ -36,7 +36,7 @@ pub(crate) fn client(network: &Network) -> reqwest::Result<Client> {
         builder =
             builder.proxy(Proxy::all(&network.proxy)?.no_proxy(NoProxy::from_string(&network.no_proxy)));
     }
-    // The programs, too, go on without a file that is not there.
+    // The programs also ignore a missing file.
     let file = Some(std::path::Path::new(&network.ca_file)).filter(|path| path.is_file());
     let bundle = file.and_then(|path| std::fs::read(path).ok());
     let extra = Certificate::from_pem_bundle(bundle.as_ref().unwrap_or(&network.ca_bundle))?;
@@ -50,7 +50,7 @@ pub(crate) fn end_to_end(mut headers: HeaderMap) -> HeaderMap {
     headers
 }
 
-/// Puts the real keys in; whether there was one. None if a key is of another runner.
+/// Substitutes the real keys; returns whether there was one. None if a key belongs to another runner.
 pub(crate) fn authorize(headers: &mut HeaderMap, route: &Route, endpoint: &Endpoint) -> Option<bool> {
     // A compressed answer could not be counted.
     headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));

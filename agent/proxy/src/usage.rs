@@ -1,4 +1,4 @@
-//! What a request will cost, and what its answer says that it did: Messages, Responses and chat completions. No I/O.
+//! Estimates a request's cost and reads the actual usage from its response, for Messages, Responses and chat completions. No I/O.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -8,7 +8,7 @@ const BYTES_PER_TOKEN: usize = 4;
 /// A longer string without a space is an image or the like, which costs about as much as this many bytes of text.
 const BLOB_BYTES: usize = 8192;
 const OUTPUT_UNLESS_NAMED: u64 = 32_000;
-/// Of one event or one whole answer. A longer one is relayed and not read.
+/// Limit for one event or one whole response. A longer one is relayed but not parsed.
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// More in one answer is nonsense, and would empty every budget.
 const TOKENS_MAX: u64 = 100_000_000;
@@ -50,7 +50,7 @@ impl Tokens {
     }
 }
 
-/// By its name, or by that without a date. A longer name is another model.
+/// Looks up the model by its name, or by the name without a date. A longer name is another model.
 pub(crate) fn price_of(list: &PriceList, model: &str) -> Option<Price> {
     let undated = |shape: &str| {
         let (name, date) = model.split_at_checked(model.len().checked_sub(shape.len())?)?;
@@ -98,12 +98,12 @@ pub(crate) fn estimate(body: &[u8]) -> Tokens {
     Tokens { input: bytes.div_ceil(BYTES_PER_TOKEN) as u64, ..Tokens::default() }
 }
 
-/// Follows an answer in whatever pieces it comes.
+/// Counts the tokens of a response, however it is chunked.
 #[derive(Debug, Default)]
 pub struct Counter {
     is_stream: bool,
     line: Vec<u8>,
-    /// The estimate, as far as the provider has said nothing else.
+    /// The counts that the provider has reported, or else the estimate.
     pub(crate) said: Tokens,
     has_input: bool,
     has_output: bool,
@@ -174,7 +174,7 @@ impl Counter {
         }
     }
 
-    /// With whether any of it is estimated.
+    /// The count, and whether any of it is estimated.
     pub(crate) fn count(&self) -> (Tokens, bool) {
         let output = if self.has_output { self.said.output } else { self.said.output.max(self.deltas) };
         (Tokens { output, ..self.said }, !(self.has_input && self.has_output))

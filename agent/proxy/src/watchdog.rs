@@ -1,6 +1,6 @@
-//! The processes. A small parent keeps the listening socket while the one that serves crashes or is replaced, since whoever
-//! got the port would get the runners' logins. Both have the socket as stdin and the lock as stdout, work in the proxy's
-//! directory, and end when no runner needs them.
+//! The proxy's processes. A small parent keeps the listening socket while the server process crashes or is replaced, since any process
+//! that took the port would get the runners' logins. Both have the socket as stdin and the lock as stdout, run in the proxy's directory,
+//! and exit when no runner needs them.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,23 +20,23 @@ use crate::{Dir, IsOver, files, serve};
 /// First argument of `stratavore-agent`.
 pub const ARGUMENT: &str = "proxy";
 const SERVE: &str = "serve";
-/// Not the agent's name: who ends that by name means to leave sessions at work.
+/// Differs from the agent's name: a user who kills the agent by name means to leave sessions running.
 const NAME: &str = "stratavore-proxy";
 const OWN_PROGRAM: &str = "/proc/self/exe";
 const LOOK: Duration = Duration::from_millis(200);
 const BACKLOG: i32 = 4096;
-/// They wait for the disk.
+/// These threads wait for the disk.
 const BLOCKING_THREADS_MAX: usize = 16;
 
-/// Whether a runner that lives is pointed at the proxy.
+/// Whether a running runner is pointed at the proxy.
 pub fn is_needed(dir: &Dir, is_over: IsOver) -> bool {
     dir.runners()
         .iter()
         .any(|name| !is_over(dir, name) && dir.route(name).is_some_and(|route| route.is_proxied()))
 }
 
-/// For the agent, one call at a time: has this very program serve, and gives the port. Only with `may_move` that is another one
-/// than before.
+/// For the agent, one call at a time: ensures that this very binary is serving, and returns the port. The port changes only with
+/// `may_move`.
 pub fn ensure(dir: &Dir, may_move: bool) -> io::Result<u16> {
     let own = fs::metadata(OWN_PROGRAM)?;
     let (path, identity) = (dir.0.join("program"), format!("{} {}\n", own.ino(), own.mtime()));

@@ -1,5 +1,5 @@
-//! Answers to what programs ask their terminal. The emulator answers whatever it can: with nobody attached a program would
-//! otherwise hang at its start, and with several viewers it would get several answers.
+//! Answers the queries that programs send to their terminal. The emulator answers whatever it can: otherwise a program would hang at
+//! startup with no viewer attached, and get several answers with several viewers.
 
 use crate::csi::Csi;
 use crate::modes::{INSERT, Modes, NEWLINE};
@@ -10,21 +10,21 @@ const DEVICE_ATTRIBUTES: &str = "\x1b[?62;22c";
 /// Secondary device attributes: xterm's type, a patch level from which programs use SGR mouse reports.
 const SECONDARY_ATTRIBUTES: &str = "\x1b[>41;354;0c";
 
-/// Foreground, background and cursor colours that are told without a driver: light on black, as most terminals are set up.
+/// Foreground, background and cursor colours that are reported without a driver: light on black, as most terminals are set up.
 const COLOURS: [(&str, &str); 3] =
     [("10", "rgb:c0c0/c0c0/c0c0"), ("11", "rgb:0000/0000/0000"), ("12", "rgb:c0c0/c0c0/c0c0")];
 
 /// `attach` filters no sequence above 256 bytes out of the output, so a longer query has reached the terminal already.
 const RELAYED_BYTES_MAX: usize = 256;
 
-/// What is owed for one query.
+/// The reply to one query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// This goes to the program's input.
     Answer(String),
     /// Only a real terminal can answer this query: pixels, images, palette, clipboard.
     Relay(Vec<u8>),
-    /// A real terminal knows better: its colours. Without one the program gets this answer.
+    /// A real terminal has a better answer: its own colours. Without one the program gets this answer.
     RelayOr(Vec<u8>, String),
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn relayed_apc(body: &[u8]) -> Option<Reply> {
     asks.then(|| relayed([b"\x1b_", body, b"\x1b\\"]))?
 }
 
-/// What the emulator knows at the moment of a question.
+/// The emulator's state at the time of a query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Facts {
     pub(crate) rows: u16,
@@ -72,7 +72,7 @@ pub(crate) struct Facts {
     pub(crate) alternate: bool,
 }
 
-/// The answer to a control sequence, if it is a question.
+/// The answer to a control sequence, if it is a query.
 #[must_use]
 pub(crate) fn csi(csi: &Csi<'_>, modes: &Modes, facts: Facts) -> Option<String> {
     match (csi.prefix, csi.intermediate, csi.action) {
@@ -142,7 +142,7 @@ const fn set_or_reset(on: bool) -> u8 {
     if on { 1 } else { 2 }
 }
 
-/// The answer to an operating system command, ended as the question was.
+/// The answer to an operating system command, with the same terminator as the query.
 #[must_use]
 pub(crate) fn osc(body: &[u8], bel: bool) -> Option<String> {
     let mut parts = body.split(|byte| *byte == b';');

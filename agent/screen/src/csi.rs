@@ -1,4 +1,4 @@
-//! A control sequence taken apart.
+//! Parses a control sequence (CSI).
 
 /// `ESC [ prefix params intermediate action`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub(crate) struct Csi<'a> {
 }
 
 impl<'a> Csi<'a> {
-    /// Takes apart what follows `ESC [`; `None` for what is no sequence.
+    /// Parses the bytes after `ESC [`; `None` if they are not a sequence.
     pub(crate) fn parse(body: &'a [u8]) -> Option<Self> {
         let (&action, rest) = body.split_last()?;
         let (prefix, rest) = match rest {

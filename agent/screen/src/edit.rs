@@ -1,4 +1,4 @@
-//! What moves the cursor and changes cells.
+//! The operations that move the cursor and change cells.
 
 use std::ops::Range;
 
@@ -100,7 +100,7 @@ impl Screen {
         self.placed = true;
     }
 
-    /// The rows that the program can name.
+    /// The rows that the program can address.
     pub(crate) fn addressable(&self) -> Range<u16> {
         if self.modes.private(ORIGIN) { self.region() } else { 0..self.size().rows }
     }
@@ -115,7 +115,7 @@ impl Screen {
         self.set_col(0);
     }
 
-    /// Takes a sequence that moves the cursor.
+    /// Applies a sequence that moves the cursor.
     pub(crate) fn move_cursor(&mut self, csi: &Csi<'_>) {
         let (count, size, region) = (csi.param_or(0, 1), self.size(), self.region());
         let Position { row, col } = self.cursor();
@@ -145,7 +145,7 @@ impl Screen {
         }
     }
 
-    /// Takes a sequence that inserts, deletes, erases, repeats or scrolls.
+    /// Applies a sequence that inserts, deletes, erases, repeats or scrolls.
     pub(crate) fn edit(&mut self, csi: &Csi<'_>) {
         let (count, cols, region) = (csi.param_or(0, 1), self.size().cols, self.region());
         let (Position { row, col }, eraser) = (self.cursor, self.pen.eraser());

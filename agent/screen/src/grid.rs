@@ -1,4 +1,4 @@
-//! The rows of one screen, and how they move.
+//! The rows of one screen, and how they scroll.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -87,7 +87,7 @@ impl Grid {
         }
     }
 
-    /// Cuts off what does not fit the new size, but not the cursor's row. Where the cursor is then.
+    /// Crops to the new size, but keeps the cursor's row. Returns the new cursor position.
     pub(crate) fn crop(&mut self, size: Size, cursor: Position) -> Position {
         self.rows.drain(..usize::from((cursor.row + 1).saturating_sub(size.rows)));
         self.rows.resize(size.rows.into(), Row::default());

@@ -1,4 +1,4 @@
-//! What each token of the output means.
+//! Interprets each token of the output.
 
 use crate::Screen;
 use crate::answer::{self, Facts, Reply};
@@ -168,7 +168,7 @@ impl Screen {
     }
 
     fn osc(&mut self, body: &[u8]) {
-        // What is kept here is sent again inside of a sequence, which a control character could end.
+        // This text is later resent inside a sequence, which a control character could terminate.
         let body: String = String::from_utf8_lossy(body).chars().filter(|c| !c.is_control()).collect();
         let (number, arguments) = body.split_once(';').unwrap_or((&body, ""));
         match number.parse() {

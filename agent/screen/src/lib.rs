@@ -43,7 +43,7 @@ pub struct Screen {
     /// The main screen and its cursor, while the alternate one is shown.
     hidden: Option<(Grid, Position)>,
     cursor: Position,
-    /// The program has named the cursor's column, and printed nothing since.
+    /// The program has set the cursor's column explicitly, and printed nothing since.
     placed: bool,
     pen: Pen,
     /// What REP repeats.
@@ -122,7 +122,7 @@ impl Screen {
         });
     }
 
-    /// What is owed for the program's queries since the last call, in their order.
+    /// The replies to the program's queries since the last call, in order.
     pub fn take_replies(&mut self) -> Vec<Reply> {
         std::mem::take(&mut self.replies)
     }
@@ -133,7 +133,7 @@ impl Screen {
         self.failures
     }
 
-    /// Changes the size. The main screen's lines are wrapped anew; the alternate screen is cropped, since its program redraws.
+    /// Changes the size. The main screen's lines are rewrapped; the alternate screen is cropped, since its program redraws.
     pub fn resize(&mut self, size: Size) {
         let size = size.bounded();
         if size == self.size() {
@@ -168,8 +168,8 @@ impl Screen {
         }
     }
 
-    /// The lines that have scrolled off the main screen, oldest first, for a terminal of any width. The last one lacks its CR LF
-    /// when it goes on at the top of the screen.
+    /// The lines that have scrolled off the main screen, oldest first, for a terminal of any width. The last one lacks its CR LF when it
+    /// continues at the top of the screen.
     #[must_use]
     pub fn scrollback(&self) -> Vec<u8> {
         self.hidden.as_ref().map_or(&self.grid, |(main, _)| main).scrollback.formatted()
@@ -180,7 +180,7 @@ impl Screen {
         self.hidden.as_mut().map_or(&mut self.grid, |(main, _)| main).scrollback.clear();
     }
 
-    /// A runner dies with its shim, and must not die of what it prints: after a panic the screen is blank.
+    /// A runner dies with its shim, and its output must not kill it: after a panic the screen is blank.
     fn guarded(&mut self, size: Size, change: impl FnOnce(&mut Self)) {
         if catch_unwind(AssertUnwindSafe(|| change(self))).is_err() {
             let mut modes = std::mem::take(&mut self.modes);

@@ -1,5 +1,5 @@
-//! What a program sets once and expects to stay set: the mode latch. The grid keeps the cells; a viewer that
-//! attaches later also needs the modes, or its keyboard, mouse, paste and redraw break.
+//! The mode latch: the modes that a program sets once and expects to stay set. The grid keeps the cells; a viewer that attaches later
+//! also needs the modes, or its keyboard, mouse, paste and redraw break.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ pub(crate) struct Modes {
     /// Scroll region, zero based and inclusive, when it is not the whole screen.
     pub(crate) region: Option<(u16, u16)>,
     pub(crate) charsets: Charsets,
-    /// What DECSC kept, on the main and on the alternate screen.
+    /// The state saved by DECSC, on the main and on the alternate screen.
     pub(crate) saved: [Saved; 2],
     pub(crate) tabs: Tabs,
     pub(crate) palette: Palette,
@@ -166,7 +166,7 @@ impl Modes {
         title[..title.floor_char_boundary(TITLE_MAX)].clone_into(&mut self.title);
     }
 
-    /// RIS: everything but what tells which of a viewer's settings we have ever changed.
+    /// RIS: resets everything except the record of which viewer settings we have ever changed.
     pub(crate) fn reset(&mut self) {
         *self = Self {
             touched: std::mem::take(&mut self.touched),
@@ -181,7 +181,7 @@ impl Modes {
         };
     }
 
-    /// DECSTR: what a soft reset puts back.
+    /// DECSTR: soft reset.
     pub(crate) fn soft_reset(&mut self) {
         for mode in [1, 66, ORIGIN, AUTOWRAP, CURSOR_VISIBLE] {
             self.flipped.remove(&mode);
@@ -269,7 +269,7 @@ impl Modes {
         self.palette.write(out);
     }
 
-    /// Sequences that take back what the program has changed here.
+    /// Sequences that undo the program's mode changes.
     pub(crate) fn write_undo(&self, cols: u16, out: &mut Vec<u8>) {
         for (mode, on) in PRIVATE.iter().filter(|(mode, _)| self.flipped.contains(mode)) {
             out.extend_from_slice(format!("\x1b[?{mode}{}", if *on { 'h' } else { 'l' }).as_bytes());

@@ -1,5 +1,5 @@
-//! Colours of the terminal itself that a program has changed: the palette (OSC 4), and text, background, cursor and selection
-//! (OSC 10 to 19). Only those are ever reset, since the others may be the person's own theme.
+//! Tracks the terminal colours that a program has changed: the palette (OSC 4), and text, background, cursor and selection (OSC 10 to
+//! 19). Only those are ever reset, since the others may be the user's own theme.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -19,7 +19,7 @@ enum Slot {
 pub(crate) struct Palette(BTreeMap<Slot, Option<String>>);
 
 impl Palette {
-    /// Takes `OSC number ; arguments`, if it is about colours.
+    /// Applies `OSC number ; arguments`, if it is about colours.
     pub(crate) fn apply(&mut self, number: u16, arguments: &str) {
         let mut fields = arguments.split(';');
         match number {

@@ -1,4 +1,4 @@
-//! What text is written with: colours, attributes (SGR) and a hyperlink (OSC 8).
+//! The pen that text is drawn with: colours, attributes (SGR) and a hyperlink (OSC 8).
 
 use std::io::Write;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(crate) const LINK_END: &[u8] = b"\x1b]8;;\x1b\\";
 enum Colour {
     #[default]
     Default,
-    /// By its own SGR number. Terminals brighten these when bold, and not their twins in the palette.
+    /// By its own SGR number. Terminals brighten these when bold, but not their equivalents in the palette.
     Basic(u8),
     Indexed(u8),
     Rgb([u8; 3]),
@@ -63,7 +63,7 @@ impl Pen {
 impl Style {
     pub(crate) const PLAIN: Self = Self { colours: [Colour::Default; 3], attributes: 0, underline: 0 };
 
-    /// Takes an SGR sequence.
+    /// Applies an SGR sequence.
     pub(crate) fn apply(&mut self, csi: &Csi<'_>) {
         let mut fields = csi.fields();
         while let Some(field) = fields.next() {
@@ -119,7 +119,7 @@ impl Style {
             .ok();
         }
         out.extend_from_slice(if self.underline > 0 { b";4m" } else { b"m" });
-        // Each by itself: a terminal that knows no colons drops the whole sequence.
+        // Each in a separate sequence: a terminal that does not support colons drops the whole sequence.
         if self.underline > 1 {
             write!(out, "\x1b[4:{}m", self.underline).ok();
         }

@@ -1,11 +1,10 @@
-//! The main screen at another size: lines are wrapped anew, and what a small window pushes into the scrollback comes back in a
-//! large one.
+//! Resizes the main screen: lines are rewrapped, and rows that a small window pushes into the scrollback come back in a large one.
 
 use crate::grid::Grid;
 use crate::row::{Row, Span};
 use crate::size::{Position, Size};
 
-/// Gives the grid its new size. Where the cursor is then: on the character that it was on.
+/// Resizes the grid. Returns the new cursor position, on the same character as before.
 pub(crate) fn resize(grid: &mut Grid, size: Size, cursor: Position) -> Position {
     let last = grid.rows.iter().rposition(|row| !row.is_blank()).unwrap_or(0).max(cursor.row.into());
     let unused = grid.rows.len() - 1 - last;

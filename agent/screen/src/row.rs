@@ -1,5 +1,5 @@
-//! One row, as its text and the runs of equal pens in it. So a line of a flood costs one copy, and a row in the scrollback
-//! little more than its bytes; an array of cells would take some 30 bytes a column.
+//! One row, stored as its text and its runs of equal pens. So a line of heavy output costs one copy, and a row in the scrollback little
+//! more than its bytes; an array of cells would take some 30 bytes a column.
 
 use std::io::Write;
 use std::ops::Range;
@@ -26,9 +26,9 @@ pub(crate) struct Row {
     width: u16,
     /// Together as wide as the row; none while all of it is plain.
     runs: Vec<Run>,
-    /// Its line goes on in the next row.
+    /// Its line continues in the next row.
     pub(crate) wrapped: bool,
-    /// It has had a character about whose width terminals disagree.
+    /// The row has contained a character whose width terminals disagree on.
     disputed: bool,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Row {
 struct Run {
     width: u16,
     pen: Pen,
-    /// The program has put it in its column, however wide a terminal draws what comes before.
+    /// The program placed it in this column explicitly, however wide a terminal draws the text before it.
     pinned: bool,
 }
 
@@ -53,7 +53,7 @@ impl<'a> Span<'a> {
         Self { text: &BLANKS[..usize::from(width)], width }
     }
 
-    /// The longest front of `text` that fits `room` columns.
+    /// The longest prefix of `text` that fits in `room` columns.
     #[inline]
     pub(crate) fn front(text: &'a str, room: u16) -> Self {
         // One byte more, which might begin a combining character.
@@ -119,7 +119,7 @@ impl Row {
         (self.width, self.wrapped, self.disputed) = (0, false, false);
     }
 
-    /// Gives back buffers that an earlier, much longer line has left.
+    /// Releases buffers left by an earlier, much longer line.
     #[inline]
     pub(crate) fn compact(&mut self) {
         // With room for a usual line, or a flood of lines that differ in length would reallocate for each.
@@ -172,7 +172,7 @@ impl Row {
         self.disputed |= added.text.len() > usize::from(added.width) && added.text.chars().any(is_disputed);
     }
 
-    /// Makes it at least so wide.
+    /// Pads the row to at least this width.
     #[inline]
     pub(crate) fn pad(&mut self, width: u16) {
         if self.width < width {
@@ -180,7 +180,7 @@ impl Row {
         }
     }
 
-    /// Makes it at most so wide.
+    /// Truncates the row to at most this width.
     #[inline]
     pub(crate) fn truncate(&mut self, width: u16) {
         if self.width > width {
@@ -208,7 +208,7 @@ impl Row {
         }
     }
 
-    /// Notes that the program has named the column of the text that begins there.
+    /// Records that the program explicitly set the column of the text that begins there.
     #[inline]
     pub(crate) fn pin(&mut self, col: u16) {
         if self.disputed && col > 0 {
@@ -278,7 +278,7 @@ impl Row {
         }))
     }
 
-    /// Prints it with a plain pen, and leaves one. `first`: the column that it begins in, where that is known.
+    /// Prints the row, starting and ending with a plain pen. `first`: the column that it begins in, if known.
     pub(crate) fn write(&self, first: Option<u16>, out: &mut Vec<u8>) {
         let (mut before, mut col) = (&PLAIN, 0);
         for (at, (span, pen)) in self.spans().enumerate() {

@@ -1,8 +1,8 @@
-//! Cuts a program's output into text, controls and whole escape sequences, across any chunking.
+//! Splits a program's output into text, controls and complete escape sequences, across any chunking.
 //!
-//! What is not whole yet stays here, so that the emulator behind always stands between two sequences: a snapshot plus
-//! the held bytes is the exact state. Follows the state machine of the DEC terminals: C0 controls inside
-//! a sequence act at once, CAN and SUB abort, ESC restarts, bytes above 0x7f are text only outside of sequences.
+//! Incomplete input is held here, so that the emulator is always between two sequences: a snapshot plus the held bytes is the exact
+//! state. Follows the state machine of the DEC terminals: C0 controls inside a sequence act immediately, CAN and SUB abort, ESC
+//! restarts, bytes above 0x7f are text only outside of sequences.
 
 /// Longest CSI or ESC sequence kept: the longest legitimate ones (SGR with many colours) stay below 300 bytes.
 const SEQUENCE_MAX: usize = 1024;
@@ -77,8 +77,7 @@ impl Scanner {
         if !self.overlong {
             return self.held.clone();
         }
-        // The middle of an overlong string is not kept. A string of the same kind with a number nobody uses swallows
-        // the rest of it.
+        // The middle of an overlong string is not kept. A string of the same kind with an unused number swallows the rest of it.
         match self.state {
             State::Osc => b"\x1b]99999;".to_vec(),
             State::Dcs => b"\x1bP99999z".to_vec(),

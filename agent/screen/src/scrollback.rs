@@ -1,4 +1,4 @@
-//! The rows that have left the top of the main screen, within bounds.
+//! A bounded buffer of the rows that have scrolled off the main screen.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ const FORMATTED_BYTES_MAX: usize = 384 * 1024;
 pub(crate) struct Scrollback {
     rows: VecDeque<Row>,
     bytes: usize,
-    /// So many of the newest have come since the screen was cleared: a larger window shows them again.
+    /// How many of the newest rows were added since the screen was cleared: a larger window shows them again.
     recent: usize,
 }
 
@@ -45,13 +45,13 @@ impl Scrollback {
         *self = Self::default();
     }
 
-    /// The screen was cleared: what is here stays off it, and its last line is over.
+    /// The screen was cleared: these rows never return to it, and the last line has ended.
     pub(crate) fn seal(&mut self) {
         self.recent = 0;
         self.end_line();
     }
 
-    /// The newest row does not go on at the top of the screen.
+    /// The newest row does not continue at the top of the screen.
     pub(crate) fn end_line(&mut self) {
         if let Some(newest) = self.rows.back_mut() {
             newest.wrapped = false;

@@ -8,7 +8,7 @@ pub(crate) const COLS_MAX: u16 = 1000;
 /// Smallest screen: below two columns a wide character has no place.
 pub(crate) const SIDE_MIN: u16 = 2;
 
-/// Size of a terminal nobody has attached to yet: programs wrap badly at 80x24.
+/// Size of a terminal before any viewer attaches: programs wrap badly at 80x24.
 pub const DEFAULT_SIZE: Size = Size { rows: 40, cols: 120 };
 
 /// Size of a terminal, in cells.
@@ -19,7 +19,7 @@ pub struct Size {
 }
 
 impl Size {
-    /// A size within the bounds, from anything.
+    /// Clamps any size to the bounds.
     #[must_use]
     pub fn clamped(rows: u32, cols: u32) -> Self {
         let side = |value: u32, max: u16| u16::try_from(value).unwrap_or(max).clamp(SIDE_MIN, max);

@@ -1,4 +1,4 @@
-//! The screen as bytes for another terminal: all of it, a part, or one row.
+//! Serializes the screen for another terminal: all of it, a part, or one row.
 
 use std::io::Write;
 
@@ -17,8 +17,8 @@ pub const ERASE: &[u8] = b"\x1b[m\x1b[2H\x1b[J\x1b[H\x1b[K";
 const PRINT_PLAINLY: &[u8] = b"\x1b[?6l\x1b[4l\x1b[20l\x1b[?7h\x1b[r\x1b(B\x1b)B\x0f\x1b[m";
 
 impl Screen {
-    /// Bytes that draw this state on any terminal of the same size, whatever it showed before. Output that follows
-    /// the bytes fed so far goes on right behind them.
+    /// Bytes that draw this state on any terminal of the same size, whatever it showed before. Output that follows the bytes fed so far
+    /// can be sent directly after them.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         // Synchronized output hides the drawing.
@@ -84,8 +84,8 @@ impl Screen {
         out
     }
 
-    /// For a terminal that is in this state: takes back the modes, colours, tab stops and progress bar that the program has
-    /// changed, and no others. The cursor may move.
+    /// For a terminal that is in this state: undoes the program's changes to modes, colours, tab stops and progress bar, and no others.
+    /// The cursor may move.
     #[must_use]
     pub fn undo(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -125,8 +125,8 @@ impl Screen {
         }
     }
 
-    /// Two places are reached only by printing what stands before them again: the one past the last column, and one behind emoji
-    /// that the terminal may draw narrower or wider than we count.
+    /// Two positions are reachable only by reprinting the text before them: one past the last column, and after emoji that the terminal
+    /// may draw narrower or wider than we count.
     fn write_cursor(&self, out: &mut Vec<u8>) {
         let (row, col) = (self.grid.row(self.cursor.row), self.cursor.col);
         let from = if row.is_disputed() && !self.placed && row.start_of(col) == col {

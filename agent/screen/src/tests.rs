@@ -170,7 +170,7 @@ fn piece() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// What programs do to a screen, without what no terminal agrees on.
+/// Screen operations that programs use, except those that terminals disagree on.
 fn stroke() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         "[a-z ]{0,30}".prop_map(String::into_bytes),

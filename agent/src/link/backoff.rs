@@ -29,7 +29,7 @@ impl Backoff {
     }
 }
 
-/// Without randomness the middle will do: this is no secret.
+/// Without randomness the midpoint is enough: this value is not a secret.
 fn random() -> u32 {
     getrandom::u32().unwrap_or(u32::MAX / 2)
 }

@@ -10,10 +10,10 @@ use tracing::{info, warn};
 use crate::clock;
 use crate::data_dir::DataDir;
 
-/// How often the certificate's age is looked at; a refused renewal is asked for again as often.
+/// How often the certificate's age is checked; a refused renewal is retried at the same interval.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_secs(600);
 
-/// The request, when two thirds of the life are over.
+/// The request, once two thirds of the lifetime have passed.
 pub(super) fn request_if_due(credentials: &Credentials) -> Option<v1::AgentMessage> {
     let now_s = u64::try_from(clock::unix_ms() / 1000).unwrap_or(0);
     let due = credentials.validity().is_ok_and(|validity| validity.renewal_due(now_s));
@@ -45,7 +45,7 @@ pub(super) fn accept(
         );
         return None;
     }
-    // Nodes of the first release certify by the only CA that there is, and do not repeat it.
+    // Nodes of the first release sign with the only existing CA, and do not resend it.
     let issuer: &[u8] = if response.ca_der.is_empty() { present.issuer_der() } else { &response.ca_der };
     let renewed = present
         .renewed(issuer, &response.certificate_der)
@@ -66,8 +66,8 @@ pub(super) fn accept(
     }
 }
 
-/// The CA of a welcome that is followed, if it is another one than this host trusts: a cluster changes it when a node was
-/// removed (P18). It counts only while the host has no list of keys.
+/// Adopts the CA of an accepted welcome, if it differs from the one this host trusts: a cluster changes it when a node was removed
+/// (P18). It applies only while the host has no list of keys.
 pub(super) fn follow_ca(dir: &DataDir, present: &Credentials, ca_der: &[u8]) -> Option<Credentials> {
     if ca_der.is_empty() || *ca_der == **present.ca_der() {
         return None;

@@ -28,8 +28,8 @@ use crate::membership::{Gateway, Trust};
 use crate::shell::Input;
 use crate::streams::{PRIORITY_CONTROL, STREAMS_MAX};
 
-/// A silent port gives no error by itself before the idle timeout. Other nodes are tried beside it long before; this is for a
-/// node that has thousands of agents to let in at once, and whose work on a handshake that is given up is lost.
+/// An unresponsive port gives no error before the idle timeout. Other nodes are tried in parallel long before; this timeout is for a
+/// node that must admit thousands of agents at once, and whose work on an abandoned handshake is lost.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Between the starts of two handshakes: many round trips, far less than the timeout of one to a dead node.
 const HEAD_START: Duration = Duration::from_millis(400);
@@ -45,7 +45,7 @@ const INITIAL_RTT: Duration = Duration::from_millis(50);
 const MTU_MAX: u16 = 1452;
 const MTU_STEP: u16 = 126;
 
-/// Code of a refusal by a later incarnation than the one that this host follows.
+/// Refusal code from a later incarnation than the one this host follows.
 const CODE_LATER: &str = "later_incarnation";
 
 /// QUIC carries TLS alerts as the transport errors 0x100 to 0x1ff.
@@ -61,7 +61,7 @@ pub(super) struct Welcomed {
     pub(super) welcome: Box<v1::Welcome>,
     /// The number that the hello carried; names the link.
     pub(super) serial: u64,
-    /// What came behind the welcome and has not been handled.
+    /// Messages that arrived after the welcome and have not been handled.
     pub(super) early: Vec<Down>,
 }
 
@@ -104,7 +104,7 @@ impl From<ConnectionError> for DialError {
     }
 }
 
-/// The node's TLS verdict in a connection's end. Our own verdict about the node is a transport error with its text.
+/// The node's TLS rejection, read from a connection's close. Our own rejection of the node is a transport error with its text.
 pub(super) fn refusal(error: &ConnectionError) -> Option<Refusal> {
     let ConnectionError::ConnectionClosed(close) = error else { return None };
     let code = u64::from(close.error_code);
@@ -112,7 +112,7 @@ pub(super) fn refusal(error: &ConnectionError) -> Option<Refusal> {
     alert.map(Refusal::from_alert)
 }
 
-/// What every dialling needs, copied at its start.
+/// The state that each dial needs, copied at its start.
 #[derive(Debug, Clone)]
 pub(super) struct Dialer {
     pub(super) credentials: Arc<Credentials>,
@@ -122,7 +122,7 @@ pub(super) struct Dialer {
     pub(super) inputs: mpsc::Sender<Input>,
 }
 
-/// A connection after its handshake; the node has not been greeted yet.
+/// A connection after its handshake; no hello has been sent yet.
 struct Handshaken {
     node: Gateway,
     endpoint: Endpoint,
@@ -130,13 +130,12 @@ struct Handshaken {
 }
 
 impl Dialer {
-    /// Tries the nodes in `order` until one welcomes this host; `None` when none does. Those of a later incarnation come
-    /// last, and only when the one that is followed is lost (P1). `greeting` is told before a hello goes out: from then on
-    /// older connections may be refused (P14).
+    /// Tries the nodes in `order` until one welcomes this host; `None` when none does. Nodes of a later incarnation come last, and only
+    /// when the followed incarnation is lost (P1). `greeting` is notified before a hello is sent: from then on older connections may be
+    /// refused (P14).
     ///
     /// # Errors
-    /// [`Refusal::Revoked`] when a node says so and none welcomes this host: a later incarnation knows nothing of what the
-    /// others decided.
+    /// [`Refusal::Revoked`] when a node reports it and none welcomes this host: a later incarnation does not know the others' decisions.
     pub(super) async fn round(
         &self,
         order: Vec<Gateway>,
@@ -199,8 +198,8 @@ impl Dialer {
         None
     }
 
-    /// The first node that completes a handshake. Dead nodes give no sign, so the next is tried beside a slow one;
-    /// earlier nodes have a head start each.
+    /// The first node that completes a handshake. Dead nodes give no sign, so the next node is tried in parallel with a slow one;
+    /// earlier nodes each have a head start.
     async fn first(&self, order: &[Gateway], seen: &mut RoundFindings) -> Option<Handshaken> {
         let mut waiting = order.iter();
         let mut racing = FuturesUnordered::new();
@@ -234,7 +233,7 @@ impl Dialer {
         let mut last = DialError::NoAddress;
         for address in tokio::net::lookup_host(&node.quic).await.map_err(DialError::Resolve)? {
             match self.shake_address(node, address).await {
-                // Nobody there: a name may have an address of another family.
+                // Nothing answered: the name may have an address of another family.
                 Err(error @ (DialError::Silent | DialError::Connect(_) | DialError::Socket(_))) => {
                     last = error
                 }
@@ -259,7 +258,7 @@ impl Dialer {
     ) -> Result<Welcomed, DialError> {
         let Handshaken { node, endpoint, connection } = handshaken;
         greeting.store(true, Ordering::Relaxed);
-        // Our side of the handshake is done; whether the node takes our certificate shows with its first answer.
+        // Our side of the handshake is done; the node's first reply shows whether it accepts our certificate.
         let greeted = timeout(WELCOME_TIMEOUT, greet(&connection, &self.inputs, &self.trust, follows)).await;
         match greeted.unwrap_or(Err(DialError::NoWelcome)) {
             Ok((send, reader, welcome, serial)) => {
@@ -267,7 +266,7 @@ impl Dialer {
                 Ok(Welcomed { node, endpoint, connection, send, reader, welcome, serial, early: Vec::new() })
             }
             Err(error) => {
-                // The close reason says more than a broken stream does, and less than the node's own word.
+                // The close reason is more informative than a broken stream, and less than the node's own reply.
                 let error = match (error, connection.close_reason()) {
                     (told @ (DialError::Later(_) | DialError::ByNode { .. } | DialError::Refused(_)), _) => {
                         told
@@ -286,17 +285,17 @@ impl Dialer {
 #[derive(Debug)]
 pub(super) struct Revoked;
 
-/// A host that follows this takes whichever incarnation it finds, but for an older one.
+/// A host that follows this accepts any incarnation that it finds, except an older one.
 const ANY_INCARNATION: u64 = 0;
 
-/// What a round has met besides a welcome.
+/// What a round found besides a welcome.
 #[derive(Default)]
 struct RoundFindings {
     /// Nodes of a later incarnation than the one that is followed.
     later: Vec<Gateway>,
     /// Some node says that this host was removed.
     revoked: bool,
-    /// Some node has never heard of this host's key.
+    /// Some node does not know this host's key.
     unknown: bool,
 }
 
@@ -324,7 +323,7 @@ async fn greet(
     let mut reader = FrameReader::new(recv);
     let answer = reader.next::<v1::NodeMessage>().await?.ok_or(FrameError::Truncated)?;
     match answer.message {
-        // A node of the first release does not know the question.
+        // A node of the first release does not check the incarnation.
         Some(Down::Welcome(welcome)) if follows != ANY_INCARNATION && welcome.incarnation > follows => {
             Err(DialError::Later(format!("it is at incarnation {}", welcome.incarnation)))
         }
@@ -391,7 +390,7 @@ fn transport(gso: bool) -> TransportConfig {
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(mtu))
         .enable_segmentation_offload(gso)
-        // quinn gives closed streams back to the peer only by the eighth.
+        // quinn returns credit for closed streams to the peer only in batches of an eighth.
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX as u32 * 5 / 4))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(window::STREAM_BYTES))

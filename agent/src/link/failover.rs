@@ -1,4 +1,4 @@
-//! The way to another node while the present link stays (P17): dial, be welcomed, have a renewal answered.
+//! Failover to another node while the current link stays up (P17): dial, receive a welcome, get a renewal answered.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use super::dial::{Dialer, Revoked, Welcomed, ask};
 use crate::shell::Input;
 use crate::supervisor::MoveKind;
 
-/// Periods of renewal that a welcomed node has for its first grant; as long as the present one had.
+/// Renewal periods that a new node has for its first grant; the same as the current node had.
 const TRIAL_PERIODS: u32 = 2;
 
 /// The shortest trial: two periods of the default.
@@ -27,7 +27,7 @@ const TRIAL_MIN: Duration = Duration::from_secs(4);
 /// Messages that may come before that grant.
 const EARLY_MAX: usize = 256;
 
-/// One search, aborted when dropped.
+/// One failover attempt, aborted when dropped.
 #[derive(Debug)]
 pub(super) struct Failover {
     task: JoinSet<Result<Box<Welcomed>, Revoked>>,
@@ -36,7 +36,7 @@ pub(super) struct Failover {
 }
 
 impl Failover {
-    /// Looks for another node than `present` until one is found. `greeted`: some node had a hello after the present one.
+    /// Looks for a node other than `present` until one is found. `greeted`: some node was sent a hello after the current one.
     pub(super) fn start(dialer: Dialer, present: u64, kind: MoveKind, greeted: bool) -> Self {
         let greeted = Arc::new(AtomicBool::new(greeted));
         let mut task = JoinSet::new();
@@ -49,19 +49,19 @@ impl Failover {
         self.task.join_next().await.and_then(Result::ok)
     }
 
-    /// Whether a wish of that kind looks where this search does not.
+    /// Whether a request of that kind covers nodes that this failover does not.
     pub(super) fn is_superseded_by(&self, kind: MoveKind) -> bool {
         self.kind != MoveKind::Silent && kind == MoveKind::Silent
     }
 
-    /// The present link has answered a renewal. True when that makes the search pointless: it was silent and is no
-    /// more. Once another node has had a hello, the number of the present connection is no longer the newest (P14), and
-    /// the other one is followed if it answers.
+    /// The current link has answered a renewal. True when that makes the failover unnecessary: the link was unresponsive and has
+    /// recovered. Once another node has been sent a hello, the current connection's number is no longer the newest (P14), and the other
+    /// node is followed if it answers.
     pub(super) fn is_obsolete(&self) -> bool {
         self.kind == MoveKind::Silent && !self.has_greeted()
     }
 
-    /// Whether another node has had a hello since the present link.
+    /// Whether another node has been sent a hello since the current link.
     pub(super) fn has_greeted(&self) -> bool {
         self.greeted.load(Ordering::Relaxed)
     }
@@ -90,11 +90,11 @@ async fn find(
     }
 }
 
-/// Has the new node answer a renewal; what else it says meanwhile is kept for later.
+/// Gets a renewal answered by the new node; its other messages are kept for later.
 async fn prove(dialer: &Dialer, mut welcomed: Welcomed) -> Option<Welcomed> {
     let host_epoch = welcomed.welcome.host_epoch;
     let renewal = ask(&dialer.inputs, |reply| Input::Renewal(host_epoch, reply)).await?;
-    // Under another host epoch there is nothing to renew yet; that one was committed is proof enough.
+    // Under another host epoch there is nothing to renew yet; that the epoch was committed is proof enough.
     let Some(renewal) = renewal else { return Some(welcomed) };
     let period = Duration::from_millis(welcomed.welcome.renew_ms);
     let limit = period.saturating_mul(TRIAL_PERIODS).max(TRIAL_MIN);

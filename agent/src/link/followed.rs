@@ -1,28 +1,27 @@
-//! P1: a host stays with the incarnation that it follows for as long as nodes of it answer. A later one may have been made
-//! of a backup, or of a member that was cut off, while a quorum of the old nodes still serves.
+//! P1: a host stays with the incarnation that it follows for as long as its nodes answer. A later one may have been created from a
+//! backup, or from a member that was cut off, while a quorum of the old nodes still serves.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long no node of it may have answered before another incarnation is followed: several elections.
+/// How long all its nodes must be unresponsive before another incarnation is followed: several elections.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a refusal with this code is a decision of the cluster, which only one that serves can make.
+/// Whether a refusal with this code is a decision of the cluster, which only a serving cluster can make.
 #[must_use]
 pub fn is_decision(code: &str) -> bool {
     ["fenced", "stale_connection", "duplicate_host", "too_many"].contains(&code)
 }
 
-/// Whether another incarnation may be followed when no node of the present one has answered for so long.
+/// Whether another incarnation may be followed when no node of the current one has answered for this long.
 #[must_use]
 pub const fn may_be_left(silent: Duration) -> bool {
     silent.as_nanos() >= TIMEOUT.as_nanos()
 }
 
-/// When a node of the incarnation that is followed answered last: a renewal, or a hello, be it with a refusal. Shared by
-/// everybody who dials.
+/// When a node of the followed incarnation last answered a renewal or a hello, even with a refusal. Shared by all dialers.
 #[derive(Debug, Clone)]
 pub(super) struct FollowedIncarnation {
     answered: Arc<Mutex<Instant>>,
@@ -38,7 +37,7 @@ impl FollowedIncarnation {
         self.has_allowed(Duration::ZERO);
     }
 
-    /// An answer that lets this host pause: while it asks nothing, nobody is silent.
+    /// Records a reply that lets this host pause: while it sends no requests, no node counts as unresponsive.
     pub(super) fn has_allowed(&self, pause: Duration) {
         *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + pause;
     }

@@ -19,16 +19,16 @@ use crate::shell::Input;
 use crate::streams;
 use stratavore_certs::tls::Refusal;
 
-/// Frames waiting to be written. Reports are pulled when there is room, so more would only delay them.
+/// Frames waiting to be written. Reports are pulled when there is capacity, so more would only delay them.
 const OUTBOX_MAX: usize = 8;
 
-/// Certificates under way: one request at a time.
+/// Certificates in flight: one request at a time.
 const CERTIFICATES_MAX: usize = 1;
 
-/// Changes of the trust bundle that wait; each is whole, and they are rare.
+/// Queued trust bundle updates; each is complete, and they are rare.
 const TRUSTS_MAX: usize = 4;
 
-/// How long the end of the process waits for the connection's.
+/// How long process exit waits for the connection to close.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Application codes of a close.
@@ -54,7 +54,7 @@ pub(super) struct LiveLink {
     pub(super) trust: mpsc::Receiver<v1::TrustUpdate>,
     /// Changes when the node has answered a renewal: the pause that it allows a host without runners, in ms.
     pub(super) granted: watch::Receiver<u32>,
-    /// Each frame must draw a datagram from a node that lives.
+    /// A running node must answer each frame with a datagram.
     written: watch::Receiver<Written>,
     connection: quinn::Connection,
     endpoint: Endpoint,
@@ -112,12 +112,12 @@ impl LiveLink {
 }
 
 impl LiveLink {
-    /// What tells a living node from a dead one.
+    /// The probe that distinguishes a running node from a dead one.
     pub(super) fn liveness(&self) -> LivenessProbe {
         LivenessProbe::new(self.connection.clone(), self.written.clone())
     }
 
-    /// Says goodbye and waits a moment for it to leave, so that the gateway knows at once.
+    /// Sends the close notice and waits briefly for it to go out, so that the gateway knows immediately.
     pub(super) async fn close(self) {
         let endpoint = self.endpoint.clone();
         drop(self);
@@ -171,7 +171,7 @@ struct Sinks {
 }
 
 impl Sinks {
-    /// Reads until the end of the link, after what came `early`.
+    /// Handles the `early` messages, then reads until the link ends.
     async fn read(self, mut reader: FrameReader<RecvStream>, early: Vec<Down>) {
         for message in early {
             if !self.take(message).await {

@@ -1,14 +1,14 @@
-//! Whether the node at the other end still runs: whatever this side writes draws an acknowledgement from the node's QUIC
-//! stack within milliseconds, with or without a leader. A node that draws none is dead, frozen or cut off, and known
-//! for it long before QUIC's own idle timeout. An election is no silence (P17).
+//! Detects whether the node at the other end still runs: its QUIC stack acknowledges every write within milliseconds, with or without a
+//! leader. A node that does not is dead, frozen or cut off, and is detected long before QUIC's own idle timeout. An election does not
+//! count as unresponsiveness (P17).
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// No datagram at all for this long after a frame was written. QUIC repeats what is lost several times within it, and
-/// a node that is merely busy acknowledges far sooner.
+/// No datagram at all for this long after a frame was written. QUIC retransmits lost packets several times within it, and a node that is
+/// merely busy acknowledges far sooner.
 const SILENCE: Duration = Duration::from_millis(1500);
 
 /// Between two looks.
@@ -18,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Written {
     pub(super) frames: u64,
-    /// Datagrams received before the newest frame was written. Taken then: a node next door answers before anybody looks.
+    /// Datagrams received before the newest frame was written. Sampled at that time: a nearby node answers before the next check.
     pub(super) received: u64,
 }
 
@@ -30,7 +30,7 @@ pub(super) struct LivenessProbe {
     wait: Wait,
 }
 
-/// What is waited for: pure, so that time can be given.
+/// The wait state: pure, so that time can be injected.
 #[derive(Debug, Default)]
 struct Wait {
     frames: u64,
@@ -44,7 +44,7 @@ impl LivenessProbe {
         Self { connection, written, wait: Wait::default() }
     }
 
-    /// Returns when the node has fallen silent, once per silence. Cancel-safe.
+    /// Returns when the node has become unresponsive, once per outage. Cancel-safe.
     pub(super) async fn lost(&mut self) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;

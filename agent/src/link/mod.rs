@@ -32,12 +32,12 @@ use followed::FollowedIncarnation;
 use live::{End, LiveLink};
 use liveness::LivenessProbe;
 
-/// A search that was under way when the link ended is waited for this long before all nodes are dialled anew: it may
-/// have left out the very node that is back.
+/// How long to wait for a failover that was in progress when the link ended, before all nodes are dialled again: it may have left out
+/// the very node that is back.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// P30: the pause between two rounds over all nodes, and a round in vain. For so long a restored cluster waits for hosts that it does
-/// not know, and everybody for what its backup has waiting.
+/// P30: the pause between two rounds over all nodes, plus one failed round. A restored cluster waits this long for hosts that it does
+/// not know, and so does any work that is pending in its backup.
 pub const SILENT_MAX: Duration = backoff::WAIT_MAX.saturating_add(dial::HANDSHAKE_TIMEOUT);
 
 /// What the link needs.
@@ -49,7 +49,7 @@ pub(crate) struct LinkParts {
     pub(crate) gso: bool,
     pub(crate) inputs: mpsc::Sender<Input>,
     pub(crate) sessions: Arc<Sessions>,
-    /// Wishes for another link while the present one stays.
+    /// Requests to find another link while the current one stays up.
     pub(crate) move_on: mpsc::Receiver<Move>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Link {
     parts: LinkParts,
     backoff: Backoff,
     current: Option<LiveLink>,
-    /// On the way to another node.
+    /// The failover to another node, if one is in progress.
     search: Option<Failover>,
     /// The node of the link that was lost last.
     avoid: Option<u64>,
@@ -112,12 +112,12 @@ impl Link {
         }
     }
 
-    /// What a search has found already, else one round over all nodes, then a pause.
+    /// Uses the link that a failover has already found, else tries one round over all nodes, then pauses.
     async fn establish(&mut self) -> Result<(), Revoked> {
         let found = match &mut self.search {
             Some(search) => {
                 let found = tokio::time::timeout(SEARCH_TIMEOUT, search.found()).await;
-                // Whether this host was removed is for a round over all nodes to say.
+                // Only a round over all nodes decides whether this host was removed.
                 found.ok().flatten().and_then(Result::ok)
             }
             None => {
@@ -157,7 +157,7 @@ impl Link {
         loop {
             match self.news(&mut liveness, &mut certificate).await {
                 News::Ended(end) => return self.on_end(end).await,
-                News::Move(wish) => self.look_for_another(&wish),
+                News::Move(asked) => self.look_for_another(&asked),
                 News::Granted(pause) => {
                     self.followed.has_allowed(pause);
                     self.parts.sessions.set_idle(!pause.is_zero());
@@ -173,7 +173,7 @@ impl Link {
                             self.follow_to(*welcomed).await;
                             return Ok(());
                         }
-                        // The present node would have ended the link; another incarnation has no say here (P1).
+                        // The current node would have ended the link; another incarnation has no authority here (P1).
                         Some(Err(Revoked)) if !self.followed.is_lost() => {
                             warn!(
                                 "another node says that this host was removed; the present one still answers it"
@@ -209,7 +209,7 @@ impl Link {
         };
         tokio::select! {
             end = link.ended() => News::Ended(end),
-            Some(wish) = parts.move_on.recv() => News::Move(wish),
+            Some(asked) = parts.move_on.recv() => News::Move(asked),
             () = liveness.lost() => {
                 News::Move(Move { reason: "the node does not respond".into(), kind: MoveKind::Silent })
             }
@@ -221,16 +221,16 @@ impl Link {
         }
     }
 
-    /// P17: the present link stays until the other one has answered.
-    fn look_for_another(&mut self, wish: &Move) {
+    /// P17: the current link stays up until the other one has answered.
+    fn look_for_another(&mut self, asked: &Move) {
         let Some(present) = self.current.as_ref().map(|link| link.node) else { return };
-        // A search that was only advised leaves the present node out; when that falls silent, it may be back there.
-        if self.search.as_ref().is_some_and(|search| !search.is_superseded_by(wish.kind)) {
+        // A merely advised failover skips the current node; when that link becomes unresponsive, the node may be reachable again.
+        if self.search.as_ref().is_some_and(|search| !search.is_superseded_by(asked.kind)) {
             return;
         }
-        info!(reason = wish.reason, "another link is tried; the present one stays until that answers");
+        info!(reason = asked.reason, "another link is tried; the present one stays until that answers");
         let greeted = self.search.take().is_some_and(|search| search.has_greeted());
-        self.search = Some(Failover::start(self.dialer(), present, wish.kind, greeted));
+        self.search = Some(Failover::start(self.dialer(), present, asked.kind, greeted));
     }
 
     async fn follow_to(&mut self, welcomed: Welcomed) {
@@ -241,7 +241,7 @@ impl Link {
             self.parts.credentials = Arc::new(trusting);
         }
         let sessions = Arc::clone(&self.parts.sessions);
-        // The one before is closed when it is dropped: the shell has heard of the new one by then.
+        // The previous link is closed when it is dropped: the shell knows of the new one by then.
         self.current = Some(LiveLink::start(welcomed, self.parts.inputs.clone(), sessions).await);
     }
 
@@ -255,7 +255,7 @@ impl Link {
         let End::Broken(reason) = end else { return Err(Revoked) };
         warn!(node = link.node, reason, "the link is lost; runners go on");
         if self.search.is_none() {
-            // Not at once even when another node is there: a node that closes many links closes them together.
+            // Not immediately, even when another node is available: a node that closes many links closes them together.
             tokio::time::sleep(self.backoff.next()).await;
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! What a directory says about its epoch, and how the truth is restored where a shim died without a word. Nothing that
-//! lives is ended here: only an order does that (see [`Launcher::end`]).
+//! Reads an epoch's state from its directory, and repairs the record where a shim died without writing one. Nothing that is running is
+//! ended here: only a stop request does that (see [`Launcher::end`]).
 
 use std::fs::{self, File};
 use std::io;
@@ -26,20 +26,20 @@ use crate::shim::log::{
 };
 use crate::shim::wire::Record;
 
-/// Tries before a shim counts as silent: its sockets may be a moment late.
+/// Attempts before a shim counts as unresponsive: its sockets may be a moment late.
 const CONNECT_TRIES: u32 = 3;
 
 /// Between the tries.
 const CONNECT_PAUSE: Duration = Duration::from_millis(700);
 
-/// Looks at a shim that has let go of its lock before it must be gone: two seconds.
+/// Polls for the exit of a shim that has released its lock: two seconds.
 const DYING_LOOKS_MAX: u32 = 100;
 
-/// What is behind a directory.
+/// The state found in a directory.
 #[derive(Debug)]
 pub enum Adoption {
     Live(Client),
-    /// It lives, and its shim cannot be talked to now: what can be said of it nevertheless.
+    /// The runner is running, but its shim is currently unreachable: holds what is known about it anyway.
     Silent {
         observation: v1::Observation,
         cause: String,
@@ -51,14 +51,14 @@ pub enum Adoption {
     Empty,
 }
 
-/// Why a directory could not be judged. It is neither started nor removed then.
+/// Why a directory's state could not be determined. It is then neither started nor removed.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
     #[error("the runner's directory cannot be read")]
     Io(#[from] io::Error),
     #[error("the shim is starting or ending; look again")]
     Between,
-    /// Nothing is touched: what lives belongs to the agent that runs.
+    /// Nothing is touched: the running processes belong to the agent that is running.
     #[error(
         "the shim of this epoch (pid {pid}) belongs to another agent that runs: this directory is a copy"
     )]
@@ -66,7 +66,7 @@ pub enum AdoptError {
 }
 
 impl Launcher {
-    /// Reads the truth from a directory.
+    /// Reads the actual state from a directory.
     ///
     /// # Errors
     /// When it cannot be read, or its shim is between its lock and its first line.
@@ -80,7 +80,7 @@ impl Launcher {
             let Some(home) = self.home(dir, lock.is_some()).await? else {
                 return self.without_shim(dir, lock).await;
             };
-            // Whoever held it may be starting still.
+            // The lock's holder may still be starting.
             drop(lock);
             let Some(identity) = Identity::read(dir)? else { continue };
             match Client::connect(identity.socket_paths(&home)).await {
@@ -92,7 +92,7 @@ impl Launcher {
                 }
                 Err(error) => {
                     cause = chain(&error);
-                    // It had as long as any request has; the host is not kept waiting for it.
+                    // The shim had the full request timeout; the host does not wait longer for it.
                     if matches!(error, ClientError::Mute) {
                         break;
                     }
@@ -101,14 +101,14 @@ impl Launcher {
         }
         let Some(identity) = Identity::read(dir)? else { return Err(AdoptError::Between) };
         if let Some(record) = exit::read(dir)? {
-            // All it still does is wait to be let go.
+            // The shim is only waiting to be dismissed.
             signal_exactly(identity.pid, identity.start_ticks, Signal::KILL);
             return Ok(record.observation.map_or(Adoption::Empty, Adoption::Exited));
         }
         Ok(Adoption::Silent { observation: unresponsive::observation(&identity), cause })
     }
 
-    /// Where the living shim of `dir` keeps its files; `None` when there is none. `free`: nobody has locked `dir`.
+    /// Where the running shim of `dir` keeps its files; `None` when there is none. `free`: `dir` is not locked.
     async fn home(&self, dir: &Path, free: bool) -> Result<Option<PathBuf>, AdoptError> {
         if !free {
             return Ok(Some(dir.to_owned()));
@@ -125,13 +125,13 @@ impl Launcher {
                 let ours = home::is_same(&home, dir) || !home::is_supervised(&home);
                 return if ours { Ok(Some(home)) } else { Err(AdoptError::Copied { pid: identity.pid }) };
             }
-            // A dying one lets go of its lock a moment before it is gone.
+            // A dying shim releases its lock a moment before it exits.
             tokio::time::sleep(sweep::PAUSE).await;
         }
         Err(AdoptError::Between)
     }
 
-    /// No shim lives: the record, or what can be said without one. `lock` keeps a new shim out meanwhile.
+    /// No shim is running: returns the record, or what is known without one. `lock` keeps a new shim out meanwhile.
     async fn without_shim(&self, dir: &Path, lock: Option<File>) -> Result<Adoption, AdoptError> {
         let record = match exit::read(dir)? {
             None => home::bring(dir, None)?,
@@ -165,7 +165,7 @@ impl Launcher {
         let epoch = v1::Epoch { incarnation: identity.incarnation, index: identity.index };
         let observation = gone.observation(&identity.runner, epoch, log_end, now_unix_ms());
         match persist(dir, &observation) {
-            // Nothing can be noted any more, and it has ended all the same.
+            // Nothing can be recorded any more, and the runner has ended all the same.
             Err(error) if error.kind() != io::ErrorKind::ReadOnlyFilesystem => return Err(error),
             Ok(()) | Err(_) => {}
         }
@@ -173,11 +173,11 @@ impl Launcher {
         Ok(observation)
     }
 
-    /// The end of an epoch that ran here and of which the data directory knows nothing, as after the restore of a backup:
-    /// whatever lives of it is ended first.
+    /// The end of an epoch that ran here but is unknown to the data directory, as after restoring a backup: its remaining processes are
+    /// ended first.
     ///
     /// # Errors
-    /// As the file system says.
+    /// File system errors.
     pub async fn lose(&self, dir: &Path, key: &RunnerKey) -> io::Result<v1::Observation> {
         fs::create_dir_all(dir)?;
         self.lost(dir, &Identity::unknown(key, self.boot_id())).await
@@ -187,7 +187,7 @@ impl Launcher {
 /// Keeps the end of a runner in `dir` when its shim recorded it elsewhere: see [`home`].
 ///
 /// # Errors
-/// As the file system says.
+/// File system errors.
 pub fn settle(dir: &Path, ended: &v1::Observation) -> io::Result<()> {
     let told = Record { observation: Some(ended.clone()), ..Default::default() };
     let here = home::bring(dir, Some(&told))?.is_some() || exit::read(dir)?.is_some();
@@ -204,7 +204,7 @@ fn persist(dir: &Path, observation: &v1::Observation) -> io::Result<()> {
 /// Removes an ended directory, logs included.
 ///
 /// # Errors
-/// As the file system says.
+/// File system errors.
 pub fn forget(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

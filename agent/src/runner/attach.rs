@@ -13,11 +13,10 @@ use tokio::sync::mpsc;
 use super::client::{ClientError, Connection, decode, refusal};
 use crate::shim::wire::{self, kind};
 
-/// Responses on their way to a viewer: with 64 KiB each this bounds a slow one at 512 KiB here. Then the shim's own
-/// bound holds.
+/// Responses in flight to a viewer: with 64 KiB each this bounds a slow one at 512 KiB here. Then the shim's own bound applies.
 const RESPONSES_MAX: usize = 8;
 
-/// Requests on their way to the shim; a fast typist is slow.
+/// Requests in flight to the shim; even a fast typist is slow.
 const REQUESTS_MAX: usize = 64;
 
 /// Snapshots above this are sent as several messages, since a frame between agent and gateway ends at 1 MiB.
@@ -26,7 +25,7 @@ const SNAPSHOT_BYTES_MAX: usize = 512 * 1024;
 /// Read from the shim at once: two frames of a flood.
 const READ_BYTES: usize = 2 * wire::CHUNK_BYTES_MAX;
 
-/// With less room than this a read is not worth its call.
+/// With less free buffer space than this, a read is not worth the call.
 const READ_BYTES_MIN: usize = 4 * 1024;
 
 /// An open viewer. The first response is `ready`; the last one `exit`. Dropping either half closes it.
@@ -56,7 +55,7 @@ pub(super) async fn open(
     Ok(Attachment { requests, responses })
 }
 
-/// A socket that is not there any more is a shim that is not there any more.
+/// A missing socket means that the shim has exited.
 fn gone(error: ClientError) -> ClientError {
     match error {
         ClientError::Io(_) => ClientError::Gone,
@@ -80,7 +79,7 @@ async fn relay(
     }
 }
 
-/// What the shim shows, on its way to the viewer.
+/// Forwards the shim's output to the viewer.
 struct Reading {
     reader: tokio::net::unix::OwnedReadHalf,
     buffer: bytes::BytesMut,
@@ -103,11 +102,11 @@ impl Reading {
                         let exit = record.observation.and_then(|observation| observation.exit);
                         return self.tell(Tell::Exit(v1::AttachExit { exit })).await;
                     }
-                    // Newer shims may say more.
+                    // Newer shims may send more kinds of frames.
                     _ => {}
                 }
             }
-            // Room for a whole frame of output: one that has to grow on the way is copied.
+            // Space for a whole frame of output: a buffer that has to grow midway is copied.
             if self.buffer.capacity() - self.buffer.len() < READ_BYTES_MIN {
                 self.buffer.reserve(READ_BYTES);
             }
@@ -138,7 +137,7 @@ impl Reading {
     }
 }
 
-/// What the viewer does, on its way to the shim.
+/// Forwards the viewer's input to the shim.
 async fn write(
     mut writer: OwnedWriteHalf,
     mut incoming: mpsc::Receiver<v1::AttachRequest>,

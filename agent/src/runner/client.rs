@@ -20,7 +20,7 @@ use crate::shim::wire::{self, PROTOCOL_MAX, PROTOCOL_MIN, REPLY_BYTES_MAX, kind}
 /// Requests waiting for one shim; its loop answers each within microseconds.
 const REQUESTS_MAX: usize = 32;
 
-/// A shim answers at once; one that does not within this time hangs.
+/// A shim answers immediately; one that does not within this time is hung.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a request to a shim failed.
@@ -39,7 +39,7 @@ pub enum ClientError {
     Protocol(String),
 }
 
-/// A living shim. Cheap to clone; all clones share one connection.
+/// A running shim. Cheap to clone; all clones share one connection.
 #[derive(Debug, Clone)]
 pub struct Client {
     requests: mpsc::Sender<Request>,
@@ -90,26 +90,26 @@ impl Client {
         self.observation.clone()
     }
 
-    /// What the shim held when this connection was made; `None` from one that knows no deadlines.
+    /// The shim's lease when this connection was made; `None` from a shim that does not support deadlines.
     #[must_use]
     pub const fn lease(&self) -> Option<wire::Lease> {
         self.lease
     }
 
-    /// Gives the shim a deadline (P5, P11), ns of CLOCK_BOOTTIME, 0 for none; what it holds then. An earlier one than
-    /// the present counts only with `lower` (P13).
+    /// Gives the shim a deadline (P5, P11), ns of CLOCK_BOOTTIME, 0 for none; returns its resulting lease. A deadline earlier than the
+    /// current one applies only with `lower` (P13).
     ///
     /// # Errors
-    /// When the shim is gone or hangs; refused by one that knows no deadlines.
+    /// When the shim has exited or hangs; refused by a shim that does not support deadlines.
     pub async fn set_lease(&self, deadline_ns: u64, lower: bool) -> Result<wire::Lease, ClientError> {
         let frame = wire::frame(kind::LEASE, &wire::SetLease { deadline_ns, lower });
         decode(&self.ask(frame).await?.1)
     }
 
-    /// Starts the stop ladder, or escalates it with `force`. The end comes through [`Client::watch`].
+    /// Starts the stop sequence, or escalates it with `force`. The end is reported through [`Client::watch`].
     ///
     /// # Errors
-    /// When the shim is gone.
+    /// When the shim has exited.
     pub async fn stop(&self, force: bool, reason: &str) -> Result<(), ClientError> {
         let stop = wire::Stop { force, reason: reason.to_owned() };
         self.ask(wire::frame(kind::STOP, &stop)).await.map(drop)
@@ -126,7 +126,7 @@ impl Client {
     /// Types into the program without attaching, at most 64 KiB at once.
     ///
     /// # Errors
-    /// Refused with `driver_taken` while somebody drives (unless `steal`), `runner_ended`, `input_full`, `input_closed`.
+    /// Refused with `driver_taken` while there is a driver (unless `steal`), `runner_ended`, `input_full`, `input_closed`.
     pub async fn input(&self, data: Vec<u8>, steal: bool, viewer: &str) -> Result<(), ClientError> {
         let input = typed(data, steal, viewer)?;
         self.ask(wire::frame(kind::TYPE, &input)).await.map(drop)
@@ -157,7 +157,7 @@ impl Client {
         }
     }
 
-    /// Lets the shim of an ended runner go: its end has been acknowledged.
+    /// Tells the shim of an ended runner to exit: its end has been acknowledged.
     ///
     /// # Errors
     /// Refused with `running` before the end.
@@ -241,13 +241,13 @@ impl Link {
 
     fn answer(&mut self, answer: Result<Reply, ClientError>) {
         if let Some(reply) = self.pending.pop_front() {
-            // Whoever asked may have given up.
+            // The caller may have stopped waiting.
             drop(reply.send(answer));
         }
     }
 }
 
-/// A connection after its greeting.
+/// A connection after its hello.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) reader: OwnedReadHalf,

@@ -1,4 +1,4 @@
-//! What can be said of an epoch whose shim died without a word. No I/O.
+//! Builds the end record of an epoch whose shim died without writing one. No I/O.
 
 use stratavore_proto::v1;
 
@@ -8,14 +8,14 @@ use crate::shim::deadline;
 /// transitions of one epoch.
 pub(super) const REV_WITHOUT_SHIM: u64 = 1000;
 
-/// What the host shows of a shim that is dead and has left no record.
+/// What the host can observe about a dead shim that left no record.
 #[derive(Debug, Clone, Default)]
 pub struct DeadShim {
     /// It ran under another boot id.
     pub rebooted: bool,
     /// Its deadline had passed (P11).
     pub deadline_passed: bool,
-    /// What is left of its tree and cannot be killed (P15).
+    /// The remaining processes of its tree that cannot be killed (P15).
     pub leftovers: Vec<String>,
     pub fence: String,
     pub started_at_unix_ms: i64,

@@ -1,4 +1,4 @@
-//! The environment of a command: a small base, what the launch asks for, and who it is.
+//! Builds the environment of a command: a small base, the variables that the launch asks for, and the runner's identity.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::epoch::Epoch;
 /// For commands of agents that were started without a PATH.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What the shim's screen is: every viewer's terminal understands it.
+/// The terminal type of the shim's screen: every viewer's terminal understands it.
 const TERM: &str = "xterm-256color";
 
 /// One user's line of `/etc/passwd`.
@@ -20,7 +20,7 @@ struct Account {
     shell: String,
 }
 
-/// The agent's own surroundings, as far as commands inherit them.
+/// The part of the agent's own environment that commands inherit.
 #[derive(Debug, Clone)]
 pub(super) struct Base {
     path: String,
@@ -55,7 +55,7 @@ impl Base {
     /// The whole environment of one command, sorted by name; later sources replace earlier ones.
     pub(super) fn compose(&self, start: &v1::RunnerStart, runner: &str, epoch: Epoch) -> Vec<v1::EnvVar> {
         let mut all = self.variables();
-        // Whoever names another terminal says what colours that has.
+        // A launch that names another terminal must also specify its colours.
         if start.env.iter().any(|var| var.name == "TERM") {
             all.remove("COLORTERM");
         }
@@ -92,7 +92,7 @@ impl Base {
     }
 }
 
-/// What every command of this host has.
+/// The variables that every command on this host has.
 pub(crate) fn base_environment() -> Vec<v1::EnvVar> {
     Base::of_agent().variables().into_iter().map(|(name, value)| v1::EnvVar { name, value }).collect()
 }

@@ -1,4 +1,4 @@
-//! Holds a runner still: nothing of it runs until it is let go, or until its shim ends it.
+//! Freezes a runner: none of its processes runs until it is thawed, or until its shim ends it.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::shim::fence::descendants::{Stat, descendants};
 use crate::shim::identity::Identity;
 
 impl Launcher {
-    /// Stops everything of the runner in `dir` but its shim, or lets it go on.
+    /// Freezes all processes of the runner in `dir` except its shim, or thaws them.
     ///
     /// # Errors
     /// When its directory cannot be read.

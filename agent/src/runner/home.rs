@@ -1,5 +1,5 @@
-//! Where a living shim keeps its files. It goes on writing into the directory that it was started in, also when the data
-//! directory has since been moved to another disk, or replaced by a backup. The lock that it holds open says where that is.
+//! Finds where a running shim keeps its files. It keeps writing to the directory that it was started in, even when the data directory
+//! has since been moved to another disk, or replaced by a backup. The lock file that it holds open reveals that directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,13 +15,13 @@ use crate::shim::identity::{LOCK, PROCESS_NAME};
 use crate::shim::log;
 use crate::shim::wire::Record;
 
-/// What the kernel says behind the name of an open file that was removed.
+/// The suffix that the kernel appends to the name of an open file that was removed.
 const REMOVED: &str = " (deleted)";
 
 /// The output up to the copy, while [`follow`] shows what the shim writes.
 const COPIED_LOG: &str = "log.copied";
 
-/// The directory that the process keeps locked; `None` when it holds none (any more), or belongs to somebody else.
+/// The directory that the process keeps locked; `None` when it holds none (any more), or belongs to another user.
 pub(super) fn of(pid: i32) -> Option<PathBuf> {
     let open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
     open.flatten().find_map(|entry| {
@@ -44,7 +44,7 @@ pub(super) fn is_supervised(home: &Path) -> bool {
     rustix::fs::flock(&lock, FlockOperation::NonBlockingLockShared).is_err()
 }
 
-/// Living shims of this user by what they run, with the directory that each keeps.
+/// This user's running shims, each with its epoch and its directory.
 pub(super) fn shims() -> Vec<(i32, RunnerKey, PathBuf)> {
     let is_shim = |pid: &i32| {
         Stat::read(*pid).is_some_and(|stat| stat.name.as_bytes() == PROCESS_NAME.to_bytes() && stat.alive())
@@ -57,10 +57,10 @@ pub(super) fn shims() -> Vec<(i32, RunnerKey, PathBuf)> {
     all().into_iter().filter(is_shim).filter_map(named).collect()
 }
 
-/// Shows in `dir` what a shim writes at `home`.
+/// Makes the output that a shim writes at `home` visible in `dir`.
 ///
 /// # Errors
-/// As the file system says.
+/// File system errors.
 pub(super) fn follow(dir: &Path, home: &Path) -> io::Result<()> {
     let (shown, written) = (log::dir(dir), log::dir(home));
     if !written.is_dir() || fs::read_link(&shown).is_ok_and(|target| target == written) {
@@ -75,10 +75,10 @@ pub(super) fn follow(dir: &Path, home: &Path) -> io::Result<()> {
     symlink(written, shown)
 }
 
-/// The runner has ended: whatever its shim wrote elsewhere comes here. Its record, if there is one.
+/// The runner has ended: brings the files that its shim wrote elsewhere into `dir`. Returns its record, if there is one.
 ///
 /// # Errors
-/// As the file system says.
+/// File system errors.
 pub(super) fn bring(dir: &Path, told: Option<&Record>) -> io::Result<Option<Record>> {
     let shown = log::dir(dir);
     let Ok(written) = fs::read_link(&shown) else { return Ok(None) };
@@ -95,7 +95,7 @@ pub(super) fn bring(dir: &Path, told: Option<&Record>) -> io::Result<Option<Reco
         fs::rename(&fresh, &shown)?;
         super::adopt::forget(&copied)?;
     } else {
-        // The old disk is gone: what was copied is what there is.
+        // The old disk is gone: only the copy remains.
         super::adopt::forget(&fresh)?;
         fs::remove_file(&shown)?;
         if copied.exists() {
@@ -120,7 +120,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the runner of `dir` has a living shim that writes into another directory.
+/// Whether the runner of `dir` has a running shim that writes into another directory.
 pub(crate) fn lives_elsewhere(dir: &Path) -> bool {
     shims().iter().any(|(_, _, home)| home.file_name() == dir.file_name() && !is_same(home, dir))
 }

@@ -1,4 +1,4 @@
-//! What this host can fence and limit, found out once at the agent's start.
+//! Detects what this host can fence and limit, once at agent startup.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ const LIMITED: [&str; 3] = ["memory", "cpu", "pids"];
 /// Tells the probes of one process apart.
 static PROBES: AtomicU64 = AtomicU64::new(0);
 
-/// Processes and threads of one limited runner: a fork bomb ends here, no build does.
+/// Limit on the processes and threads of one limited runner: it stops a fork bomb, but no build reaches it.
 const PIDS_MAX: u64 = 4096;
 
 /// Which fence a start should use.
@@ -30,8 +30,8 @@ const PIDS_MAX: u64 = 4096;
 pub enum FencePreference {
     /// A cgroup leaf, else (as root) a PID namespace, else the subreaper alone.
     ///
-    /// The leaf comes first because it costs 0.1 ms against 1 ms and changes nothing that the command sees. A user
-    /// namespace is never taken by itself: in it `sudo` and other set-uid programs do not work.
+    /// The leaf comes first because it costs 0.1 ms against 1 ms and changes nothing that the command sees. A user namespace is never
+    /// chosen automatically: in it `sudo` and other set-uid programs do not work.
     #[default]
     Auto,
     Cgroup,
@@ -40,7 +40,7 @@ pub enum FencePreference {
     Weak,
 }
 
-/// The facts; see the module.
+/// The host's capabilities; see the module.
 #[derive(Debug, Clone, Default)]
 pub struct Host {
     /// Directory of the v2 hierarchy below which leaves can be made and killed.
@@ -58,11 +58,11 @@ pub struct Host {
 }
 
 impl Host {
-    /// Looks, and makes the directories this agent will use. `scope` tells the agents of one host apart.
+    /// Probes the host, and creates the directories this agent will use. `scope` tells the agents of one host apart.
     ///
-    /// When the agent's own v2 cgroup is delegated and holds no other process, the agent moves into a leaf of it, so
-    /// that controllers can be switched on for its siblings. Not below systemd: it starts a service's process in the
-    /// service's own cgroup, and the kernel refuses that where children have controllers.
+    /// When the agent's own v2 cgroup is delegated and holds no other process, the agent moves into a leaf of it, so that controllers
+    /// can be enabled for its siblings. Not under systemd: it starts a service's process in the service's own cgroup, and the kernel
+    /// refuses that where children have controllers.
     #[must_use]
     pub fn prepare(scope: &str) -> Self {
         let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -70,13 +70,13 @@ impl Host {
         Self::below(scope, &own, may_limit.then_some((std::process::id(), &LIMITED)))
     }
 
-    /// In the cgroup of `keeper`, which systemd has made for runners alone: they get every controller that is there.
+    /// In the cgroup of `keeper`, which systemd has created just for runners: they get every available controller.
     pub(super) fn delegated(scope: &str, keeper: u32) -> Self {
         let own = fs::read_to_string(format!("/proc/{keeper}/cgroup")).unwrap_or_default();
         Self::below(scope, &own, Some((keeper, &[])))
     }
 
-    /// `limits`: who has to leave the cgroup so that its children can have controllers, and which; none = all.
+    /// `limits`: the process that must leave the cgroup so that its children can have controllers, and which controllers; none = all.
     fn below(scope: &str, own: &str, limits: Option<(u32, &[&str])>) -> Self {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         let root = effective_capabilities() & SYS_ADMIN != 0;
@@ -114,7 +114,7 @@ impl Host {
         memory_dir(&read("mountinfo"), &read("cgroup"))
     }
 
-    /// The one that counts that of runners: another where systemd starts services for them.
+    /// The control group that counts the runners' memory: a different one where systemd starts services for them.
     pub(crate) fn memory_group(&self) -> Option<&Path> {
         self.memory_group.as_deref()
     }
@@ -155,7 +155,7 @@ impl Host {
         self.v2.as_ref().map(|base| base.join(key))
     }
 
-    /// What a shim is told for one epoch. Limits this host cannot set are left out: `features` says so beforehand.
+    /// The fence settings sent to a shim for one epoch. Limits this host cannot set are left out: `features` reports that beforehand.
     pub(super) fn order(
         &self,
         key: &str,
@@ -239,8 +239,8 @@ fn v1_limit(order: &mut FenceOrder, dir: &Path, controller: &str, value: u64) {
     }
 }
 
-/// Moves the only inhabitant of a delegated cgroup into a leaf of it, and switches the controllers on for the other leaves.
-/// Does nothing where there are others: then there are no limits, but the kill works.
+/// Moves the only process of a delegated cgroup into a leaf of it, and enables the controllers for the other leaves. Does nothing if
+/// there are other processes: then there are no limits, but the kill works.
 fn delegate(here: &Path, name: &str, inhabitant: u32, wanted: &[&str]) {
     let mut controllers = controllers(here);
     controllers.retain(|name| wanted.is_empty() || wanted.contains(&name.as_str()));
@@ -267,13 +267,13 @@ fn delegate(here: &Path, name: &str, inhabitant: u32, wanted: &[&str]) {
     }
 }
 
-/// What a cgroup could give to its children.
+/// The controllers that a cgroup could enable for its children.
 fn controllers(dir: &Path) -> Vec<String> {
     let text = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Each for itself: one that another cgroup holds (cpu with real-time tasks) must not cost the others.
+/// One at a time: a controller that another cgroup holds (cpu with real-time tasks) must not block the others.
 fn switch_on(dir: &Path, controller: &str) -> bool {
     fs::write(dir.join("cgroup.subtree_control"), format!("+{controller}")).is_ok()
 }

@@ -1,5 +1,5 @@
-//! Starts a shim: forked by the zygote, else a plain spawn of our own binary (never a fork of this fat process), one
-//! message in, one out.
+//! Starts a shim: forked by the zygote, else a plain spawn of our own binary (never a fork of this large process), with one request and
+//! one reply.
 
 use std::fs;
 use std::io;
@@ -24,7 +24,7 @@ use crate::shim::listeners::beside;
 use crate::shim::wire::{Lease, Order, Readiness};
 use crate::shim::{SOCKET_PATH_MAX, exit};
 
-/// A shim says that it is ready within milliseconds; under the worst load this host may see, well within this.
+/// A shim reports ready within milliseconds; under the worst load this host may see, well within this.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The binary that is running, even when an upgrade has replaced the file.
@@ -41,7 +41,7 @@ pub struct StartSpec {
     pub fence: FencePreference,
     /// P10: armed before the command is forked.
     pub lease: Lease,
-    /// Of the account that it runs under; none = the agent's user.
+    /// The uid of the account that it runs under; none = the agent's user.
     pub uid: Option<u32>,
 }
 
@@ -101,8 +101,8 @@ impl Launcher {
         }
     }
 
-    /// Lets systemd start what forks the shims, in services of their own: `socket` is where it waits for that, `scope` tells
-    /// the agents of one host apart. Without an answer from there all is as without this.
+    /// Lets systemd start the zygotes, in services of their own: `socket` is where systemd listens for that, `scope` tells the agents of
+    /// one host apart. If it does not answer, this setting has no effect.
     #[must_use]
     pub fn in_service(self, socket: PathBuf, scope: &str) -> Self {
         let service = Service { socket, scope: scope.to_owned() };
@@ -150,7 +150,8 @@ impl Launcher {
     /// Starts one epoch in `dir`, which may exist if it is empty; returns when the command has been exec'd.
     ///
     /// # Errors
-    /// See [`StartError`]; only after [`StartError::Mute`] and [`StartError::Connect`] may something run: adopt then.
+    /// See [`StartError`]; only after [`StartError::Mute`] and [`StartError::Connect`] may something be running: the caller must then
+    /// adopt it.
     pub async fn start(&self, dir: &Path, spec: StartSpec) -> Result<Client, StartError> {
         let key = RunnerKey::new(&spec.runner, Epoch::from(&spec.epoch))?;
         // First, since it decides in which control group the runner lives.
@@ -221,7 +222,7 @@ impl Launcher {
         drop(self.shared.zygote.connect(&self.shared.program).await);
     }
 
-    /// Makes a shim and waits for its word.
+    /// Creates a shim and waits for its reply.
     async fn shim(
         &self,
         zygote: Option<UnixStream>,
@@ -263,7 +264,7 @@ async fn fork(mut zygote: UnixStream, order: &Order) -> io::Result<Readiness> {
     let sent = zygote.write_all(&order.encode_to_vec()).await.and(zygote.shutdown().await);
     let mut bytes = Vec::new();
     let read = zygote.read_to_end(&mut bytes).await;
-    // One that cannot fork says why and hangs up on the unread order, which breaks the connection.
+    // A zygote that cannot fork reports why and closes with the order unread, which breaks the connection.
     if bytes.is_empty() {
         sent.and(read)?;
     }

@@ -1,4 +1,4 @@
-//! Reads a runner's output from its files, whether a shim lives or not.
+//! Reads a runner's output from its files, whether or not a shim is running.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,18 +16,18 @@ use crate::shim::wire::Stream;
 /// Bytes in one message.
 const CHUNK_BYTES_MAX: usize = 32 * 1024;
 
-/// Messages on their way to a reader.
+/// Messages in flight to a reader.
 const CHUNKS_MAX: usize = 8;
 
-/// Between two looks for more output while following. Files cannot wake anybody without a watch of their own; people
-/// who want every key at once attach.
+/// Poll interval for more output while following. Files give no wakeup without a watch of their own; users who want every keystroke
+/// immediately attach.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 
 /// Lines `tail_lines` may ask for; one offset is kept for each.
 const TAIL_LINES_MAX: u64 = 10_000_000;
 
-/// Streams the recorded output of the runner in `dir`: all of it, or from the line or time the request names. With
-/// `follow` it goes on until `ended` turns true (or the end is recorded) and everything has been sent.
+/// Streams the recorded output of the runner in `dir`: all of it, or from the line or time the request names. With `follow` it continues
+/// until `ended` turns true (or the end is recorded) and everything has been sent.
 #[must_use]
 pub fn read_logs(
     dir: &Path,
@@ -38,7 +38,7 @@ pub fn read_logs(
     let dir = dir.to_owned();
     tokio::spawn(async move {
         if let Err(error) = stream(dir, request, ended, &sender).await {
-            // A reader that has gone does not want to know.
+            // A reader that has disconnected does not need the error.
             drop(sender.send(Err(error)).await);
         }
     });
@@ -59,7 +59,7 @@ async fn stream(
     })
     .await?;
     loop {
-        // Looked at before reading: what is recorded before the end is then read for certain.
+        // Checked before reading, so that all output recorded before the end is certain to be read.
         let over = !follow || has_ended(&dir, ended.as_ref())?;
         loop {
             let (back, chunks) = blocking(move || {
@@ -103,19 +103,19 @@ fn has_ended(dir: &Path, ended: Option<&watch::Receiver<bool>>) -> io::Result<bo
 /// A log that is being sent.
 struct Source {
     reader: LogReader,
-    /// Bytes that are missing and were said to be.
+    /// Missing bytes that were already reported.
     told: u64,
 }
 
 impl Source {
-    /// What is missing and was not said to be.
+    /// Missing bytes that have not been reported yet.
     fn untold(&mut self) -> u64 {
         let missing = self.reader.missing();
         missing - std::mem::replace(&mut self.told, missing)
     }
 
-    /// About one message's worth of what comes next; nothing when there is no more for now. A terminal writes in pieces of
-    /// a few bytes, and each message costs several switches between threads and processes, so pieces travel together.
+    /// About one message's worth of the next output; empty when there is no more for now. A terminal writes in pieces of a few bytes,
+    /// and each message costs several switches between threads and processes, so pieces are batched.
     fn next(&mut self) -> io::Result<Vec<v1::ReadLogsResponse>> {
         let mut chunks: Vec<(Piece, u64)> = Vec::new();
         let mut room = CHUNK_BYTES_MAX;
@@ -169,7 +169,7 @@ fn tail_offset(log_dir: &Path, lines: u64) -> io::Result<u64> {
         for newline in found.into_iter().rev() {
             newlines.push_front(newline);
         }
-        // One more than asked: the line begins behind the newline before it.
+        // One more than requested: a line begins after the preceding newline.
         if newlines.len() as u64 > lines {
             break;
         }
@@ -181,7 +181,7 @@ fn tail_offset(log_dir: &Path, lines: u64) -> io::Result<u64> {
     Ok(newlines.len().checked_sub(back).and_then(|at| newlines.get(at)).map_or(0, |newline| newline + 1))
 }
 
-/// Offsets of the newlines in one segment; `end` takes the offset behind its last byte.
+/// Offsets of the newlines in one segment; `end` receives the offset after its last byte.
 fn newlines_between(
     log_dir: &Path,
     first: u64,
@@ -201,10 +201,11 @@ fn newlines_between(
     Ok(found)
 }
 
-/// Where the output begins that was written at `since` (milliseconds since the Unix epoch) or later.
+/// The offset of the first output written at `since` (milliseconds since the Unix epoch) or later.
 fn since_offset(log_dir: &Path, since: u64) -> io::Result<u64> {
     let mut reader = LogReader::new(log_dir, 0);
-    // Behind the last older piece, not at the first newer one: what is missing between them may be wanted, and is named.
+    // After the last older piece, not at the first newer one: output missing between them may be in the requested range, and is
+    // reported.
     let mut older_end = 0;
     while let Some(piece) = reader.read(CHUNK_BYTES_MAX)? {
         if piece.wall_ms >= since {

@@ -1,7 +1,7 @@
 //! The agent's side of its shims: starts them, adopts them, talks to them, reads their logs.
 //!
-//! A runner's directory is the truth about it. Nothing here remembers anything that is not in a directory or behind
-//! a socket, so an agent that dies forgets nothing.
+//! A runner's directory is the source of truth about it. All state here is also in a directory or behind a socket, so an agent that dies
+//! loses nothing.
 
 mod adopt;
 mod attach;

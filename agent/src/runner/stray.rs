@@ -1,5 +1,5 @@
-//! Living shims of this host that the data directory does not know, as after the restore of a backup: they get a directory
-//! again, and are then adopted like any other.
+//! Recovers running shims of this host that the data directory does not know, as after restoring a backup: they get a directory again,
+//! and are then adopted like any other.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::shim::fence::descendants::{Stat, descendants};
 use crate::shim::identity::Identity;
 
 impl Launcher {
-    /// Notes every living shim of this host in `runners`. One that cannot be noted is left alone.
+    /// Records every running shim of this host in `runners`. One that cannot be recorded is left alone.
     pub fn take_back(&self, runners: &Path) {
         for (pid, key, home) in home::shims() {
             let dir = runners.join(key.to_string());
@@ -31,7 +31,7 @@ impl Launcher {
         }
     }
 
-    /// Who it is, if it belongs to this host: another agent of this user has shims, too.
+    /// The shim's identity, if it belongs to this host: another agent of this user has shims, too.
     fn identify(&self, pid: i32, key: &RunnerKey, home: &Path, runners: &Path) -> Option<Identity> {
         let socket = self.socket(&key.to_string());
         if let Ok(Some(identity)) = Identity::read(home) {

@@ -9,31 +9,30 @@ use crate::shim::fence::cgroup::Leaf;
 use crate::shim::fence::descendants::{Stat, all, descendants, named};
 use crate::shim::identity::Identity;
 
-/// Between two looks at what a dead shim left behind.
+/// Interval between checks for a dead shim's remaining processes.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
-/// Looks before what still lives is named as a leftover: five seconds of KILLs.
+/// Sweeps before the surviving processes are reported as leftovers: five seconds of KILLs.
 const SWEEPS_MAX: u32 = 250;
 
-/// A shim forks its command at once. So late a leader of its command's number is another process, where no start time was
-/// noted: 30 seconds, in ticks of 10 ms.
+/// A shim forks its command immediately. If no start time was recorded, a leader with the command's pid that started this much later is
+/// another process: 30 seconds, in ticks of 10 ms.
 const FORK_TICKS_MAX: u64 = 3000;
 
-/// A signal to one process, never to another that got its number. False when it is gone.
+/// Signals one process, never another that reused its pid. False when it has exited.
 pub(super) fn signal_exactly(pid: i32, start_ticks: u64, signal: Signal) -> bool {
     let Some(number) = Pid::from_raw(pid) else { return false };
     let Ok(handle) = pidfd_open(number, PidfdFlags::empty()) else { return false };
-    // Whoever the handle names cannot change any more: compare now, then signal.
+    // The process behind the handle can no longer change: compare now, then signal.
     lives(pid, start_ticks) && pidfd_send_signal(handle, signal).is_ok()
 }
 
-/// Whether exactly this process lives, stopped ones too.
+/// Whether exactly this process is alive; a stopped one counts.
 pub(super) fn lives(pid: i32, start_ticks: u64) -> bool {
     Stat::read(pid).is_some_and(|stat| stat.start_ticks == start_ticks && stat.alive())
 }
 
-/// Kills what is left of a tree whose shim is dead, again and again until nothing is found; what cannot be killed is
-/// named.
+/// Kills the remains of a tree whose shim is dead, repeatedly until nothing is found; returns the processes that cannot be killed.
 pub(super) async fn sweep(identity: &Identity) -> Vec<String> {
     let leaf = Leaf::open(&identity.cgroup).ok().filter(|_| !identity.cgroup.as_os_str().is_empty());
     for _ in 0..SWEEPS_MAX {
@@ -81,7 +80,7 @@ fn left_behind(identity: &Identity, leaf: Option<&Leaf>) -> Vec<i32> {
     found
 }
 
-/// Whether the command's number still names the command. A later process may have it, with a session of its own.
+/// Whether the command's pid still refers to the command. A later process may have reused it, with a session of its own.
 fn leads(identity: &Identity, leader: Option<&Stat>) -> bool {
     leader.is_some_and(|leader| match identity.child_ticks {
         0 => {

@@ -1,5 +1,5 @@
-//! A shim that lives and cannot be talked to: stopped by somebody, of a release that speaks otherwise, or with its sockets
-//! removed. Its runner runs on, is shown as running, and is ended without its help when that is ordered.
+//! Handles a shim that is running but unreachable: it is stopped, speaks another release's protocol, or its sockets were removed. Its
+//! runner keeps running, is shown as running, and on a stop request is ended without the shim's help.
 
 use std::io;
 use std::path::Path;
@@ -11,10 +11,10 @@ use super::launch::Launcher;
 use super::sweep::signal_exactly;
 use crate::shim::identity::Identity;
 
-/// What a shim counts to when its command runs: starting, then this.
+/// A shim's revision when its command runs: starting, then this.
 const REV_RUNNING: u64 = 2;
 
-/// What its directory says of it.
+/// The observation derived from its directory.
 pub(super) fn observation(identity: &Identity) -> v1::Observation {
     v1::Observation {
         runner: identity.runner.clone(),
@@ -29,8 +29,8 @@ pub(super) fn observation(identity: &Identity) -> v1::Observation {
 }
 
 impl Launcher {
-    /// Ends the epoch of `dir` without its shim's socket: TERM makes a shim stop its runner in order, and with `force` it is
-    /// killed, which ends the tree. False when no shim lives. [`Launcher::adopt`] says what came of it.
+    /// Ends the epoch of `dir` without its shim's socket: TERM makes a shim stop its runner gracefully, and with `force` the shim is
+    /// killed, which ends the tree. False when no shim is running. [`Launcher::adopt`] reports the result.
     ///
     /// # Errors
     /// When the directory cannot be read.

@@ -45,7 +45,7 @@ impl Running {
     fn lives(&mut self) -> bool {
         match self {
             Self::Child(child) => matches!(child.try_wait(), Ok(None)),
-            // It says nothing more; the end of the stream is its own.
+            // The zygote sends nothing more; the end of the stream means that it has exited.
             Self::Service(stream) => stream
                 .get_ref()
                 .try_read(&mut [0])
@@ -65,12 +65,12 @@ pub(super) struct Zygote {
 }
 
 impl Zygote {
-    /// Of the agent whose sockets lie in `sockets`; nothing runs yet.
+    /// For the agent whose sockets are in `sockets`; nothing runs yet.
     pub(super) fn new(sockets: &Path, host: Arc<Host>, service: Option<Service>) -> Self {
         Self { socket: sockets.join(SOCKET), service, host: RwLock::new(host), running: Mutex::new(None) }
     }
 
-    /// The host as what it forks finds it.
+    /// The host's capabilities as seen by the shims that the zygote forks.
     pub(super) fn host(&self) -> Arc<Host> {
         Arc::clone(&self.host.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -79,8 +79,8 @@ impl Zygote {
         self.service.clone()
     }
 
-    /// A connection for one start. `None` when there is no zygote to be had, or when more starts wait for it than its
-    /// socket's backlog holds: the caller then spawns the shim itself.
+    /// A connection for one start. `None` when no zygote is available, or when more starts wait for it than its socket's backlog holds:
+    /// the caller then spawns the shim itself.
     pub(super) async fn connect(&self, program: &Path) -> Option<UnixStream> {
         let mut running = self.running.lock().await;
         // Its socket may have been removed with the directory that it is in.
@@ -131,7 +131,7 @@ impl Zygote {
 
     /// The socket listens before the process exists, so the first order need not wait for it.
     fn spawn(&self, program: &Path) -> io::Result<Running> {
-        // One agent per directory, so a socket of that name belongs to nobody.
+        // One agent per directory, so an existing socket of that name is stale.
         drop(std::fs::remove_file(&self.socket));
         let listener = UnixListener::bind(&self.socket)?;
         let child = Command::new(program)

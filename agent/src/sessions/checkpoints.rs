@@ -1,4 +1,4 @@
-//! Checkpoints of a stay. S6: first the packs, then the record that names them, then the row.
+//! Checkpoints of a session run. S6: first the packs are stored, then the record that names them, then the row.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -18,7 +18,7 @@ use super::{
     session_dir,
 };
 
-/// Packs go to the store from the agent's own vault, and come into it. That of an account is another one. All of it blocks.
+/// Packs move between the store and the agent's own vault. An account has a separate vault. All these methods block.
 impl SessionDir {
     fn transit(&self) -> Result<Vault, Error> {
         Ok(Vault::open(&self.under(None).vault())?)
@@ -73,7 +73,7 @@ impl Sessions {
         subject: Subject,
     ) -> Result<Option<Checkpoint>, Error> {
         self.check_tree(&subject.tree)?;
-        // Sessions that begin together would each store the history.
+        // Without the lock, sessions that start together would each store the history.
         let project = self.lock_of(&format!("{}{}", names::PROJECT, trees.project));
         let (_first, histories) = match subject.base {
             None => (Some(project.lock().await), trees.histories(gateway).await?),
@@ -94,7 +94,7 @@ impl Sessions {
             new.copy = copy;
         }
         if let Err(error) = trees.send(gateway, &vault, &taken).await {
-            // Nothing will ever name the part that has arrived.
+            // Nothing will ever reference the part that was uploaded.
             for key in taken
                 .new_packs
                 .iter()
@@ -112,17 +112,17 @@ impl Sessions {
     }
 
     /// Stores a directory of this host for a session on another one; the checkpoint as JSON.
-    pub(crate) async fn lend(&self, wish: LendStream) -> Result<Vec<u8>, Error> {
-        let gateway = self.gateway(&wish.session, names::number(wish.epoch.unwrap_or_default()));
+    pub(crate) async fn lend(&self, source: LendStream) -> Result<Vec<u8>, Error> {
+        let gateway = self.gateway(&source.session, names::number(source.epoch.unwrap_or_default()));
         let (owner, lock) =
-            (Owner::of(self.account(&wish.person, wish.isolated).await?.as_ref()), self.lock_of("lent"));
+            (Owner::of(self.account(&source.person, source.isolated).await?.as_ref()), self.lock_of("lent"));
         let session_dir =
             SessionDir { session: "lent".into(), root: self.registry.dir().sessions().join("lent"), owner };
-        self.check_tree(wish.directory.as_ref())?;
+        self.check_tree(source.directory.as_ref())?;
         let _turn = lock.lock().await;
         let subject =
-            Subject { vault: session_dir.vault(), tree: wish.directory.into(), ..Subject::default() };
-        let trees = Trees { scope: &wish.session, project: &wish.project };
+            Subject { vault: session_dir.vault(), tree: source.directory.into(), ..Subject::default() };
+        let trees = Trees { scope: &source.session, project: &source.project };
         let stored = self.store(&gateway, (&session_dir, trees), subject).await;
         blocking(move || {
             let removed = session_dir.owner.remove(session_dir.work());
@@ -133,7 +133,7 @@ impl Sessions {
         Ok(serde_json::to_vec(&stored?)?)
     }
 
-    /// Fetches what the vault lacks of a checkpoint, and works with it.
+    /// Fetches the parts of a checkpoint that the vault lacks, then works with it.
     pub(super) async fn with_fetched(
         &self,
         gateway: &Gateway,
@@ -168,7 +168,7 @@ impl SessionRun {
         Box::pin(self.take(why)).await.map(drop)
     }
 
-    /// The same at a person's wish, with the row.
+    /// The same at a user's request, also updating the row.
     pub(crate) async fn store_now(self: &Arc<Self>) -> Result<(), Error> {
         let before = locked(&self.seen).length;
         if self.plan.ended_ms == 0 {
@@ -220,7 +220,7 @@ impl SessionRun {
         Ok(checkpoint)
     }
 
-    /// A file that changes all through a long turn would else fill the store. What stays by a failure only takes room.
+    /// Otherwise a file that changes throughout a long turn would fill the store. Anything left by a failure only takes space.
     async fn discard(&self, replaced: &Checkpoint, keep: [Checkpoint; 2]) {
         for pack in &replaced.packs {
             if !pack.shared && !keep.iter().any(|kept| kept.packs.contains(pack)) {
@@ -238,7 +238,7 @@ impl SessionRun {
         self.sessions.heavy(move || session_dir.owner.prune(session_dir.vault(), keep)).await.ok();
     }
 
-    /// S6: gives the store what it has lost of the conversation and of the last tree.
+    /// S6: re-uploads the parts of the conversation and of the last tree that the store has lost.
     pub(super) async fn refill(self: &Arc<Self>) -> Result<(), Error> {
         let (scope, own) =
             (&self.session_dir.session, Point { epoch: self.plan.epoch, offset: locked(&self.seen).length });
@@ -271,7 +271,7 @@ impl SessionRun {
         Ok(())
     }
 
-    /// Puts the tree of a turn in place of the present one, which is stored first.
+    /// Replaces the current tree, which is stored first, with the tree of a turn.
     pub(crate) async fn rewind(self: &Arc<Self>, turn: u32) -> Result<(), Error> {
         let shares = |other: &&Arc<Self>| {
             other.tree() == self.tree() && other.session_dir.session != self.session_dir.session

@@ -1,4 +1,4 @@
-//! What runs outside of the agent's process: the beginning of a session's runner, and of an `exec`.
+//! Entry points that run outside the agent's process: the start of a session's runner, and of an `exec`.
 
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
@@ -27,16 +27,16 @@ pub const EXEC_ISOLATED: &str = "session-exec-isolated";
 /// The binary that is running, even when an upgrade has replaced the file.
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 const LOOK: Duration = Duration::from_millis(25);
-/// As `env` and shells end when they could not run the command.
+/// The exit code that `env` and shells use when they could not run the command.
 pub(super) const NOT_STARTED: u8 = 125;
 const NOT_FOUND: u8 = 127;
 
-/// The command of a stay's runner.
+/// The command of a session run's runner.
 pub(super) fn command(session_dir: &SessionDir, epoch: u64) -> Vec<String> {
     vec![OWN_PROGRAM.into(), SESSION.into(), session_dir.published(epoch).to_string_lossy().into()]
 }
 
-/// Waits for the stay's files, and becomes its program.
+/// Waits for the session run's files, and execs its program.
 #[must_use]
 pub fn session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
@@ -50,7 +50,7 @@ pub fn session() -> ExitCode {
     })
 }
 
-/// Begins again with another environment if the program cannot use the model proxy.
+/// Restarts with another environment if the program cannot use the model proxy.
 fn routed(plan: Plan, path: &Path) -> Result<Plan, String> {
     let Some(env) = super::proxy::bypass(&plan) else { return Ok(plan) };
     tell(
@@ -102,8 +102,8 @@ fn run(Plan { mut start, setup, .. }: Plan) -> Result<ExitCode, String> {
     stratavore_adapter::run(&start).map_err(|error| error.to_string())
 }
 
-/// A path by which the agent program can start this one. An isolated runner may not reach the directory that it lies in, and
-/// then gets it as an open file.
+/// A path by which the agent program can start this binary. An isolated runner may be unable to reach the binary's directory, and then
+/// gets it as an open file.
 fn hook_program() -> Option<PathBuf> {
     let file = fs::read_link(OWN_PROGRAM).ok()?;
     let file = PathBuf::from(file.to_string_lossy().trim_end_matches(" (deleted)"));
@@ -114,7 +114,7 @@ fn hook_program() -> Option<PathBuf> {
     Some(format!("/proc/{}/fd/{inherited}", fs::read_link("/proc/self").ok()?.display()).into())
 }
 
-/// Becomes the command in its arguments, in a process session of its own, with stdin as its terminal if that is one.
+/// Execs the command in its arguments, in a new process session, with stdin as its terminal if that is one.
 #[must_use]
 pub fn exec(is_isolated: bool) -> ExitCode {
     if is_isolated {
@@ -139,7 +139,7 @@ fn tell(text: &str) {
     std::io::stderr().write_all(text.as_bytes()).ok();
 }
 
-/// The agent's way to the terminal of a runner that waits for its files. The default one is mute.
+/// Writes the agent's status to the terminal of a runner that waits for its files. The default writer discards it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StatusWriter {
     file: Option<PathBuf>,

@@ -1,4 +1,4 @@
-//! A person's command in a session's tree: whose it is, and what it gets.
+//! A user's command in a session's tree: the account it runs under, and its environment.
 
 use std::fs::File;
 
@@ -13,7 +13,7 @@ use crate::runner::base_environment;
 #[derive(Debug)]
 pub(crate) struct Exec {
     pub(crate) command: Command,
-    /// Of the session's account.
+    /// The uid of the session's account.
     pub(crate) uid: Option<u32>,
     /// Its keys work for as long as this is open.
     pub(crate) route: Option<File>,

@@ -16,10 +16,10 @@ use super::entrypoint::StatusWriter;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Why something about a session was not done.
+/// Why a session operation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// Goes by without anybody's help.
+    /// Transient: clears without intervention.
     #[error("{0}")]
     Passing(String),
     #[error("the session was deleted")]
@@ -44,7 +44,7 @@ impl From<Error> for std::io::Error {
     }
 }
 
-/// Calls in the name of one stay.
+/// Makes calls on behalf of one session run.
 #[derive(Debug, Clone)]
 pub(super) struct Gateway {
     link: watch::Receiver<Option<quinn::Connection>>,
@@ -52,7 +52,7 @@ pub(super) struct Gateway {
     epoch: u64,
     /// Ends the calls.
     pub(super) abandon: CancellationToken,
-    /// Tells whoever waits for the start.
+    /// Reports progress to the user who waits for the start.
     pub(super) status_writer: Arc<StatusWriter>,
 }
 
@@ -67,7 +67,7 @@ impl Gateway {
         }
     }
 
-    /// Repeats the call until a node has said yes or no.
+    /// Retries the call until a node has accepted or refused it.
     pub(super) async fn ask(&self, call: Call) -> Result<HostAnswer, Error> {
         let mut pause = PAUSE_MIN;
         loop {

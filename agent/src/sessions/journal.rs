@@ -1,6 +1,6 @@
-//! The journal of a stay on the host's disk, and what the conversation up to its end says. Everything here blocks.
+//! The journal of a session run on the host's disk, and the state of the conversation up to its end. Everything here blocks.
 //!
-//! Bytes are synced here before the store sees them, so what is sent again after any crash is the same.
+//! Bytes are synced here before the store sees them, so the bytes resent after any crash are the same.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -15,9 +15,9 @@ use super::now_ms;
 use super::owner::Access;
 use super::session_dir::{Plan, SessionDir, below};
 
-/// Of transcripts, between two syncs.
+/// Transcript bytes between two syncs.
 const BATCH_BYTES: usize = 1024 * 1024;
-/// Shorter values would be found everywhere.
+/// Shorter values would match everywhere.
 pub(super) const SECRET_BYTES_MIN: usize = 8;
 
 /// See the module.
@@ -27,7 +27,7 @@ pub(super) struct Journal {
     kind: Kind,
     /// Synced bytes.
     pub(super) length: u64,
-    /// What a full disk has not taken yet.
+    /// Bytes not yet written because the disk was full.
     unwritten: Vec<u8>,
     /// How far each transcript is in the journal.
     offsets: BTreeMap<String, u64>,
@@ -37,7 +37,7 @@ pub(super) struct Journal {
     /// The newest checkpoint, and the newest that the store keeps.
     pub(super) last: Option<Mark>,
     pub(super) base: Option<Mark>,
-    /// The last earlier stay in which the program ran.
+    /// The most recent earlier session run in which the program ran.
     pub(super) before: Option<EarlierJournals>,
     pub(super) has_end: bool,
 }
@@ -121,7 +121,7 @@ impl Journal {
         }
     }
 
-    /// Appends records, and the totals behind them. After an error they go with the next write.
+    /// Appends records, followed by the totals. After an error they are written with the next write.
     pub(super) fn append(&mut self, records: impl IntoIterator<Item = Record>) -> io::Result<()> {
         for record in records {
             record.write(&mut self.unwritten);
@@ -157,7 +157,7 @@ impl Journal {
         }
     }
 
-    /// Takes the whole lines that the program has written since the last time.
+    /// Appends the complete lines that the program has written since the last call.
     pub(super) fn follow(&mut self, session_dir: &SessionDir, secrets: &[String]) -> io::Result<()> {
         self.sync()?;
         for (name, length) in session_dir.owner.transcripts(self.kind, session_dir.agent())? {
@@ -196,7 +196,7 @@ impl Journal {
     }
 }
 
-/// `text` without the secrets, as they are and as JSON spells them.
+/// `text` without the secrets, whether raw or JSON-escaped.
 pub(super) fn without(secrets: &[String], mut text: String) -> String {
     for secret in secrets {
         let quoted = serde_json::Value::from(secret.as_str()).to_string();
@@ -209,7 +209,7 @@ pub(super) fn without(secrets: &[String], mut text: String) -> String {
     text
 }
 
-/// Hands over the records of a journal up to `end`; the length of its whole lines.
+/// Passes on the records of a journal up to `end`; returns the length of its complete lines.
 pub(super) fn read(
     session_dir: &SessionDir,
     end: Point,
@@ -225,7 +225,8 @@ pub(super) fn read(
     Ok(length)
 }
 
-/// Writes the transcripts as the conversation has them (S2). What lay there may be late or torn; it is in an earlier journal.
+/// Writes the transcripts as the conversation has them (S2). The existing files may be late or torn; their content is in an earlier
+/// journal.
 pub(super) fn lay_out(session_dir: &SessionDir, plan: &Plan) -> io::Result<()> {
     let dir = session_dir.agent();
     session_dir.owner.clear_conversation(plan.start.kind, dir.clone())?;

@@ -19,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 256 * 1024;
 
 type Files = BTreeMap<String, String>;
 
-/// What a session has changed. `order` is one more than that of all that it had seen.
+/// A session's changes. `order` is one more than the highest among the changes that it had seen.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Change {
     order: u64,
@@ -50,7 +50,7 @@ impl StoredMemory {
     }
 }
 
-/// `present` without the lines that went from `old` to `new`, and with those that came.
+/// `present` with the line removals and additions between `old` and `new` applied.
 fn merge(present: &str, old: &str, new: &str) -> String {
     let [in_present, in_old, in_new] = [present, old, new].map(|text| text.lines().collect::<BTreeSet<_>>());
     let kept = present.lines().filter(|line| in_new.contains(line) || !in_old.contains(line));
@@ -62,7 +62,7 @@ fn paths(session_dir: &SessionDir) -> (PathBuf, PathBuf) {
     (session_dir.agent().join(MEMORY), session_dir.work().join("memory.json"))
 }
 
-/// Replaces the session's folder by the memory as the store has it, and what this host has not stored yet.
+/// Replaces the session's folder with the store's memory plus the changes that this host has not stored yet.
 pub(super) async fn install(gateway: &Gateway, session_dir: &SessionDir, plan: &Plan) -> Result<(), Error> {
     let objects =
         remote::get_all(gateway, &names::shared(&plan.project, &names::memory(&plan.person))).await?;

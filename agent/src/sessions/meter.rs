@@ -1,4 +1,4 @@
-//! Tells the cluster what the sessions of this host have spent, and brings back what they may (S9, S10).
+//! Reports to the cluster what the sessions of this host have spent, and fetches what they may spend (S9, S10).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,11 +16,11 @@ use tracing::{debug, warn};
 use super::{Error, Sessions, blocking, locked, now_ms, proxy};
 use crate::clock::boottime_ms;
 
-/// How soon a change of a budget or of the prices is heard of.
+/// How soon a change of a budget or of the prices is noticed.
 const ROUND: Duration = Duration::from_secs(2);
 /// How soon a request that needs a grant is noticed.
 const LOOK: Duration = Duration::from_millis(100);
-/// Reports hold ages, so one that has waited for a connection is made anew.
+/// Reports contain ages, so one that has waited for a connection is rebuilt.
 const CALL: Duration = Duration::from_secs(5);
 const BATCH_BYTES: usize = 64 * 1024;
 /// A smaller change of the time that a session shows is not worth an entry in the log.
@@ -31,7 +31,7 @@ pub(super) struct Meter {
     pub(super) dir: Dir,
     /// Locked on blocking threads only.
     reporters: Mutex<BTreeMap<String, Reporter>>,
-    /// Bounded by the number of stays, since each waits.
+    /// Bounded by the number of session runs, since each waits.
     flushes: Mutex<Vec<oneshot::Sender<()>>>,
     pub(super) wake: Notify,
 }
@@ -63,7 +63,7 @@ impl Meter {
             .inspect(|()| self.wake.notify_one())
     }
 
-    /// Activity, detail and time of a session whose request waits in the proxy. The program believes that it works.
+    /// Activity, detail and time of a session whose request waits in the proxy. The program itself reports that it is working.
     pub(super) fn held(&self, runner: &str, shown_until_ms: u64) -> Option<(&'static str, String, u64)> {
         let waiting = self.dir.waiting(runner)?;
         if waiting.until_ms == 0 {

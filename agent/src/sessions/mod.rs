@@ -1,5 +1,5 @@
-//! Sessions on a host. A stay is one epoch of a session here: its files are laid out, its transcripts go into a journal
-//! and on to the store, its tree into checkpoints.
+//! Sessions on a host. A session run is one epoch of a session here: its files are laid out, its transcripts go into a journal and on to
+//! the store, its tree into checkpoints.
 //!
 //! The supervisor knows nothing of this. The runner starts at once, as [`inside`], which waits until its files are there:
 //! so it is fenced, can be stopped, and shows its progress like any other command.
@@ -59,7 +59,7 @@ const PORTS_EACH: u16 = 10;
 const PORT_BLOCKS: u16 = 1276;
 /// Checkpoints and restores at a time. They share their threads with the agent's other files.
 const HEAVY_MAX: usize = 4;
-/// How long an agent that has stopped its runners stays to store their ends.
+/// How long an agent that has stopped its runners keeps running to store their ends.
 const LAST_WORDS: Duration = Duration::from_secs(25);
 const VISIT_LOOK: Duration = Duration::from_millis(50);
 
@@ -70,28 +70,28 @@ pub(crate) struct Sessions {
     config: AgentSection,
     accounts: Accounts,
     link: watch::Sender<Option<quinn::Connection>>,
-    /// The cluster wants few messages of this host.
+    /// The cluster has asked this host to send few messages.
     idle: AtomicBool,
     notes: NoteQueue,
     pub(crate) inbox: questions::Inbox,
     meter: Meter,
     voucher: Voucher,
-    /// Whoever works on a session's directory holds its lock, a stay for all its life. Projects have one, too.
+    /// Any task that works on a session's directory holds its lock; a session run holds it throughout. Projects have one, too.
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// Stays whose program runs, by session.
+    /// Session runs whose program is running, by session.
     live: Mutex<BTreeMap<String, Arc<SessionRun>>>,
-    /// The first port of each stay that is not over.
+    /// The first port of each unfinished session run.
     ports: Mutex<BTreeMap<String, u16>>,
-    /// Of each stay of an agent program that is not over, by runner.
+    /// The rank of each unfinished session run of an agent program, by runner.
     ranks: Mutex<BTreeMap<String, pressure::Rank>>,
     heavy: Semaphore,
-    /// Keeps the plan of a new stay out of a directory that is being removed.
+    /// Keeps the plan of a new session run out of a directory that is being removed.
     beginning: tokio::sync::RwLock<()>,
     session_runs: TaskTracker,
 }
 
 impl Sessions {
-    /// Takes up the stays that the last agent has left.
+    /// Resumes the session runs that the previous agent left.
     pub(crate) fn start(
         registry: Arc<Registry>,
         config: AgentSection,
@@ -146,12 +146,12 @@ impl Sessions {
         self.idle.store(idle, Ordering::Relaxed);
     }
 
-    /// What lies below them is nobody else's to read through the agent.
+    /// Directories whose contents no other user may read through the agent.
     pub(crate) fn private_dirs(&self) -> [std::path::PathBuf; 2] {
         [self.config.accounts_dir.clone(), self.registry.dir().root().into()]
     }
 
-    /// None for what runs as the agent's user.
+    /// None for runners that run as the agent's user.
     async fn account(&self, person: &str, asked: bool) -> Result<Option<Account>, Error> {
         if !self.accounts.isolates(asked) {
             return Ok(None);
@@ -162,7 +162,7 @@ impl Sessions {
         blocking(move || accounts.of(&person).map(Some).map_err(failed)).await
     }
 
-    /// Readies any runner's order: its account, whose uid it gives, its keys, and its session. May be repeated.
+    /// Prepares any runner's start request: its account, whose uid it returns, its keys, and its session. May be repeated.
     pub(crate) async fn begin(
         self: &Arc<Self>,
         key: &RunnerKey,
@@ -182,7 +182,7 @@ impl Sessions {
         Ok(Some(account.uid))
     }
 
-    /// Begins the stay of a runner that owns a session, and changes its order so that it waits for that.
+    /// Begins the session run of a runner that owns a session, and changes the start request so that the runner waits for it.
     async fn begin_run(
         self: &Arc<Self>,
         key: &RunnerKey,
@@ -212,7 +212,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// The search begins where the id says: a session keeps its ports when it moves, and two agents of one machine rarely meet.
+    /// The search starts at a port derived from the id: a session keeps its ports when it moves, and two agents on one machine rarely
+    /// collide.
     fn port(&self, key: &RunnerKey, session: &str) -> Result<(u16, bool), Error> {
         let mut ports = locked(&self.ports);
         if let Some(port) = ports.get(&key.to_string()) {
@@ -244,7 +245,7 @@ impl Sessions {
         }
     }
 
-    /// The newest stay of a session, for a person who works beside the agent. One that rests is locked meanwhile.
+    /// The newest run of a session, for a user who works beside the agent. A resting session is locked meanwhile.
     pub(crate) async fn visit(
         self: &Arc<Self>,
         session: &str,
@@ -287,7 +288,7 @@ impl Sessions {
     }
 }
 
-/// What the processes of a session have in their environment.
+/// The environment variables of a session's processes.
 fn variables(session: &str, port: u16) -> [v1::EnvVar; 2] {
     [("PORT", port.to_string()), ("STRATAVORE_SESSION_ID", session.into())]
         .map(|(name, value)| v1::EnvVar { name: name.into(), value })

@@ -1,4 +1,4 @@
-//! What the rows of sessions shall say. Notes that wait go together, as one entry of the log.
+//! Sends updates (notes) for the rows of sessions. Pending notes are batched into one log entry.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -13,10 +13,10 @@ use tracing::warn;
 use super::{Sessions, locked};
 
 const BATCH_BYTES: usize = 256 * 1024;
-/// The row takes less of any text.
+/// The row stores less than this of any text.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// Bounded by the number of stays, since each waits for its note.
+/// Bounded by the number of session runs, since each waits for its note.
 #[derive(Debug, Default)]
 pub(super) struct NoteQueue {
     waiting: Mutex<VecDeque<(SessionNote, oneshot::Sender<()>)>>,
@@ -24,7 +24,7 @@ pub(super) struct NoteQueue {
 }
 
 impl NoteQueue {
-    /// Returns when it is committed, or refused for good.
+    /// Returns when the note is committed, or permanently refused.
     pub(super) async fn tell(&self, session: &str, epoch: u64, mut summary: SessionSummary) {
         for text in
             [&mut summary.detail, &mut summary.problem, &mut summary.title, &mut summary.last_sentence]

@@ -1,5 +1,5 @@
-//! All that the agent does to files which a runner can change. For an isolated runner a [`worker`](super::worker) does it
-//! under the runner's account, else this process itself. Everything here blocks.
+//! All of the agent's operations on files that a runner can change. For an isolated runner a [`worker`](super::worker) performs them
+//! under the runner's account, else this process does. Everything here blocks.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,16 +20,16 @@ use super::worker::{Outcome, Workers};
 use super::{Error, session_dir};
 use crate::account::Account;
 
-/// For a job on a few files, and for one on a whole tree, of which git may take two hours.
+/// Timeouts for a job on a few files, and for one on a whole tree, for which git may need two hours.
 const BRIEF: Duration = Duration::from_mins(1);
 const LONG: Duration = Duration::from_hours(3);
 const OPEN: &str = "open";
 
-/// Whose the files are: an account's, or by default the agent's.
+/// The owner of the files: an account, or by default the agent.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Owner(Option<Arc<Workers>>);
 
-/// Makes a method of [`Owner`] of each function, and [`perform`] for the worker.
+/// Generates an [`Owner`] method for each function, and [`perform`] for the worker.
 macro_rules! jobs {
     ($($limit:ident $name:ident($($argument:ident: $type:ty),+) -> $outcome:ty;)*) => {
         impl Owner {
@@ -210,7 +210,7 @@ fn remove(dir: PathBuf) -> Result<(), Error> {
     Ok(session_dir::remove(&dir)?)
 }
 
-/// With what an agent that was killed in a restore has left beside it.
+/// Also removes what an agent killed during a restore left beside the tree.
 fn remove_tree(tree: PathBuf) -> Result<(), Error> {
     let beside = tree.with_file_name("").read_dir()?.flatten();
     let torn = beside.filter(|entry| entry.file_name().to_string_lossy().starts_with(".stratavore-"));

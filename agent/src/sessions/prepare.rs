@@ -1,5 +1,5 @@
-//! Before a stay's program starts: the conversation, the person's settings and the tree come to this host.
-//! An agent that is killed meanwhile begins again, so each step may find itself done.
+//! Prepares a session run before its program starts: brings the conversation, the user's settings and the tree to this host. An agent
+//! that is killed meanwhile starts over, so each step may already be done.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use super::journal::{self, Journal};
 use super::owner::Target;
 use super::{Error, Gateway, Plan, SessionDir, SessionRun, Sessions, blocking, memory, now_ms};
 
-/// How long the last host, while it answers, is given to store the end of its stay.
+/// How long the previous host, while it is responsive, is given to store the end of its session run.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 const MOVED: &str = "Continue. The session was moved to another machine.";
@@ -37,7 +37,7 @@ pub(super) async fn prepare(
     plan: Plan,
     gateway: &Gateway,
 ) -> Result<Plan, Error> {
-    // What this host has of it belongs in the store before that is asked where the conversation ends.
+    // This host's part of the session must be stored before the store is asked where the conversation ends.
     if let Err(error) = Box::pin(sessions.settle(session_dir)).await {
         gateway.status_writer.say(&format!("its last run on this host is not completely stored: {error}"));
     }
@@ -64,7 +64,7 @@ pub(super) async fn prepare(
 }
 
 impl Preparation<'_> {
-    /// Said at the terminal, and kept in the transcript.
+    /// Shown on the terminal, and kept in the transcript.
     fn note(&mut self, text: String) {
         self.gateway.status_writer.say(&text);
         self.records.push(Record::Said { role: "note".into(), text });
@@ -111,10 +111,10 @@ impl Preparation<'_> {
             .await
     }
 
-    /// Finds or makes the work tree; whether it is the one that the last stay has left.
+    /// Finds or creates the work tree; returns whether it is the one that the last session run left.
     async fn tree(&mut self, journal: &Journal) -> Result<bool, Error> {
         let workspace = Workspace::try_from(self.plan.workspace).unwrap_or_default();
-        // Colleagues who are kept apart share a directory only when they ask for that.
+        // Isolated users share a directory only when they ask for that.
         let in_place = workspace == Workspace::Path
             || (workspace == Workspace::Unspecified && self.plan.account.is_none());
         let worked = journal.before.as_ref().map(|before| before.epoch);
@@ -171,7 +171,7 @@ impl Preparation<'_> {
         Ok(false)
     }
 
-    /// Takes the tree of an earlier stay out of the way. It is removed only if the store has every file of it.
+    /// Moves the tree of an earlier session run out of the way. It is removed only if the store has all its files.
     async fn make_room(&self) -> Result<(), Error> {
         let own = self.session_dir.tree();
         let users: Vec<_> = self
@@ -266,13 +266,13 @@ impl Preparation<'_> {
             let why = if self.plan.after_lack_of_memory { LACK_OF_MEMORY } else { "" };
             start.message = Some([if stays { INTERRUPTED } else { MOVED }, why, doubt].concat());
         } else if is_same_runner && start.mode == Mode::Task && before.by_itself {
-            // `restart` and `--restart` of a task that is over do it again, in a new conversation.
+            // `restart` and `--restart` of a finished task run it again, in a new conversation.
             (start.anew, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
     }
 }
 
-/// Where the journal in this file takes up the conversation.
+/// The point at which the journal in this file resumes the conversation.
 fn after(path: &std::path::Path) -> Result<Option<Point>, Error> {
     let mut line = Vec::new();
     std::io::BufRead::read_until(&mut std::io::BufReader::new(std::fs::File::open(path)?), b'\n', &mut line)?;

@@ -1,5 +1,5 @@
-//! Memory pressure: tells the cluster, so that it places nothing here, and then parks sessions. That needs no node: the end
-//! is reported like any other, and the cluster makes of its reason that the session goes on.
+//! Handles memory pressure: reports it to the cluster, so that it places nothing here, and then parks sessions. Parking needs no node:
+//! the end is reported like any other, and the cluster infers from its reason that the session continues.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,18 +20,18 @@ use crate::shim::fence::descendants::descendants;
 use crate::shim::identity::Identity;
 
 const REASON: &str = "memory_pressure";
-/// The next look comes before what is available could be gone at this rate.
+/// The next check comes before the available memory could be used up at this rate.
 const GROWTH_BYTES_PER_MS: u64 = 4 << 20;
 const LOOK_MIN: Duration = Duration::from_millis(100);
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// Pressure lasts this long after the last low reading: longer than a parked session first waits, so that it tries another host.
 const HOLD: Duration = Duration::from_secs(10);
-/// A session that has not ended in this time no longer spares the next one.
+/// A session that has not ended in this time no longer delays parking the next one.
 const ENDING: Duration = Duration::from_secs(5);
-/// A hello ends the pressure, so it is told again and again.
+/// A hello clears the pressure, so it is reported repeatedly.
 const TELL_AGAIN: Duration = Duration::from_secs(3);
 
-/// The least is parked first.
+/// The lowest rank is parked first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     pub(super) priority: i32,
@@ -44,7 +44,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, gauge: Gauge) {
     tokio::spawn(tell(Arc::clone(&sessions), told));
     let (mut low_at, mut asked, mut first) = (None, BTreeMap::new(), Vec::new());
     loop {
-        // Before the reading: what has ended by now has given its memory back.
+        // Before the reading: sessions that have ended by now have released their memory.
         let running = running(&sessions);
         let (own, gauge, before) = (Arc::clone(&sessions), gauge.clone(), std::mem::take(&mut first));
         first = running.iter().take(FIRST_SCORES.len()).map(|(rank, key, _)| (*rank, key.clone())).collect();
@@ -71,7 +71,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, gauge: Gauge) {
     }
 }
 
-/// The sessions whose processes live, the first to be parked first.
+/// The sessions whose processes are running, in parking order.
 fn running(sessions: &Sessions) -> Vec<(Rank, RunnerKey, Client)> {
     let lives = |client: &Client| {
         !matches!(client.observation().state(), RunnerState::Terminated | RunnerState::Failed)
@@ -101,7 +101,7 @@ fn park(
         Instant::now()
     });
     let client = client.clone();
-    // A shim that does not answer must not hold up the next look.
+    // An unresponsive shim must not delay the next check.
     tokio::spawn(async move { client.stop(force, REASON).await });
 }
 
@@ -110,7 +110,7 @@ fn rescore(sessions: &Sessions, before: &[(Rank, RunnerKey)], first: &[(Rank, Ru
     let former =
         before.iter().filter(|it| !first.contains(it)).map(|(rank, key)| (key, session_score(rank.priority)));
     for (key, score) in former.chain(first.iter().map(|(_, key)| key).zip(FIRST_SCORES)) {
-        // The process id of a shim that is gone may be another's by now.
+        // The pid of a shim that has exited may have been reused.
         if sessions.registry.client(key).is_some()
             && let Ok(Some(shim)) = Identity::read(&sessions.registry.dir().runner(key))
         {

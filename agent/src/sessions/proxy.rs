@@ -1,4 +1,4 @@
-//! How a runner is pointed at the model proxy, and what that may know of runners.
+//! Points a runner at the model proxy, and defines what the proxy may know about runners.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -26,11 +26,11 @@ use crate::shim::{deadline, exit};
 pub(super) const DIRECTORY: &str = "proxy";
 /// Beside it: a file for each variable, with the host's own keys.
 const KEYS: &str = "keys";
-/// The route of an `exec` has a name that begins so, and lasts while the agent has its directory locked.
+/// Name prefix of an `exec`'s route, which lasts while the agent has its directory locked.
 const EXEC: &str = "exec-";
 const CA_BYTES_MAX: u64 = 4 << 20;
 
-/// Held while the proxy is started, so that nobody reads the port of the one before.
+/// Held while the proxy is started, so that no caller reads the previous proxy's port.
 static STARTING: Mutex<()> = Mutex::new(());
 
 /// Entry of `stratavore-agent proxy`.
@@ -39,7 +39,7 @@ pub fn main() -> ExitCode {
     watchdog::main(is_over)
 }
 
-/// S8: by what the shim writes, so it needs no agent. The copy of a directory has a deadline that nobody renews.
+/// S8: decided from the shim's files, so it needs no agent. A copied directory has a deadline that is never renewed.
 fn is_over(dir: &Dir, runner: &str) -> bool {
     if runner.starts_with(EXEC) {
         return File::open(dir.of(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
@@ -50,7 +50,7 @@ fn is_over(dir: &Dir, runner: &str) -> bool {
         || (deadline::has_passed(&dir) && !lives_elsewhere(&dir))
 }
 
-/// Starts the proxy again if all of it was killed, and has it change to this agent's release.
+/// Restarts the proxy if all its processes were killed, and switches it to this agent's release.
 pub(super) fn tend(dir: &Dir) -> io::Result<()> {
     let _alone = locked(&STARTING);
     if watchdog::is_needed(dir, is_over) { watchdog::ensure(dir, false).map(drop) } else { Ok(()) }
@@ -77,7 +77,7 @@ const fn provider(kind: Kind) -> Option<Provider> {
     }
 }
 
-/// Whoever is to be pointed at the proxy.
+/// A client that is to be pointed at the proxy.
 #[derive(Debug, Default)]
 pub(super) struct Client {
     /// Of its route.
@@ -109,7 +109,7 @@ impl Client {
 type ProxiedEnv = (Vec<v1::EnvVar>, Vec<String>);
 
 impl Sessions {
-    /// Takes the keys out of a runner's order; the variables that hold a secret under another name now. May be repeated.
+    /// Removes the keys from a runner's start request; returns the variables that now hold a secret under another name. May be repeated.
     pub(super) async fn point_at_proxy(
         self: &Arc<Self>,
         key: &RunnerKey,
@@ -158,7 +158,7 @@ impl Sessions {
             }
             Ok((routed?.0, Some(held)))
         });
-        // On a full disk `exec` is how people make room.
+        // On a full disk, users need `exec` to free space.
         routed.await.unwrap_or_else(|error| {
             tracing::warn!(%error, "an exec cannot be given a route to the model proxy, and runs without logins");
             (keyless, None)
@@ -179,7 +179,7 @@ impl Sessions {
     fn route(&self, client: Client) -> io::Result<ProxiedEnv> {
         let (data, dir, own) = (self.registry.dir(), &self.meter.dir, provider(client.kind));
         let mut env: Variables = client.env.iter().map(|var| (var.name.clone(), var.value.clone())).collect();
-        // Nobody knows whether another program heeds the proxy's URL, so `-e` is the way to give it a key.
+        // Other programs may not honour the proxy's URL, so `-e` is the way to give them a key.
         let typed = match (own, &client.account) {
             (None, None) => set_aside(&mut env, client.typed()),
             _ => Variables::new(),
@@ -215,7 +215,7 @@ impl Sessions {
     }
 }
 
-/// The programs, too, go on without a file that they cannot read.
+/// The programs also ignore a file that they cannot read.
 fn certificates(owner: &Owner, path: &str) -> Vec<u8> {
     let mut bundle = Vec::new();
     owner
@@ -237,7 +237,7 @@ fn keys(dir: &Path) -> io::Result<Variables> {
         .collect()
 }
 
-/// Within the runner, when the person's settings are there: the environment without the proxy, if they lead past it.
+/// Called inside the runner, once the user's settings are in place: the environment without the proxy, if those settings bypass it.
 pub(super) fn bypass(plan: &Plan) -> Option<Variables> {
     let own = provider(plan.start.kind)?;
     let mut env = std::env::vars().collect();

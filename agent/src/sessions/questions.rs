@@ -1,5 +1,5 @@
-//! Carries the questions of a stay to the cluster, their answers back, and then the receipts (S7). All that matters lies in
-//! the program's files and in the cluster, so an agent that starts again simply tells it all again.
+//! Sends the questions of a session run to the cluster, brings their answers back, and then sends the receipts (S7). All essential state
+//! is in the program's files and in the cluster, so a restarted agent simply resends everything.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use tracing::warn;
 use super::journal::without;
 use super::{Error, Owner, SessionRun, Sessions, blocking, locked};
 
-/// Between two looks that no wakeup has asked for: while a question waits, and else.
+/// Poll intervals without a wakeup: while a question is pending, and otherwise.
 const LOOK: Duration = Duration::from_millis(400);
 const IDLE_LOOK: Duration = Duration::from_secs(3);
 /// A flood of wakeups costs little.
@@ -25,10 +25,10 @@ const PAUSE: Duration = Duration::from_millis(5);
 const RETRY: Duration = Duration::from_millis(200);
 /// After the cluster has refused a question.
 const REFUSED: Duration = Duration::from_secs(10);
-/// A program that waits so long without a question has a dialog that no hook hears of.
+/// A program that waits this long without a question has a dialog that no hook is notified of.
 const UNASKED: Duration = Duration::from_secs(10);
 const LAST_RECEIPTS: Duration = Duration::from_secs(3);
-/// More than a row takes of any text.
+/// More than a row stores of any text.
 const SENT_BYTES_MAX: usize = 8192;
 const CHOICES_MAX: usize = 32;
 
@@ -153,7 +153,7 @@ impl Forwarder<'_> {
         };
         for (key, news) in news {
             if news.state.is_empty() {
-                // The node lags, or the cluster was restored: the next look opens it again.
+                // The node lags, or the cluster was restored: the next poll opens the question again.
                 self.drop_known(&key);
                 tokio::time::sleep(RETRY).await;
                 continue;
@@ -177,7 +177,7 @@ impl Forwarder<'_> {
             question: None,
             receipt: Some(Receipt::Withdrawn),
         }));
-        // Asked after the files: a program that is being stopped drops its questions, and they close with its epoch.
+        // Checked after the files: a program that is being stopped drops its questions, and they close with its epoch.
         let runs = self.session_run.is_undisturbed();
         let mut outcome = self.notice_dialog(runs && all.is_empty()).await;
         for Found { key, question, receipt } in all {

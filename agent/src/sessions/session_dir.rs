@@ -1,4 +1,4 @@
-//! The directory of a session on a host, and what it says of each stay.
+//! A session's directory on a host, and its record of each session run.
 //!
 //! ```text
 //! sessions/ID/agent/             the program's own home      stays/EPOCH.json     the plan
@@ -6,8 +6,8 @@
 //!             vault/             the objects of checkpoints  stays/EPOCH.journal  also those of earlier hosts
 //! ```
 //!
-//! An isolated runner cannot enter the data directory. The left column then lies with its person's account, and only the
-//! [`Owner`] touches it; `.said` and a copy of the plan lie where that account can read them.
+//! An isolated runner cannot enter the data directory. The left column is then stored with its user's account, and only the [`Owner`]
+//! touches it; `.said` and a copy of the plan are stored where that account can read them.
 
 use std::fs;
 use std::io::Write;
@@ -24,7 +24,7 @@ use crate::account::{self, Account};
 use crate::data_dir::DataDir;
 use crate::epoch::RunnerKey;
 
-/// Paths, and whose they are.
+/// A session's paths, and their owner.
 #[derive(Debug, Clone)]
 pub(super) struct SessionDir {
     pub(super) session: String,
@@ -33,7 +33,7 @@ pub(super) struct SessionDir {
     pub(super) owner: Owner,
 }
 
-/// One stay. No secret is in it.
+/// The plan of one session run. It contains no secret.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Plan {
     /// With its epoch.
@@ -48,7 +48,7 @@ pub(super) struct Plan {
     /// Complete when it is `ready`.
     pub(super) start: Start,
     pub(super) person: String,
-    /// That its runner runs under. Each stay of a session may have another.
+    /// The account that its runner runs under. Each run of a session may have a different one.
     #[serde(default)]
     pub(super) account: Option<Account>,
     /// The journals before its own (S2).
@@ -134,7 +134,7 @@ impl SessionDir {
         })
     }
 
-    /// As a stay under this account has it.
+    /// The directory as a session run under this account sees it.
     pub(super) fn under(&self, account: Option<&Account>) -> Self {
         if self.owner.account() == account {
             self.clone()
@@ -156,14 +156,14 @@ impl SessionDir {
         }
     }
 
-    /// Those that its stays have run under.
+    /// The accounts that its session runs have used.
     fn accounts(&self) -> Vec<Account> {
         let mut accounts: Vec<_> = self.plans().into_iter().filter_map(|plan| plan.account).collect();
         accounts.dedup();
         accounts
     }
 
-    /// Removes the files that its stays have with accounts. Blocks.
+    /// Removes the files that its session runs keep under accounts. Blocks.
     pub(super) fn remove_from_accounts(&self) -> Result<(), Error> {
         self.accounts()
             .iter()
@@ -200,7 +200,7 @@ impl SessionDir {
         self.plan(epoch).with_extension("journal")
     }
 
-    /// Whether a tree was made for the session, and is no person's directory.
+    /// Whether a tree was created for the session, rather than being a user's directory.
     pub(super) fn owns(&self, tree: &Path) -> bool {
         tree.starts_with(self.work())
     }
@@ -239,7 +239,7 @@ impl SessionDir {
     }
 }
 
-/// The files are the account's, since its worker tells of its progress, too. It cannot put a link in their place.
+/// The account owns the files, since its worker reports progress, too. It cannot replace them with a link.
 fn publish(path: &Path, plan: &[u8], uid: u32) -> std::io::Result<()> {
     account::make(&path.with_file_name(""), (0, uid), 0o750)?;
     let open = |path: &Path| {

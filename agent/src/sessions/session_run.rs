@@ -1,4 +1,4 @@
-//! The life of a stay: four loops while the program runs (look, tell, take checkpoints, pass questions on), then its end.
+//! The lifecycle of a session run: four loops while the program runs (poll, report, take checkpoints, forward questions), then its end.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -22,10 +22,10 @@ use crate::ledger::unstarted;
 use crate::shim::exit;
 
 const LOOK: Duration = Duration::from_millis(200);
-/// Tokens and sentences within a turn are worth an entry in the log this often.
+/// How often tokens and sentences within a turn are worth a log entry.
 const TELL_PROGRESS: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_secs(5);
-/// An idle agent's tree changes only by what it has left running, so it is looked at so many times less often.
+/// An idle agent's tree is changed only by processes that it left running, so it is checked this many times less often.
 const IDLE_FACTOR: u32 = 20;
 
 /// One epoch of a session, with its files laid out.
@@ -39,14 +39,14 @@ pub(crate) struct SessionRun {
     /// Locked on blocking threads only.
     journal: Mutex<Journal>,
     pub(super) seen: Mutex<JournalView>,
-    /// So much of the journal is acknowledged.
+    /// The acknowledged length of the journal.
     pub(super) shipped: tokio::sync::Mutex<u64>,
     /// One checkpoint at a time.
     pub(super) vault: tokio::sync::Mutex<()>,
     pub(super) news: Notify,
 }
 
-/// The stay at one length of its journal.
+/// The session run's state at one journal length.
 #[derive(Debug, Clone, Default)]
 pub(super) struct JournalView {
     pub(super) length: u64,
@@ -59,7 +59,7 @@ pub(super) struct JournalView {
     metered_turn: u32,
 }
 
-/// From the order to start until the end is stored.
+/// Runs from the start request until the end is stored.
 pub(super) async fn live(sessions: Arc<Sessions>, session_dir: SessionDir, plan: Plan) {
     let lock = sessions.lock_of(&session_dir.session);
     let runner = plan.runner.clone();
@@ -69,7 +69,7 @@ pub(super) async fn live(sessions: Arc<Sessions>, session_dir: SessionDir, plan:
     }
     let _turn = loop {
         let turn = lock.lock().await;
-        // An earlier stay still has to take its last lines from the transcripts.
+        // An earlier session run still has to read its last lines from the transcripts.
         if !session_dir.plans().iter().any(|earlier| earlier.epoch < plan.epoch && earlier.ended_ms == 0) {
             break turn;
         }
@@ -135,7 +135,7 @@ async fn attend(sessions: &Arc<Sessions>, session_dir: &SessionDir, mut plan: Pl
     session_dir.save(&Plan { ended_ms: now_ms(), ..plan }).await
 }
 
-/// Of its runner; none when that has ended.
+/// The state of its runner; none when that has ended.
 fn state(sessions: &Sessions, plan: &Plan) -> Option<RunnerState> {
     let (key, data): (RunnerKey, _) = (plan.runner.parse().ok()?, sessions.registry.dir());
     if let Some(client) = sessions.registry.client(&key) {
@@ -148,7 +148,7 @@ fn state(sessions: &Sessions, plan: &Plan) -> Option<RunnerState> {
     (!has_ended).then_some(RunnerState::Starting)
 }
 
-/// An end that nobody asked for and that was no success, in words.
+/// Describes an end that was neither requested nor successful.
 fn failure(exit: &v1::Exit) -> Option<String> {
     match exit.reason.as_str() {
         "exited" => exit.code.filter(|code| *code != 0).map(|code| format!("exited with {code}")),
@@ -216,7 +216,7 @@ impl SessionRun {
         state(&self.sessions, &self.plan) == Some(RunnerState::Running)
     }
 
-    /// Works on the journal, and notes what it says afterwards.
+    /// Works on the journal, and records its resulting state.
     pub(super) async fn journal<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self, &mut Journal) -> std::io::Result<T> + Send + 'static,
@@ -247,7 +247,7 @@ impl SessionRun {
                 Activity::Throttled { until_ms } => ("throttled", String::new(), until_ms.unwrap_or(0)),
                 Activity::Failed { error } => ("failed", error, 0),
             };
-            // Asked after the status: being stopped ends a turn, too.
+            // Checked after the status: being stopped ends a turn, too.
             let undisturbed = session_run.is_undisturbed();
             let client = session_run
                 .plan
@@ -297,7 +297,7 @@ impl SessionRun {
         over.cancel();
     }
 
-    /// Sends the journal, and after it what it says (S6).
+    /// Sends the journal, and then its summary (S6).
     async fn telling(&self) {
         let (mut told, mut when) = (SessionSummary::default(), Instant::now());
         let gist = |summary: &SessionSummary| match summary.activity.as_str() {
@@ -374,7 +374,7 @@ impl SessionRun {
         }
     }
 
-    /// Shows why something is not stored, until the next checkpoint is. The program goes on.
+    /// Shows why something was not stored, until the next checkpoint is stored. The program continues.
     pub(super) fn report(&self, outcome: Result<(), Error>) {
         let problem = outcome.err().map(|error| format!("not stored: {error}")).unwrap_or_default();
         let before = std::mem::replace(&mut locked(&self.seen).summary.problem, problem.clone());
@@ -384,7 +384,8 @@ impl SessionRun {
         self.news.notify_one();
     }
 
-    /// After the program: its last lines, its tree, and a note that the next host waits for. Whether all of it is stored.
+    /// After the program exits: stores its last lines, its tree, and a note that the next host waits for. Returns whether all of it is
+    /// stored.
     async fn end(self: &Arc<Self>) -> Result<bool, Error> {
         self.look().await?;
         self.journal(|session_run, journal| {
@@ -402,7 +403,7 @@ impl SessionRun {
             let by_itself = own.as_ref().is_some_and(|exit| exit.code != Some(NOT_STARTED.into()));
             let (busy, in_turn) =
                 (locked(&session_run.seen).busy.filter(|_| own.is_none()), journal.reader.summary().in_turn);
-            // Esc in a terminal may end a turn without a line. A first message that was never taken up is still owed.
+            // Esc in a terminal may end a turn without a line. A first message that was never processed is still pending.
             let is_calm = busy == Some(false) && session_run.plan.start.mode == Mode::Terminal;
             let is_owed = session_run.plan.start.message.is_some() && journal.turns == journal.turns_before;
             let cut = !by_itself && !is_calm && (busy == Some(true) || in_turn || is_owed);
@@ -419,7 +420,7 @@ impl SessionRun {
         Ok(is_stored)
     }
 
-    /// Returns when the row says what is seen now.
+    /// Returns when the row reflects the current state.
     pub(super) async fn tell(&self) {
         let summary = locked(&self.seen).summary.clone();
         self.sessions.notes.tell(&self.session_dir.session, self.plan.epoch, summary).await;

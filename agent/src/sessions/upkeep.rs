@@ -1,4 +1,4 @@
-//! Sessions that rest on this host: what is not stored is stored, what is deleted goes, and old ones make room.
+//! Upkeep of the sessions that rest on this host: stores unstored data, removes deleted sessions, and evicts old ones to free space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use super::{Error, Plan, SessionDir, SessionRun, Sessions, blocking, now_ms, ses
 use crate::disk::Disk;
 
 const LOOK: Duration = Duration::from_secs(3);
-/// Between two questions of an idle host about deleted sessions. At each look they would cost more than its renewals.
+/// Interval between an idle host's queries about deleted sessions. Querying at each check would cost more than its renewals.
 const ASK_IDLE: Duration = Duration::from_secs(120);
-/// Between two looks at all plans: as a rule, and while the disk is full.
+/// Intervals between scans of all plans: normally, and while the disk is full.
 const SWEEP: Duration = Duration::from_secs(300);
 const SWEEP_PRESSED: Duration = Duration::from_secs(10);
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -54,7 +54,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, greeted: Vec<String>) {
                 }
             }
         }
-        // S6: this may be a restored cluster. Stays that are not over are asked about when they are.
+        // S6: this may be a restored cluster. Unfinished session runs are checked when they finish.
         if is_new_link {
             unchecked.clone_from(&places);
         }
@@ -67,7 +67,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, greeted: Vec<String>) {
 }
 
 impl Sessions {
-    /// S3: only for a deletion that the store has. The output of its runners shows the conversation, so that goes too.
+    /// S3: only for a deletion that the store has recorded. The output of the session's runners shows the conversation, so it is removed
+    /// too.
     async fn delete(&self, session: &str) -> Result<(), Error> {
         let Ok(_turn) = self.lock_of(session).try_lock_owned() else { return Ok(()) };
         let (session_dir, data) =
@@ -83,7 +84,7 @@ impl Sessions {
         .await
     }
 
-    /// Settles those that nobody works on; the others.
+    /// Settles the sessions that are not in use; returns the others.
     async fn check(self: &Arc<Self>, places: Vec<SessionDir>) -> Vec<SessionDir> {
         let mut busy = Vec::new();
         for session_dir in places {
@@ -125,7 +126,7 @@ impl Sessions {
         }
     }
 
-    /// Stores what the store lacks of the stays that are over (S6). The caller holds the session's lock.
+    /// Stores the parts of finished session runs that the store lacks (S6). The caller holds the session's lock.
     pub(super) async fn settle(self: &Arc<Self>, session_dir: &SessionDir) -> Result<(), Error> {
         let plans: Vec<_> =
             session_dir.plans().into_iter().filter(|plan| plan.ready && plan.ended_ms != 0).collect();
@@ -142,7 +143,7 @@ impl Sessions {
             {
                 continue;
             }
-            // Until all of it is there, also if this agent ends meanwhile.
+            // Until all of it is stored, even if this agent exits meanwhile.
             session_dir.save(&Plan { stored: false, ..plan.clone() }).await.ok();
             let mut view = plan.clone();
             if !last_users.contains(&plan.epoch) || self.check_tree(&plan.start.tree).is_err() {
@@ -158,7 +159,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// A checkpoint of a stay's tree as it is now, which the store has whole.
+    /// A checkpoint of a session run's current tree that the store has completely.
     pub(super) async fn last_stored(
         self: &Arc<Self>,
         session_dir: &SessionDir,
@@ -215,7 +216,7 @@ impl Sessions {
     }
 }
 
-/// For each tree that is there, the epoch that has worked in it last.
+/// For each existing tree, the epoch that last worked in it.
 fn last_users(plans: &[Plan]) -> Vec<u64> {
     let by_tree: BTreeMap<_, _> =
         plans.iter().filter(|plan| plan.has_tree()).map(|plan| (&plan.start.tree, plan.epoch)).collect();

@@ -1,5 +1,5 @@
-//! The agent vouches for its runners: it takes their gRPC calls on a local socket and passes them to a node, with the name of
-//! the runner. What a runner may ask is for the node to say.
+//! The agent attests its runners' identity: it accepts their gRPC calls on a local socket and forwards them to a node, with the name of
+//! the runner. The node decides what a runner may request.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -31,12 +31,12 @@ const KEY_FILE: &str = "access.key";
 const KEY_BYTES: usize = 32;
 /// Connections of one user id.
 const CONNECTIONS_MAX: usize = 1024;
-/// Calls under way, of one connection and of the host. Journals and checkpoints need the link's other streams.
+/// Calls in flight, per connection and per host. Journals and checkpoints need the link's other streams.
 const STREAMS_MAX: u32 = 4;
 const CALLS_MAX: usize = 24;
 const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 const PATH_BYTES_MAX: usize = 200;
-/// Of a gRPC message: whether it is compressed, and its length.
+/// The prefix of a gRPC message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
 const GREETING_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(40);
@@ -50,7 +50,7 @@ const UNAUTHENTICATED: &str = "16";
 
 type Body = StreamBody<futures::stream::Iter<std::vec::IntoIter<Result<Frame<Bytes>, Infallible>>>>;
 
-/// Makes and checks what runners prove themselves with.
+/// Creates and checks the proofs that runners authenticate with.
 pub(crate) struct Voucher {
     socket: String,
     key: Vec<u8>,
@@ -86,14 +86,14 @@ impl Voucher {
         EnvVar { name: access::VARIABLE.into(), value: access.text() }
     }
 
-    /// Half of a SHA-256, which cannot be extended. With the user id in it, it is of no use to a colleague who gets to see it.
+    /// Half of a SHA-256, which rules out length extension. It covers the user id, so it is useless to another user who sees it.
     fn proof(&self, runner: &str, uid: u32) -> String {
         names::by_content("", &[&self.key[..], &uid.to_be_bytes(), runner.as_bytes()].concat())
     }
 
     fn check(&self, line: &[u8], uid: u32) -> Option<RunnerKey> {
         let shown = Access::parse(str::from_utf8(line).ok()?)?;
-        // Hashed again, so that the time of the comparison tells nothing.
+        // Hashed again, so that the timing of the comparison reveals nothing.
         let blind = |proof: &str| names::by_content("", proof.as_bytes());
         (blind(&shown.proof) == blind(&self.proof(&shown.runner, uid))).then(|| shown.runner.parse().ok())?
     }
@@ -133,7 +133,7 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
 async fn serve(sessions: Arc<Sessions>, mut stream: UnixStream, uid: u32) {
     let Ok(Ok(line)) = timeout(GREETING_TIMEOUT, first_line(&mut stream)).await else { return };
     let runner = sessions.voucher.check(&line, uid);
-    // A stranger stays long enough to be told.
+    // An unauthenticated connection stays open long enough to receive the refusal.
     let max_wait = if runner.is_some() { Duration::MAX } else { GREETING_TIMEOUT };
     let service = hyper::service::service_fn(move |request| {
         let (sessions, runner) = (Arc::clone(&sessions), runner.clone());
@@ -148,7 +148,7 @@ async fn serve(sessions: Arc<Sessions>, mut stream: UnixStream, uid: u32) {
     timeout(max_wait, server.serve_connection(TokioIo::new(stream), service)).await.ok();
 }
 
-/// By bytes, since HTTP/2 follows at once.
+/// Reads byte by byte, since HTTP/2 follows immediately.
 async fn first_line(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     while line.len() < access::LINE_BYTES_MAX {

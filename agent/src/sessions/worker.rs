@@ -1,7 +1,7 @@
-//! The process that works on an account's files for the agent, under that account: whatever a runner has laid there, links,
-//! git configuration or hooks, leads nowhere that the runner could not go itself.
+//! The process that works on an account's files for the agent, under that account, so that links, git configuration or hooks planted by
+//! a runner give no access that the runner does not have itself.
 //!
-//! A job is one line of JSON on a socket, and so is its outcome. An open file comes along with that.
+//! A job is one line of JSON on a socket, and so is its outcome. An open file can be passed along with it.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut, Read, Write};
@@ -29,9 +29,9 @@ use crate::runner::search_path;
 
 /// First argument of `stratavore-agent`.
 pub const ARGUMENT: &str = "session-files";
-/// Not the agent's name: who looks for that means the agent.
+/// Differs from the agent's name: a user who searches for that name means the agent.
 const NAME: &str = "stratavore-files";
-/// Of one outcome. A runner decides what its files hold, and so how much that is.
+/// Size limit for one outcome. A runner controls its files' content, and therefore that size.
 const OUTCOME_BYTES_MAX: u64 = 256 << 20;
 
 /// What a job gives.
@@ -147,7 +147,7 @@ fn serve() -> io::Result<()> {
     // Jobs name the secrets that checkpoints leave out, so the account must not read this process's memory.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // The next agent begins a job again, and expects to be alone with it.
+    // The next agent restarts a job, and expects no other process to be working on it.
     std::thread::Builder::new().spawn(|| {
         while poll(&mut [PollFd::new(&io::stdin(), PollFlags::RDHUP)], None).is_err() {}
         std::process::exit(0)

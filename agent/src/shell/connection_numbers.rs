@@ -1,10 +1,10 @@
-//! Connection numbers that are used up. The cluster refuses one that is not the newest (P14); after the restore of the agent's
-//! directory its next ones were all used before.
+//! Handles connection numbers that are already used. The cluster refuses one that is not the newest (P14); after the agent's directory
+//! is restored, its next numbers have all been used before.
 
 use stratavore_proto::v1;
 
-/// The highest number that the cluster has seen, if that is why it refuses a hello; else 0. Nodes of the first release say it
-/// nowhere but at the end of their message.
+/// The highest number that the cluster has seen, if that is why it refuses a hello; else 0. Nodes of the first release report it only at
+/// the end of their message.
 #[must_use]
 pub fn used_connection(refused: &v1::Refused) -> u64 {
     let last = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");

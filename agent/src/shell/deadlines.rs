@@ -1,5 +1,5 @@
-//! Brings deadlines to shims: the newest wish per runner, one request under way per runner, so that an earlier one can
-//! never arrive after a later one.
+//! Delivers deadlines to shims: the newest desired value per runner, one request in flight per runner, so that an earlier one can never
+//! arrive after a later one.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -21,22 +21,22 @@ pub struct WantedDeadline {
     pub lower: bool,
 }
 
-/// Wishes by runner; a key without wish has a request under way.
+/// Desired deadlines by runner; a key without a value has a request in flight.
 #[derive(Debug, Default)]
 pub struct Deadlines {
     wanted: Mutex<BTreeMap<RunnerKey, Option<WantedDeadline>>>,
 }
 
 impl Deadlines {
-    /// Notes a wish; true when it must be delivered now: nothing is under way to that shim.
-    pub fn wish(&self, key: &RunnerKey, deadline: Deadline, lower: bool) -> bool {
+    /// Records a desired deadline; true when it must be delivered now: no request to that shim is in flight.
+    pub fn want(&self, key: &RunnerKey, deadline: Deadline, lower: bool) -> bool {
         match self.lock().entry(key.clone()) {
             Entry::Vacant(place) => {
                 place.insert(Some(WantedDeadline { deadline, lower }));
                 true
             }
             Entry::Occupied(mut place) => {
-                // A lowering that has not gone out yet is part of the newer wish.
+                // A lowering that has not been sent yet is merged into the newer request.
                 let lower = lower || place.get().is_some_and(|before| before.lower);
                 place.insert(Some(WantedDeadline { deadline, lower }));
                 false
@@ -44,14 +44,14 @@ impl Deadlines {
         }
     }
 
-    /// The next wish; without one the key is free again.
+    /// The next desired deadline; without one the key is free again.
     pub fn next(&self, key: &RunnerKey) -> Option<WantedDeadline> {
         let mut wanted = self.lock();
-        let wish = wanted.get_mut(key).and_then(Option::take);
-        if wish.is_none() {
+        let next = wanted.get_mut(key).and_then(Option::take);
+        if next.is_none() {
             wanted.remove(key);
         }
-        wish
+        next
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RunnerKey, Option<WantedDeadline>>> {
@@ -59,14 +59,14 @@ impl Deadlines {
     }
 }
 
-/// Delivers until there is no newer wish; says what the shim holds.
+/// Delivers until there is no newer desired deadline; reports the shim's lease.
 pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
-    while let Some(wish) = context.deadlines.next(&key) {
+    while let Some(next) = context.deadlines.next(&key) {
         let Some(client) = context.registry.client(&key) else { continue };
-        let answer = client.set_lease(wish.deadline.to_wire(), wish.lower).await;
+        let answer = client.set_lease(next.deadline.to_wire(), next.lower).await;
         let leased = match answer {
             Ok(lease) => Some(held(Some(lease))),
-            // Its end, or its adoption, tells the rest.
+            // The runner's end, or its adoption, reports the rest.
             Err(ClientError::Gone) => None,
             Err(error) => {
                 warn!(runner = %key, error = chain(&error), "the shim did not take its deadline; it keeps the one before");
@@ -77,7 +77,7 @@ pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
     }
 }
 
-/// A shim that knows no deadlines lives on without contact: `keep`.
+/// A shim that does not support deadlines keeps running without contact: `keep`.
 pub(super) fn held(lease: Option<wire::Lease>) -> ShimLease {
     let lease = lease.unwrap_or(wire::Lease { deadline_ns: 0, keep: true, hold_ms: 0 });
     let terms = Terms { keep: lease.keep, hold_ms: lease.hold_ms };

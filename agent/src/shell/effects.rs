@@ -1,4 +1,4 @@
-//! Carries out what the core asks for.
+//! Executes the core's effects.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::ledger::Op;
 use crate::supervisor::Effect;
 
 impl Shell {
-    /// Follows every shim that adoption found, and goes on looking where there is more to learn.
+    /// Follows every shim that adoption found, and keeps checking the directories whose state is still open.
     pub(super) fn watch_adopted(&mut self, open: Vec<RunnerKey>) {
         for (key, client) in self.context.registry.all() {
             self.tasks.spawn(runner::follow(Arc::clone(&self.context), key, client));
@@ -35,7 +35,7 @@ impl Shell {
                     self.tasks.spawn(runner::start(context(), key, *start, deadline));
                 }
                 Effect::Lease { key, deadline, lower } => {
-                    if self.context.deadlines.wish(&key, deadline, lower) {
+                    if self.context.deadlines.want(&key, deadline, lower) {
                         self.tasks.spawn(deadlines::deliver(context(), key));
                     }
                 }
@@ -50,16 +50,16 @@ impl Shell {
                 }
                 Effect::Send(message) => self.send(*message),
                 Effect::ReportLoad => self.report_load(),
-                Effect::Move(wish) => {
-                    // One request under way is enough.
-                    let _full = self.move_on.try_send(wish);
+                Effect::Move(request) => {
+                    // One request in flight is enough.
+                    let _full = self.move_on.try_send(request);
                 }
                 Effect::Finish(finish) => self.finish = Some(finish),
             }
         }
     }
 
-    /// Periodic messages only: when the link has no room, the next period says it again.
+    /// Periodic messages only: when the link is full, the next period sends it again.
     fn send(&mut self, message: Message) {
         let Some(link) = &self.link else { return };
         if link.sender.try_send(v1::AgentMessage { message: Some(message) }).is_err() {

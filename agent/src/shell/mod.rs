@@ -1,7 +1,7 @@
-//! Runs the core: one task owns it, feeds it and carries out its effects.
+//! Runs the core: one task owns it, feeds it and executes its effects.
 //!
-//! Nothing here decides. Files are written by the ledger in batches on a blocking thread; shims are talked to by one
-//! task per runner; the link is a bounded channel that is filled only when it has room.
+//! Nothing here makes decisions. The ledger writes files in batches on a blocking thread; one task per runner talks to its shim; the
+//! link is a bounded channel that is filled only when it has capacity.
 
 pub(crate) mod connection_numbers;
 pub(crate) mod deadlines;
@@ -35,20 +35,20 @@ use pause_detector::PauseDetector;
 
 use crate::supervisor::{self, Core, Effect, Finish, LinkEvent, Move, RunnerEvent};
 
-/// Inputs that may wait for the shell. Senders wait beyond it; each runner has at most one event under way.
+/// Inputs that may queue for the shell. Senders wait beyond it; each runner has at most one event in flight.
 pub(crate) const INPUTS_MAX: usize = 1024;
 
 /// Inputs taken before effects are carried out, so that one frame and one fdatasync serve many.
 const INPUTS_PER_TURN: usize = 256;
 
-/// How often the disk is looked at, and orders that could not be written are tried again.
+/// How often the disk is checked, and operations that could not be written are retried.
 const DISK_PERIOD: Duration = Duration::from_secs(5);
 
-/// Shims told to go together, and how long all of them get: each answers within milliseconds, or its client gives up.
+/// How many shims are dismissed concurrently, and how long all of them get: each answers within milliseconds, or its client times out.
 const REAPS_MAX: usize = 32;
 const END_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Nothing must be ordered for this long before a blank directory is made: the time in which a shim starts its command.
+/// How long there must be no start request before a directory is prepared: the time in which a shim starts its command.
 const RESTOCK_PAUSE: Duration = Duration::from_millis(4);
 
 /// Longest sleep; only a bound for the timer's arithmetic.
@@ -58,11 +58,11 @@ const SLEEP_MAX: Duration = Duration::from_secs(3600);
 #[derive(Debug)]
 pub(crate) enum Input {
     Runner(RunnerKey, RunnerEvent),
-    /// A link is being made: make its hello.
+    /// A link is being established: build its hello.
     Hello(oneshot::Sender<v1::Hello>),
     /// The gateway's welcome must be checked before it is followed.
     Check(Box<v1::Welcome>, oneshot::Sender<Result<(), String>>),
-    /// Another link is proven by a renewal under the host epoch of its welcome; none if that is not the present one.
+    /// A new link is tested with a renewal under the host epoch of its welcome; none if that is not the current epoch.
     Renewal(Option<v1::Epoch>, oneshot::Sender<Option<v1::Renewal>>),
     Up {
         serial: u64,
@@ -85,7 +85,7 @@ pub(crate) enum Input {
 #[derive(Debug)]
 pub(crate) struct ShellParts {
     pub(crate) core: Core,
-    /// Directories to go on looking at.
+    /// Directories to keep checking.
     pub(crate) open: Vec<RunnerKey>,
     pub(crate) ledger: Ledger,
     pub(crate) launcher: Launcher,
@@ -98,7 +98,7 @@ pub(crate) struct ShellParts {
 /// How the shell ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// Told to leave; runners live on.
+    /// Told to exit; runners keep running.
     Left,
     Finished(Finish),
 }
@@ -127,7 +127,7 @@ pub(crate) struct Shell {
     link: Option<Link>,
     tasks: JoinSet<()>,
     disk_full: bool,
-    /// When the next blank directory is made.
+    /// When the next directory is prepared.
     restock: Option<Instant>,
     finish: Option<Finish>,
     pause_detector: PauseDetector,
@@ -268,7 +268,7 @@ impl Shell {
         }
     }
 
-    /// Only this task fills the link, so the room that was there still is.
+    /// Only this task fills the link, so the capacity seen earlier is still there.
     fn report(&mut self) {
         let Some(permit) = self.link.as_ref().and_then(|link| link.sender.try_reserve().ok()) else { return };
         if let Some(observed) = self.core.take_observed() {
@@ -324,7 +324,7 @@ impl Shell {
         }
     }
 
-    /// Leaves every runner to its shim; what was decided is written first.
+    /// Leaves every runner to its shim; pending decisions are written first.
     async fn leave(&mut self) -> Ending {
         if let Some(batch) = self.batch.take() {
             match batch.await {
@@ -341,7 +341,7 @@ impl Shell {
         Ending::Left
     }
 
-    /// Every runner has ended: their records are on disk, so the shims may go too, acknowledged or not.
+    /// Every runner has ended: their records are on disk, so the shims may exit too, acknowledged or not.
     async fn end(&mut self, finish: Finish) -> Ending {
         let reaps = self.context.registry.drain().into_iter().map(|(key, client)| async move {
             if let Err(error) = dismiss(client).await {
@@ -366,7 +366,7 @@ async fn finished(batch: &mut Option<JoinHandle<(Ledger, Done)>>) -> (Ledger, Do
     *batch = None;
     match result {
         Ok(done) => done,
-        // A panic in the ledger leaves files in an unknown state: the supervisor of the process starts it anew.
+        // A panic in the ledger leaves files in an unknown state: the process supervisor restarts the agent.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }
@@ -378,7 +378,7 @@ async fn at(time: Option<Instant>) {
     }
 }
 
-/// Waits for room for one frame on the link; false when the link has died.
+/// Waits for capacity for one frame on the link; false when the link has died.
 async fn room(link: Option<&Link>) -> bool {
     match link {
         Some(link) => link.sender.reserve().await.is_ok(),

@@ -1,7 +1,7 @@
-//! What no clock of a machine can show is that the machine itself stood still: a paused virtual machine's clocks do, and its
-//! runners may have been started elsewhere meanwhile (P12). The wall clock tells when it is set again: it jumps ahead of the
-//! time since boot. Runners that may have been replaced are then held still until a node has answered, or until their shims end
-//! them at their deadline. Nothing is killed for it, since setting a clock for any other reason looks the same.
+//! Detects that the machine itself was paused, which none of its clocks can show: a paused virtual machine's clocks stop too, and its
+//! runners may have been started elsewhere meanwhile (P12). The wall clock reveals it when it is set again: it jumps ahead of the time
+//! since boot. Runners that may have been replaced are then frozen until a node has answered, or until their shims end them at their
+//! deadline. Nothing is killed for this, since setting a clock for any other reason looks the same.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -20,20 +20,20 @@ use crate::runner::Launcher;
 /// Corrections of a clock that runs are smaller; a pause that matters is longer, since no lease is that short.
 const JUMP_MS: i64 = 5000;
 
-/// Noted while runners are held, for an agent that has to let go what another one held.
+/// Exists while runners are frozen, so that a new agent can thaw the runners that the previous one froze.
 const MARKER: &str = "held-still";
 
-/// Whether runners are held still, and since when.
+/// Whether runners are frozen, and since when.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Pause {
-    /// Wall clock less time since boot.
+    /// Wall clock minus time since boot.
     ahead_ms: i64,
     /// CLOCK_BOOTTIME; a grant that answers a later renewal ends it.
     since_ns: Option<u64>,
 }
 
 impl Pause {
-    /// The clock was set; true when runners must be held from now on.
+    /// The clock was set; true when runners must be frozen from now on.
     fn clock_set(&mut self, ahead_ms: i64, now_ns: u64) -> bool {
         let jump_ms = ahead_ms - std::mem::replace(&mut self.ahead_ms, ahead_ms);
         if jump_ms < JUMP_MS {
@@ -43,7 +43,7 @@ impl Pause {
         true
     }
 
-    /// A node has answered the renewal of `sent_ns`; true when runners may go on.
+    /// A node has answered the renewal of `sent_ns`; true when runners may resume.
     fn answered(&mut self, sent_ns: u64) -> bool {
         let over = self.since_ns.is_some_and(|since_ns| sent_ns >= since_ns);
         if over {
@@ -74,7 +74,7 @@ impl PauseDetector {
         let Some(timer) = &self.timer else { return std::future::pending().await };
         loop {
             let Ok(mut ready) = timer.readable().await else { return std::future::pending().await };
-            // The read says so with this error, and only then.
+            // The read fails with this error when the clock was set, and only then.
             let set = ready.try_io(|timer| match rustix::io::read(timer, &mut [0; 8]) {
                 Err(Errno::CANCELED) => Ok(true),
                 Ok(_) => Ok(false),
@@ -109,7 +109,7 @@ impl PauseDetector {
     }
 }
 
-/// Runners that are kept are never replaced, so they need not wait.
+/// `keep` runners are never replaced, so they need not be frozen.
 fn hold(launcher: &Launcher, registry: &Registry, still: bool) {
     for (key, client) in registry.all() {
         if client.lease().is_none_or(|lease| lease.keep) {

@@ -1,4 +1,4 @@
-//! One task per runner: starts or re-adopts its shim, then relays what the shim says until the end.
+//! One task per runner: starts or re-adopts its shim, then relays the shim's reports until the end.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,17 +21,17 @@ use crate::sessions::Sessions;
 use crate::shim::{diagnosis, wire};
 use crate::supervisor::{Deadline, RunnerEvent};
 
-/// Pause before a directory that could not be read, or a shim that did not take an order, is tried again.
+/// Pause before retrying a directory that could not be read, or a shim that did not accept a request.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Between the steps of a stop ladder where the order does not say.
+/// Time between the stages of a stop sequence, unless the request specifies it.
 const KILL_GRACE: Duration = Duration::from_secs(3);
 
-/// How long a shim that does not answer has for an order to stop before it is killed: killing one that is merely slow on a
-/// loaded host costs the session's last words.
+/// How long an unresponsive shim has for a stop request before it is killed: killing one that is merely slow on a loaded host loses the
+/// session's final output.
 const STOP_TIMEOUT: Duration = Duration::from_secs(16);
 
-/// Orders to stop that no shim has taken: force, and since when.
+/// Stop requests that no shim has accepted: force, and since when.
 #[derive(Debug, Default)]
 pub(super) struct Stops(Mutex<BTreeMap<RunnerKey, (bool, Option<Instant>)>>);
 
@@ -114,7 +114,7 @@ pub(super) async fn start(
             follow(context, key, client).await;
         }
         Err(StartError::Failed(report)) => context.tell(&key, RunnerEvent::Observed(*report)).await,
-        // Something may run: the directory says what.
+        // Something may be running: the directory shows what.
         Err(StartError::Exists | StartError::Mute | StartError::Connect(_)) => readopt(context, key).await,
         Err(error) => context.tell(&key, RunnerEvent::StartDeferred { cause: cause_of(&error) }).await,
     }
@@ -136,7 +136,7 @@ fn cause_of(error: &StartError) -> String {
     }
 }
 
-/// Relays every change of a living shim that is in the registry.
+/// Relays every change of a running shim that is in the registry.
 pub(super) async fn follow(context: Arc<Context>, key: RunnerKey, client: Client) {
     let mut watch = client.watch();
     let held = deadlines::held(client.lease());
@@ -165,7 +165,7 @@ pub(super) async fn follow(context: Arc<Context>, key: RunnerKey, client: Client
     Box::pin(readopt(context, key)).await;
 }
 
-/// What a shim has recorded elsewhere comes into the data directory.
+/// Brings a record that a shim wrote elsewhere into the data directory.
 async fn settle(context: &Context, key: &RunnerKey, ended: v1::Observation) {
     let dir = context.registry.dir().runner(key);
     let settled = tokio::task::spawn_blocking(move || runner::settle(&dir, &ended)).await;
@@ -174,7 +174,7 @@ async fn settle(context: &Context, key: &RunnerKey, ended: v1::Observation) {
     }
 }
 
-/// Reads the directory until it says something.
+/// Reads the directory until it yields a result.
 pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
     let mut silent = false;
     loop {
@@ -213,11 +213,11 @@ pub(super) async fn readopt(context: Arc<Context>, key: RunnerKey) {
     }
 }
 
-/// Passes a stop on until the shim has taken it or is gone; its end is told by [`follow`].
+/// Forwards a stop until the shim has accepted it or has exited; [`follow`] reports the end.
 pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, reason: String) {
     let since = Instant::now();
     loop {
-        // Whoever looks at its directory ends it, should its shim live and stay silent.
+        // The task that checks its directory ends it if its shim is running but stays unresponsive.
         let Some(client) = context.registry.client(&key) else { return context.stops.note(&key, force) };
         match client.stop(force, &reason).await {
             Ok(()) | Err(ClientError::Gone) => return,
@@ -236,12 +236,12 @@ pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, rea
     }
 }
 
-/// Lets the shim of an acknowledged end go. The directory is marked only after that: a mark without it would leave a
-/// shim that nobody looks at.
+/// Dismisses the shim of an acknowledged end. The directory is marked only after that: marking it first could leave a shim that is never
+/// checked again.
 pub(super) async fn reap(context: Arc<Context>, key: RunnerKey) {
     let client = match context.registry.remove(&key) {
         Some(client) => Some(client),
-        // None was reached so far; one that lives must still not stay behind.
+        // No shim was reached so far; a running one must still not be left behind.
         None => match look(&context.launcher, context.registry.dir(), &key).await {
             Ok(Found::Live(client, _)) => Some(client),
             Ok(Found::Ended(_) | Found::Intent | Found::Silent(..)) => None,
@@ -255,12 +255,12 @@ pub(super) async fn reap(context: Arc<Context>, key: RunnerKey) {
     {
         return warn!(runner = %key, error = chain(&error), "an ended runner's shim does not exit");
     }
-    // The shell is gone only when the process ends; then the end is told and acknowledged once more.
+    // The shell is gone only when the process ends; the runner's end is then reported and acknowledged again.
     let _ended = context.inputs.send(Input::Reaped(key)).await;
 }
 
-/// Reads the record of an acknowledged end again. Where there is nothing, or no more than the order to start, something ran
-/// once that the cluster knows of: its end is proven and recorded.
+/// Rereads the record of an acknowledged end. If there is nothing, or only the start intent, the cluster knows of something that once
+/// ran: its end is proven and recorded.
 pub(super) async fn recall(context: Arc<Context>, key: RunnerKey) {
     let dir = context.registry.dir().runner(&key);
     let found = if dir.exists() {

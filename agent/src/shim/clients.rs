@@ -1,4 +1,4 @@
-//! The shim's connections: accepted, given what they have room for, and dropped when dead.
+//! The shim's connections: accepts them, sends them as much as they have capacity for, and drops dead ones.
 
 use super::listeners::Listeners;
 use super::serve::{SETTLE_MS, Shim};
@@ -6,7 +6,7 @@ use super::viewer::{Client, ViewerNeed};
 use super::wire::{self, kind};
 use crate::clock::boottime_ms;
 
-/// Connections at once. Each viewer may queue 256 KiB, so this bounds the shim at 64 MiB in the worst case.
+/// Concurrent connections. Each viewer may queue 256 KiB, so this bounds the shim at 64 MiB in the worst case.
 const CLIENTS_MAX: usize = 256;
 
 impl Shim {
@@ -36,7 +36,7 @@ impl Shim {
         }
     }
 
-    /// Gives every viewer what it has room for, and sends what is queued.
+    /// Queues as much as each viewer has capacity for, and sends what is queued.
     pub(super) fn serve_viewers(&mut self) {
         let (end, snapshots) = (self.log.end(), self.screen.is_some());
         for at in 0..self.clients.len() {
@@ -71,7 +71,7 @@ impl Shim {
         wire::frame(kind::SNAPSHOT, &stratavore_proto::v1::AttachSnapshot { data, offset, size, scrollback })
     }
 
-    /// Tells every watcher the present status.
+    /// Sends the current status to every watcher.
     pub(super) fn tell_watchers(&mut self) {
         let viewers = self.clients.iter().filter(|client| client.viewer.is_some()).count();
         self.state.refresh(self.log.end(), viewers);

@@ -1,9 +1,9 @@
-//! The decisions behind a runner's deadline (P5, P10, P11, P13), without clock and timer: what is taken, when the ladder
-//! begins, when KILL goes out.
+//! The logic of a runner's deadline (P5, P10, P11, P13), without clock or timer: which deadlines are accepted, when the stop sequence
+//! begins, when KILL is sent.
 
 use super::wire;
 
-/// KILL is sent this long before the deadline: what dies of it is reaped and recorded in time.
+/// KILL is sent this long before the deadline, so that the killed processes are reaped and recorded in time.
 const KILL_AHEAD_MS: u64 = 1000;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -20,7 +20,7 @@ pub struct Countdown {
 }
 
 impl Countdown {
-    /// `grace_ms`: between the beginning of the ladder and the deadline.
+    /// `grace_ms`: the time between the start of the stop sequence and the deadline.
     #[must_use]
     pub const fn new(lease: wire::Lease, grace_ms: u64) -> Self {
         Self { lease, grace_ms, over: false, began: false, forced: false }
@@ -32,8 +32,8 @@ impl Countdown {
         self.lease
     }
 
-    /// Takes a later deadline, an earlier one only with `lower` (P13). True when it changed: the kernel's timer has to be
-    /// set to [`Self::timer_ns`].
+    /// Accepts a later deadline, an earlier one only with `lower` (P13). True when it changed: the kernel's timer has to be set to
+    /// [`Self::timer_ns`].
     pub fn set(&mut self, to: wire::SetLease) -> bool {
         let earlier = earlier(to.deadline_ns, self.lease.deadline_ns);
         if self.over || (earlier && !to.lower) || to.deadline_ns == self.lease.deadline_ns {
@@ -49,13 +49,13 @@ impl Countdown {
         if self.lease.deadline_ns == 0 || self.over { None } else { Some(self.lease.deadline_ns) }
     }
 
-    /// Whether less is left than any end needs.
+    /// Whether less time is left than any stop needs.
     #[must_use]
     pub fn is_over(&self, now_ns: u64) -> bool {
         self.kill_ms().is_some_and(|kill_ms| now_ns / NS_PER_MS >= kill_ms)
     }
 
-    /// The tree is gone; the shim lives on to tell how.
+    /// The tree has exited; the shim keeps running to report how.
     pub const fn disarm(&mut self) {
         self.over = true;
     }
@@ -64,13 +64,13 @@ impl Countdown {
         self.timer_ns().map(|deadline_ns| (deadline_ns / NS_PER_MS).saturating_sub(KILL_AHEAD_MS))
     }
 
-    /// When the ladder begins: a grace before the deadline, KILL at the latest.
+    /// When the stop sequence begins: one grace period before the deadline, and no later than the KILL.
     fn begin_ms(&self) -> Option<u64> {
         let begin = (self.lease.deadline_ns / NS_PER_MS).saturating_sub(self.grace_ms);
         self.kill_ms().map(|kill_ms| kill_ms.min(begin))
     }
 
-    /// When it next wants to be looked at, in ms of CLOCK_BOOTTIME.
+    /// When it next needs to be polled, in ms of CLOCK_BOOTTIME.
     #[must_use]
     pub fn wake_ms(&self) -> Option<u64> {
         match (self.began, self.forced) {
@@ -80,7 +80,7 @@ impl Countdown {
         }
     }
 
-    /// `Some(force)` when the ladder must begin or be cut short; each once.
+    /// `Some(force)` when the stop sequence must begin or be cut short; each once.
     pub fn due(&mut self, now_ns: u64) -> Option<bool> {
         if now_ns / NS_PER_MS < self.begin_ms()? {
             return None;

@@ -1,7 +1,7 @@
-//! The lease deadline of one runner (P5, P10, P11, P13): kept by the shim, so that no death of an agent extends it.
+//! The lease deadline of one runner (P5, P10, P11, P13): kept by the shim, so that an agent's death cannot extend it.
 //!
-//! A ladder begins early enough to end the tree in order; a second before the deadline everything gets KILL; at the
-//! deadline the kernel kills the shim itself, even a stopped one, and the fence takes the tree with it.
+//! A stop sequence begins early enough to end the tree gracefully; a second before the deadline everything gets KILL; at the deadline
+//! the kernel kills the shim itself, even a stopped one, and the fence takes the tree with it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -17,7 +17,7 @@ use crate::clock::boottime_ns;
 /// Recorded as the reason of an end by the lease.
 pub const REASON: &str = "lease_expired";
 
-/// Said of a start that was refused (P10).
+/// The message for a start that was refused (P10).
 const TOO_LATE: &str = "the deadline of its lease passed before the command could start";
 
 /// Longest content of the file: one number.
@@ -41,7 +41,7 @@ impl Deadline {
     pub(super) fn arm(lease: wire::Lease, grace_ms: u64, dir: &Path) -> io::Result<Self> {
         let (timer, path) = (KillTimer::create()?, path(dir));
         let deadline = Self { countdown: Countdown::new(lease, grace_ms), timer, path, file: None };
-        // Armed with a time that has passed, the kernel's timer would end this process without a word.
+        // Armed with a time that has passed, the kernel's timer would kill this process before it reports anything.
         deadline.check()?;
         deadline.set_timer()?;
         Ok(deadline)
@@ -51,7 +51,7 @@ impl Deadline {
         self.timer.set(self.countdown.timer_ns())
     }
 
-    /// Writes it down for whoever finds this process dead. Not on the way to the command's first instruction: a new file
+    /// Records the deadline for the agent that finds this process dead. Kept off the path to the command's first instruction: a new file
     /// waits for whatever the file system is committing, up to milliseconds.
     pub(super) fn note(&mut self) {
         let deadline_ns = self.lease().deadline_ns;
@@ -82,7 +82,7 @@ impl Deadline {
         Ok(())
     }
 
-    /// Whether less is left than any end needs.
+    /// Whether less time is left than any stop needs.
     pub(super) fn is_over(&self) -> bool {
         self.countdown.is_over(boottime_ns())
     }
@@ -92,14 +92,14 @@ impl Deadline {
         if self.is_over() { Err(io::Error::new(io::ErrorKind::TimedOut, TOO_LATE)) } else { Ok(()) }
     }
 
-    /// The tree is gone; the shim lives on to tell how.
+    /// The tree has exited; the shim keeps running to report how.
     pub(super) fn disarm(&mut self) {
         self.countdown.disarm();
-        // A timer that stays costs the shim, whose record is written.
+        // A timer that stays armed only kills the shim, whose record is written.
         drop(self.set_timer());
     }
 
-    /// When it next wants to be looked at, in ms of CLOCK_BOOTTIME.
+    /// When it next needs to be polled, in ms of CLOCK_BOOTTIME.
     pub(super) fn wake_ms(&self) -> Option<u64> {
         self.countdown.wake_ms()
     }

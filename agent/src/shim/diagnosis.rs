@@ -1,4 +1,4 @@
-//! Why a command did not start, in words that lead to the cure. The kernel says "No such file" for a missing program, for a
+//! Explains why a command did not start, in a way that points to the fix. The kernel says "No such file" for a missing program, for a
 //! missing interpreter, and for a script that was saved on Windows.
 
 use std::fs::File;
@@ -35,7 +35,7 @@ fn path(order: &Order) -> &str {
 /// Reason and detail for an `exec` that failed.
 pub(super) fn program(order: &Order, error: &io::Error) -> (&'static str, String) {
     let (name, workdir) = (name(order), Path::new(&order.workdir));
-    // The shim must not look at files in the name of an account that may not.
+    // The shim must not inspect files on behalf of an account that may not read them.
     if order.uid.is_some() {
         let reason = if error.kind() == ErrorKind::NotFound { "program_missing" } else { "start_failed" };
         return (
@@ -91,7 +91,7 @@ pub(super) fn workdir(order: &Order, error: &io::Error) -> (&'static str, String
     )
 }
 
-/// Any other error on the way to a process.
+/// Any other error while creating the process.
 pub(crate) fn system(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::WouldBlock => {

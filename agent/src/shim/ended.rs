@@ -1,4 +1,4 @@
-//! The end of a process as `wait` tells it, and as an init passes it on.
+//! A process's exit as `wait` reports it, and as an init forwards it.
 
 use rustix::process::Pid;
 

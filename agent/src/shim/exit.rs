@@ -56,10 +56,10 @@ impl Reserved {
         Ok(Self { file })
     }
 
-    /// Writes the record in place: it outlives every process, but not yet the power.
+    /// Writes the record in place: it survives any process crash, but not yet a power cut.
     ///
     /// # Errors
-    /// As the file system says; the block itself is already there.
+    /// File system errors; the block itself is already allocated.
     pub fn write(&self, record: &Record) -> io::Result<()> {
         self.file.write_all_at(&encode(record), 0)
     }
@@ -83,7 +83,7 @@ fn encode(record: &Record) -> Vec<u8> {
     out
 }
 
-/// Cuts what could outgrow the block.
+/// Truncates the fields that could outgrow the block.
 fn bounded(mut record: Record) -> Record {
     cut(&mut record.message);
     if let Some(observation) = &mut record.observation {

@@ -1,4 +1,4 @@
-//! What a child that could not become the command says of it.
+//! The report of a child that failed to exec the command.
 
 /// Bytes of a report: step, errno.
 const FAILURE_BYTES: usize = 8;

@@ -1,9 +1,9 @@
-//! What a shim keeps in memory once it has nothing to do.
+//! Reduces a shim's memory use once it is idle.
 
 use super::fork::forget_pages;
 
-/// Gives back the pages of code that are mapped now, most of them the start's. They belong to files, and each comes
-/// back by itself, in about a microsecond, when it is needed.
+/// Releases the code pages that are mapped now, most of them from startup. They are file-backed, and each is faulted back in, in about a
+/// microsecond, when it is needed.
 pub(super) fn release_code_pages() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     for line in maps.lines().filter(|line| line.contains(" r-xp ") && line.contains('/')) {

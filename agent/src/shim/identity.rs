@@ -1,4 +1,5 @@
-//! `shim.json`: who runs a directory. Written before the command execs, so that whatever runs can be found from here.
+//! `shim.json`: identifies the processes of a directory. Written before the command execs, so that anything running can be found from
+//! here.
 
 use std::ffi::CStr;
 use std::fs::{File, OpenOptions};
@@ -15,16 +16,17 @@ use crate::epoch::{Epoch, RunnerKey};
 /// More than an identity ever takes: two paths of at most 4 KiB would, but ours are a tenth of that.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Name of the file that a living shim holds locked.
+/// Name of the file that a running shim holds locked.
 pub const LOCK: &str = "shim.lock";
 
 /// What a shim is called in the kernel's table, in every release.
 pub const PROCESS_NAME: &CStr = c"stratavore-shm";
 
-/// First word of its command line. Not the agent's name: who ends that by name means to leave every runner alive.
+/// First word of its command line. Differs from the agent's name: a user who kills the agent by name means to leave every runner
+/// running.
 pub const COMMAND_NAME: &str = "stratavore-shim";
 
-/// File a living shim holds locked; the kernel lets go of it when the shim dies, whatever the way.
+/// The file that a running shim holds locked; the kernel releases it however the shim dies.
 #[must_use]
 pub fn lock_path(dir: &Path) -> PathBuf {
     dir.join(LOCK)
@@ -42,11 +44,11 @@ pub struct Identity {
     pub incarnation: u64,
     pub index: u64,
     pub pid: i32,
-    /// With the pid it names the process for good.
+    /// With the pid it identifies the process uniquely.
     pub start_ticks: u64,
     /// The process the shim waits for: the command, or the init of its namespace.
     pub child: i32,
-    /// With [`Self::child`] it names that process for good; 0 from shims that did not note it.
+    /// With [`Self::child`] it identifies that process uniquely; 0 from shims that did not record it.
     #[serde(default)]
     pub child_ticks: u64,
     pub boot_id: String,
@@ -58,7 +60,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Of an epoch of which nothing is known but its name.
+    /// For an epoch of which only the name is known.
     #[must_use]
     pub(crate) fn unknown(key: &RunnerKey, boot_id: &str) -> Self {
         let Epoch { incarnation, index } = key.epoch();
@@ -79,8 +81,8 @@ impl Identity {
         }
     }
 
-    /// Where the shim listens, which keeps its files in `home`: its socket among those of the agent, and one beside its
-    /// files, since the other's directory may be emptied by a logout.
+    /// The sockets of the shim that keeps its files in `home`: one among the agent's sockets, and one beside its files, since a logout
+    /// may empty the first one's directory.
     #[must_use]
     pub(crate) fn socket_paths(&self, home: &Path) -> Vec<PathBuf> {
         vec![self.socket.clone(), super::listeners::beside(home)]
@@ -89,7 +91,7 @@ impl Identity {
     /// Writes the file.
     ///
     /// # Errors
-    /// As the file system says.
+    /// File system errors.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         let mut file = open(dir)?;
         if file.metadata()?.len() > 0 {
@@ -112,11 +114,11 @@ impl Identity {
     }
 }
 
-/// Makes the still empty file, which says that nobody has run here, and takes its block: a disk that runs full later
-/// cannot stop a start half-way.
+/// Creates the empty file, which means that nothing has run here, and allocates its block: a disk that fills up later cannot stop a
+/// start half-way.
 ///
 /// # Errors
-/// As the file system says.
+/// File system errors.
 pub fn reserve(dir: &Path) -> io::Result<()> {
     let file = open(dir)?;
     if file.metadata()?.blocks() > 0 {

@@ -1,4 +1,4 @@
-//! What people and scripts type into the program. Input that is counted arrives once, over however many connections.
+//! The input that users and scripts type into the program. Counted input is delivered once, across any number of connections.
 
 use stratavore_proto::typed::INPUT_ID_BYTES_MAX;
 use stratavore_proto::v1;
@@ -21,7 +21,7 @@ impl Shim {
         }
     }
 
-    /// Counts what this connection types, under the id that its viewer has had on earlier ones; how much there is.
+    /// Counts this connection's input under the id that its viewer used on earlier connections; returns the count so far.
     pub(super) fn count_input(&mut self, at: usize, id: &str) -> Option<u64> {
         if !is_id(id) {
             return None;
@@ -36,7 +36,7 @@ impl Shim {
         self.taken.begin(id, |known| connected.contains(&known))
     }
 
-    /// Counted input. What the program cannot be given is not taken, and its viewer keeps it.
+    /// Counted input. Bytes that cannot be passed to the program are not accepted, and the viewer keeps them.
     pub(super) fn typed(&mut self, at: usize, body: &[u8]) {
         let Some((offset, data)) = wire::parse_typed(body) else {
             return self.clients[at].refuse("bad_request", "input without an offset");
@@ -54,7 +54,7 @@ impl Shim {
         }
     }
 
-    /// Says how much of its input there is, when that is news to the viewer.
+    /// Reports to the viewer how much of its input was accepted, if that has changed.
     pub(super) fn tell_taken(&mut self, at: usize) {
         let Some(input) = self.clients[at].input.as_mut().filter(|input| input.is_news) else { return };
         input.is_news = false;
@@ -62,7 +62,7 @@ impl Shim {
         self.clients[at].push(wire::frame(kind::TAKEN, &v1::AttachTaken { offset }));
     }
 
-    /// Types the answers that are due, and passes on to the driver what only its terminal knows.
+    /// Types the pending answers, and forwards to the driver the queries that only its terminal can answer.
     pub(super) fn answer_queries(&mut self) {
         let mut client = self.clients.iter_mut().find(|client| Some(client.id) == self.driver);
         let driver = match &client {
@@ -83,7 +83,7 @@ impl Shim {
         }
     }
 
-    /// The end of the input, from whoever drives.
+    /// End of input, from the driver.
     pub(super) fn close_input(&mut self, at: usize) {
         if self.drives(at) {
             self.program.close_input();
@@ -98,7 +98,7 @@ impl Shim {
         }
     }
 
-    /// Input without attaching that may have come before. Nothing to type is a question.
+    /// Input without attaching that may be a retry. Empty input only queries the count.
     pub(super) fn type_once(&mut self, at: usize, once: wire::TypeOnce) {
         let (id, input) = (once.request_id, once.input.unwrap_or_default());
         if !is_id(&id) {

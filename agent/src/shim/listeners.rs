@@ -1,6 +1,5 @@
-//! Where a shim can be reached: a socket among those of its agent, made on the way to the command's first instruction, and
-//! one beside its files. The first lies in a directory that a logout may empty; the second costs a file on the disk, so
-//! only commands that last have it.
+//! A shim's listening sockets: one among its agent's sockets, created before the command's first instruction, and one beside its files.
+//! The first is in a directory that a logout may empty; the second costs a file on the disk, so only long-running commands get it.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -45,7 +44,7 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// At `socket`; when that cannot be, in `dir` at once.
+    /// Listens at `socket`; if that fails, in `dir` immediately.
     ///
     /// # Errors
     /// When neither can be made.
@@ -59,17 +58,17 @@ impl Listeners {
         Ok(listeners)
     }
 
-    /// Once. Without it a lost socket is lost for good; the runner lives on all the same.
+    /// Runs once. Without it a lost socket is lost permanently; the runner keeps running regardless.
     pub(super) fn open_second(&mut self) {
         if let Some(path) = self.second.take() {
             drop(self.add(&path));
         }
     }
 
-    /// Another one. The directory is locked, so a socket of that name belongs to nobody.
+    /// Adds a listener. The directory is locked, so an existing socket of that name is stale.
     ///
     /// # Errors
-    /// As the file system says.
+    /// File system errors.
     fn add(&mut self, path: &Path) -> io::Result<()> {
         let (path, _dir) = short(path)?;
         drop(std::fs::remove_file(&path));
@@ -81,10 +80,10 @@ impl Listeners {
         Ok(())
     }
 
-    /// Whoever came in by any of them.
+    /// Accepts a connection from any of the listeners.
     ///
     /// # Errors
-    /// `WouldBlock` when nobody waits.
+    /// `WouldBlock` when no connection is pending.
     pub(super) fn accept(&self) -> io::Result<(UnixStream, SocketAddr)> {
         let mut accepted = Err(io::ErrorKind::WouldBlock.into());
         for listener in &self.listeners {

@@ -1,9 +1,8 @@
 //! The process between the agent and one runner: owns the terminal, the log, the screen and the process tree.
 //!
-//! It is the same binary as the agent, entered before any runtime exists, and it outlives the agent. One thread, one
-//! `poll` loop. Its start order comes as one message on stdin; its readiness goes out on stdout; from then on a unix
-//! socket is the only way to it, and its directory says everything about it:
-//! `shim.lock` (held for life), `shim.json`, `exit`, `log/`.
+//! It is the same binary as the agent, entered before any runtime exists, and it outlives the agent. One thread, one `poll` loop. Its
+//! start order comes as one message on stdin; its readiness goes out on stdout; from then on it is reachable only through a unix socket,
+//! and its directory holds all its state: `shim.lock` (held for life), `shim.json`, `exit`, `log/`.
 
 mod clients;
 pub(crate) mod countdown;
@@ -57,7 +56,7 @@ use state::State;
 use stratavore_screen::{DEFAULT_SIZE, Screen, Size};
 use wire::{Order, Readiness};
 
-/// What the kernel's OOM killer is told about a shim: it is small and the last one that knows how a runner ended.
+/// A shim's OOM score adjustment: it is small, and the last process that knows how a runner ended.
 const OOM_SCORE_ADJ: &str = "-900";
 
 /// Longest path of a unix socket, the terminating zero included.
@@ -112,7 +111,7 @@ fn begin(origin: Origin) -> io::Result<()> {
             fork::ignore_hangups();
             fork::minimize_memory();
         }
-        // The rest was done for all of them, before the fork.
+        // The rest was done once for all shims, before the fork.
         Origin::Forked(Some(title)) => title.write(&order),
         Origin::Forked(None) => {}
     }
@@ -123,7 +122,7 @@ fn begin(origin: Origin) -> io::Result<()> {
         Err(error) => return refuse(&order, &dir, "limits_refused", error.to_string()),
     };
     let Some(leaf) = &fence.leaf else { return shim(order, &dir, fence, lock, None) };
-    // Of the guardian: the shim becomes one for itself.
+    // This applies to the guardian: the shim makes itself a subreaper separately.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let (lifeline, held) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
     match fork::fork()? {
@@ -153,7 +152,7 @@ fn read_order() -> io::Result<Order> {
     Ok(order)
 }
 
-/// Takes the directory for good; `None` when another shim has it or an epoch has ended in it already (P2).
+/// Locks the directory permanently; `None` when another shim has it or an epoch has already ended in it (P2).
 fn take(dir: &Path) -> io::Result<Option<File>> {
     let lock = open_lock(dir)?;
     match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -170,13 +169,13 @@ fn open_lock(dir: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)
 }
 
-/// Whether whoever connected may give orders: our own user, or root.
+/// Whether the peer may send commands: our own user, or root.
 fn is_allowed(stream: &UnixStream) -> bool {
     let ours = rustix::process::geteuid();
     rustix::net::sockopt::socket_peercred(stream).is_ok_and(|peer| peer.uid == ours || peer.uid.is_root())
 }
 
-/// Records a start that failed, durably, and says so.
+/// Durably records a failed start, and reports it.
 fn refuse(order: &Order, dir: &Path, reason: &str, message: String) -> io::Result<()> {
     let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
     state.failed(reason, message, log::wall_ms());
@@ -206,7 +205,7 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
     let mut state = State::starting(order.runner.clone(), order.epoch, order.boot_id.clone());
     let mut started = launch(&order, dir, &fence, size, &oom_score_adj, &deadline);
     if started.as_ref().is_err_and(|failure| failure.namespace) {
-        // The host promised a namespace and refuses one (a container's /proc, for instance): weak is still a start.
+        // The host advertised a namespace but refuses one (a container's /proc, for instance): start with the weak fence instead.
         order.fence.get_or_insert_default().pid_namespace = false;
         started = launch(&order, dir, &fence, size, &oom_score_adj, &deadline);
     }
@@ -247,7 +246,7 @@ fn shim(mut order: Order, dir: &Path, fence: Fence, lock: File, lifeline: Option
     Ok(())
 }
 
-/// What must be there before the command is forked.
+/// The resources that must exist before the command is forked.
 struct Prepared {
     reserved: Reserved,
     log: LogWriter,
@@ -279,7 +278,7 @@ fn launch(
     let program = Program::start(order, fence, size, oom_score_adj, |child, kind| {
         let made = identify(order, child.as_raw_pid(), kind);
         made.write(dir)?;
-        // P10: the last look before the gate opens.
+        // P10: the last check before the gate opens.
         deadline.check()?;
         identity = Some(made);
         Ok(())
@@ -347,7 +346,7 @@ fn identify(order: &Order, child: i32, kind: fence::Kind) -> Identity {
     }
 }
 
-/// Lowers our own score where that is allowed; returns the value the command goes back to.
+/// Lowers our own score if that is allowed; returns the value to restore for the command.
 fn lower_oom_score() -> Option<Vec<u8>> {
     let path = "/proc/self/oom_score_adj";
     let before = std::fs::read(path).ok()?;

@@ -1,6 +1,6 @@
-//! A runner's directory as it is before anybody has run in it: everything a shim would have to create on the way to the
-//! command's first instruction is there, empty. Each file created costs a wait for whatever the file system is
-//! committing, up to milliseconds; opening one costs none.
+//! Prepares a runner's directory before anything runs in it: every file that a shim would have to create before the command's first
+//! instruction exists, empty. Each file created costs a wait for whatever the file system is committing, up to milliseconds; opening one
+//! costs none.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -11,10 +11,10 @@ use super::exit::Reserved;
 use super::identity;
 use super::log::{self, writer::LogWriter};
 
-/// Makes it. To the shim and to adoption it says the same as an empty directory: nothing ever ran here.
+/// Creates it. To the shim and to adoption it means the same as an empty directory: nothing ever ran here.
 ///
 /// # Errors
-/// As the file system says; what was made by then stays.
+/// File system errors; files created up to then remain.
 pub fn make(dir: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(dir)?;
     super::open_lock(dir)?;

@@ -35,7 +35,7 @@ const BURST_PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000 };
 pub(super) struct Program {
     /// What the shim waits for: the command, or the init of its PID namespace.
     pub(super) waited: Pid,
-    /// The command, by the host's count.
+    /// The command's pid in the host's namespace.
     pub(super) command: i32,
     pub(super) kind: Kind,
     ends: Ends,
@@ -156,8 +156,8 @@ impl Program {
         first.into_iter().chain(second.map(|fd| (Stream::Err, fd.as_fd())))
     }
 
-    /// Reads what there is, up to a full buffer: a terminal hands out 4 KiB at a time, and log, screen and viewers
-    /// cost far less per byte in larger pieces. So in a burst it waits a moment for more; a key's echo is none.
+    /// Reads the available output, up to a full buffer: a terminal returns 4 KiB at a time, and log, screen and viewers cost far less
+    /// per byte in larger pieces. So in a burst it waits a moment for more; a key's echo is not a burst.
     pub(super) fn read(&mut self, stream: Stream, buffer: &mut [u8]) -> usize {
         let mut filled = 0;
         while filled < buffer.len() {
@@ -185,7 +185,7 @@ impl Program {
         }
     }
 
-    /// Lets go of the terminal's other end, so that reading ends when everything has been read.
+    /// Closes the terminal's other end, so that reading ends when everything has been read.
     pub(super) fn release(&mut self) {
         if let Ends::Tty { slave, .. } = &mut self.ends {
             *slave = None;
@@ -219,7 +219,7 @@ impl Program {
         }
     }
 
-    /// Writes what the program takes.
+    /// Writes as much as the program accepts.
     pub(super) fn flush_input(&mut self) {
         while let Some(fd) = self.wants_to_write() {
             match rustix::io::write(fd, self.input.as_slices().0) {
@@ -238,7 +238,7 @@ impl Program {
         }
     }
 
-    /// End of stdin, behind what is queued. Terminals have none.
+    /// Closes stdin after the queued input. Terminals have no end of input.
     pub(super) fn close_input(&mut self) {
         if !self.is_tty() {
             self.close_input = true;
@@ -253,7 +253,7 @@ impl Program {
         }
     }
 
-    /// SIGINT to whoever is in the foreground, as Ctrl-C would.
+    /// Sends SIGINT to the foreground process group, as Ctrl-C would.
     pub(super) fn interrupt(&self) {
         let foreground = match &self.ends {
             Ends::Tty { master, .. } => rustix::termios::tcgetpgrp(master).ok(),

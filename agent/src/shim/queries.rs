@@ -1,6 +1,6 @@
-//! Keeps the answers to a program's queries in the order of the queries, although the emulator answers some at once and the
-//! driver's terminal others a round trip later. Programs end their queries with one that every terminal answers, and take
-//! whatever is unanswered by then for unsupported. Pure: no clock, no I/O.
+//! Keeps the answers to a program's queries in query order, although the emulator answers some immediately and the driver's terminal
+//! others a round trip later. Programs end their queries with one that every terminal answers, and treat any query unanswered by then as
+//! unsupported. Pure: no clock, no I/O.
 
 use std::collections::VecDeque;
 
@@ -36,9 +36,9 @@ pub(super) struct Queries {
     waiting: VecDeque<Reply>,
     /// The id of the last query that was relayed.
     asked: u64,
-    /// Whose answer is awaited and until when; `Nobody` while the first driver is.
+    /// Whose answer is awaited and until when; `Nobody` while waiting for the first driver.
     awaited: Option<(Driver, u64)>,
-    /// A terminal that has let the time pass is not waited for until it answers again.
+    /// A terminal that has timed out is not waited for until it answers again.
     slow: Option<Driver>,
 }
 
@@ -60,7 +60,7 @@ impl Queries {
         self.awaited.take_if(|_| id == self.asked);
     }
 
-    /// When [`Self::next`] has something although nothing happens.
+    /// When [`Self::next`] will have something to return without any further event.
     pub(super) fn wake_ms(&self) -> Option<u64> {
         self.awaited.filter(|_| !self.waiting.is_empty()).map(|(_, until)| until)
     }

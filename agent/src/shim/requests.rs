@@ -1,4 +1,4 @@
-//! What a connection may ask of the shim, and who drives.
+//! Handles the requests of a connection to the shim, and tracks the driver.
 
 use prost::Message;
 use stratavore_proto::v1;
@@ -86,7 +86,7 @@ impl Shim {
         if self.clients[at].viewer.is_some() {
             return self.clients[at].refuse("bad_request", "this connection is attached already");
         }
-        // Whoever comes back goes on, but takes the keyboard from nobody who has sat down at it since.
+        // A returning viewer continues, but does not displace a viewer that has become the driver since.
         let is_back = self.taken.of(&open.input_id).is_some();
         let is_free = self.driver.is_none() || (is_back && self.driver_input() == Some(&open.input_id));
         let drives = !open.observe && (is_free || (open.steal && !is_back));
@@ -115,7 +115,7 @@ impl Shim {
         };
         self.clients[at].push(wire::frame(kind::READY, &ready));
         if open.raw && open.from_offset.is_none() {
-            // Says where "now" is: a viewer that loses its connection before any output goes on from here.
+            // Sends the current offset: a viewer that loses its connection before any output resumes from here.
             self.clients[at].push(wire::output_frame(self.log.end(), wire::Stream::Out, &[]));
         }
         if drives {
@@ -140,7 +140,7 @@ impl Shim {
         }
     }
 
-    /// Input and size come from the driver alone; everybody else is told so.
+    /// Input and size are accepted only from the driver; other viewers are told so.
     pub(super) fn drives(&mut self, at: usize) -> bool {
         let drives = self.driver == Some(self.clients[at].id);
         if !drives {
@@ -157,7 +157,7 @@ impl Shim {
         self.set_driver(Some(self.clients[at].id));
     }
 
-    /// Hands the wheel to one connection, or to nobody. The size stays until the new driver says another.
+    /// Makes one connection the driver, or none. The size stays until the new driver sets another.
     pub(super) fn set_driver(&mut self, driver: Option<u64>) {
         if self.driver != driver {
             self.driver = driver;
@@ -168,7 +168,7 @@ impl Shim {
     fn tell_driver(&mut self, except: Option<usize>) {
         for at in (0..self.clients.len()).filter(|at| Some(*at) != except) {
             if self.clients[at].viewer.is_some() {
-                // Whoever is replaced learns first what of his has still arrived.
+                // The replaced driver first learns how much of its input has arrived.
                 self.tell_taken(at);
                 let frame = self.driver_frame(at);
                 self.clients[at].push(frame);
@@ -194,7 +194,7 @@ impl Shim {
         viewer.map(|viewer| viewer.name.clone()).unwrap_or_default()
     }
 
-    /// The driver's size is the terminal's. Others get the new picture, since theirs was drawn for the old size.
+    /// The driver's size is the terminal's. Other viewers get a new snapshot, since theirs was drawn for the old size.
     fn set_size(&mut self, size: Size) {
         let Some(screen) = &mut self.screen else { return };
         if screen.size() == size {

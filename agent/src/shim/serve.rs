@@ -26,11 +26,11 @@ use super::viewer::Client;
 use super::wire::{CHUNK_BYTES_MAX, Stream};
 use crate::clock::boottime_ms;
 
-/// A shim that has started, or lost a viewer, gives back the code it needed for that when this much time has passed:
-/// short commands have ended by then, and a viewer may come back at once.
+/// How long after starting, or losing a viewer, a shim releases the code pages it needed for that: short commands have ended by then,
+/// and a viewer may come back immediately.
 pub(super) const SETTLE_MS: u64 = 500;
 
-/// After the reaping, viewers that are behind get this long to take the rest; the log has it for those who do not.
+/// After the reaping, lagging viewers get this long to read the rest; the log has it for those that do not.
 const LINGER_MS: u64 = 10_000;
 
 /// A running shim.
@@ -58,7 +58,7 @@ pub(super) struct Shim {
     shutdown: bool,
     /// When a reaped shim stops waiting for its viewers.
     pub(super) linger_until: u64,
-    /// When unneeded code is given back, and the second door made.
+    /// When unneeded code pages are released, and the second listener is created.
     pub(super) settle_at: Option<u64>,
     buffer: Vec<u8>,
 }
@@ -162,8 +162,8 @@ impl Shim {
         Ok(())
     }
 
-    /// Reaped, and nobody is owed the end of the output any more. While the machine goes down nobody comes to reap it: the
-    /// next boot finds the record.
+    /// Reaped, and no viewer is still waiting for the end of the output. During machine shutdown no agent reaps it: the next boot finds
+    /// the record.
     fn is_over(&self) -> bool {
         let is_let_go = self.reaped || (self.shutdown && self.finished);
         is_let_go
@@ -204,7 +204,7 @@ impl Shim {
     fn signals(&mut self, signals: &OwnedFd) {
         while let Some(number) = next_signal(signals) {
             if number == Signal::TERM.as_raw() {
-                // The host goes down and tells every process: neither the command nor a person wanted this end.
+                // The host is shutting down and signals every process: neither the command nor a user requested this end.
                 self.shutdown = true;
                 self.stop(false, "host_shutdown");
             }
@@ -212,7 +212,7 @@ impl Shim {
         self.reap();
     }
 
-    /// Waits for every child that has ended: the command, and whatever lost its parent below us.
+    /// Reaps every child that has ended: the command, and any orphaned descendants.
     fn reap(&mut self) {
         loop {
             match fork::wait() {
@@ -252,7 +252,7 @@ impl Shim {
         self.after_reaping();
     }
 
-    /// Starts or escalates the ladder.
+    /// Starts or escalates the stop sequence.
     pub(super) fn stop(&mut self, force: bool, reason: &str) {
         if self.finished {
             return;
@@ -295,7 +295,7 @@ impl Shim {
         }
     }
 
-    /// Everything that belongs to the runner now. An init is not signalled: it ends with its last process.
+    /// All current processes of the runner. An init is not signalled: it ends with its last process.
     fn processes(&self) -> Vec<i32> {
         let mut all = descendants::descendants(rustix::process::getpid().as_raw_pid());
         all.extend(self.fence.leaf.iter().flat_map(|leaf| leaf.processes()));
@@ -307,7 +307,7 @@ impl Shim {
         all
     }
 
-    /// The tree is gone, or what is left cannot be ended: last output, record, exit to the viewers.
+    /// The tree has exited, or the rest cannot be killed: drains the last output, writes the record, and sends the exit to the viewers.
     fn finish(&mut self, leftovers: Vec<String>) {
         self.stop_sequence.done();
         self.deadline.disarm();
@@ -326,12 +326,12 @@ impl Shim {
             dropped_bytes: self.log.dropped(),
         };
         self.state.ended(outcome, self.log.end(), wall_ms());
-        // The block is reserved: what can still fail here is the device itself, and then memory is all there is.
+        // The block is reserved: only the device itself can still fail here, and then the record exists only in memory.
         drop(self.reserved.write(self.state.record()));
         self.tell_watchers();
         self.flush_all();
         self.fence.remove();
-        // Whoever was told makes it durable, too; before anybody may let this process go, the block is on disk.
+        // Those who were notified make it durable, too; the block is on disk before this process can be dismissed.
         drop(self.reserved.sync());
     }
 }

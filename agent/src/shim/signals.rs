@@ -1,4 +1,4 @@
-//! Signals as a descriptor delivers them.
+//! Reads signals from a signalfd.
 
 use std::os::fd::OwnedFd;
 

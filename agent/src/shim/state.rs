@@ -1,5 +1,5 @@
-//! What the shim says of its epoch: state, `rev`, exit. `rev` is counted here because the shim outlives the agent (P15).
-//! No clock: wall times come in.
+//! The shim's report on its epoch: state, `rev`, exit. `rev` is counted here because the shim outlives the agent (P15). No clock: wall
+//! times are passed in.
 
 use stratavore_proto::v1;
 
@@ -50,7 +50,7 @@ impl State {
         });
     }
 
-    /// Somebody asked for the end; the first reason stays.
+    /// A stop was requested; the first reason is kept.
     pub fn stopping(&mut self, reason: &str) {
         if self.stop_reason.is_some() {
             return;
@@ -60,19 +60,19 @@ impl State {
         self.advance(v1::RunnerState::Stopping, |observation| reason.clone_into(&mut observation.reason));
     }
 
-    /// Whether somebody has asked for the end.
+    /// Whether a stop was requested.
     pub const fn was_stopped(&self) -> bool {
         self.stop_reason.is_some()
     }
 
-    /// Whether it is being stopped to go on later, without what is typed from now on.
+    /// Whether it is being stopped to resume later, without any input typed from now on.
     pub fn is_being_parked(&self) -> bool {
         matches!(self.stop_reason.as_deref(), Some("parked" | "memory_pressure"))
     }
 
     /// The command never ran.
     pub fn failed(&mut self, reason: &str, message: String, wall_ms: u64) {
-        // As long as the record on disk has room for.
+        // Truncated to the length that fits in the record on disk.
         let detail = message[..message.floor_char_boundary(super::exit::MESSAGE_BYTES_MAX)].to_owned();
         self.record.message = message;
         let exit = v1::Exit { reason: reason.to_owned(), detail, ..Default::default() };

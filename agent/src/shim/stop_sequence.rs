@@ -1,13 +1,13 @@
-//! The stop ladder, as a pure state machine: interrupt, TERM, KILL, each with its grace period, until no process of
-//! the tree remains or patience ends. Time comes in as milliseconds of a clock that does not stop in suspend.
+//! The stop sequence, as a pure state machine: interrupt, TERM, KILL, each with its grace period, until no process of the tree remains
+//! or it times out. Time is passed in as milliseconds of a clock that does not stop in suspend.
 
 /// After the interrupt: programs that save on Ctrl-C get this long before the whole tree gets TERM.
 pub(super) const INTERRUPT_GRACE_MS: u64 = 500;
 
-/// KILL is repeated this often: a process may have been forked between two looks at the tree.
+/// KILL is repeated this often: a process may have been forked between two scans of the tree.
 pub(super) const KILL_REPEAT_MS: u64 = 20;
 
-/// After this long of KILLs what still lives cannot be killed (uninterruptible sleep): it is reported, not hidden.
+/// A process that survives KILLs for this long cannot be killed (uninterruptible sleep): it is reported, not hidden.
 pub(super) const KILL_TIMEOUT_MS: u64 = 5000;
 
 /// What to do now.
@@ -40,7 +40,7 @@ enum StopStage {
     Done,
 }
 
-/// Where one epoch stands on the ladder.
+/// One epoch's progress through the stop sequence.
 #[derive(Debug, Clone, Copy)]
 pub struct StopSequence {
     stage: StopStage,
@@ -54,7 +54,7 @@ impl StopSequence {
         Self { stage: StopStage::Idle, kill_grace_ms }
     }
 
-    /// Somebody wants it stopped; `force` goes straight to KILL. Asking again changes nothing, except to escalate.
+    /// Requests a stop; `force` goes straight to KILL. A repeated request changes nothing, except to escalate.
     pub const fn stop(&mut self, now: u64, force: bool) -> Option<StopAction> {
         match (self.stage, force) {
             (StopStage::Killing { .. } | StopStage::Done, _) => None,
@@ -92,7 +92,7 @@ impl StopSequence {
         }
     }
 
-    /// The tree is gone: nothing is left to climb for.
+    /// The tree has exited: no further stage is needed.
     pub const fn done(&mut self) {
         self.stage = StopStage::Done;
     }

@@ -1,7 +1,7 @@
-//! One connection to the shim's socket, and the viewer that may live on it.
+//! One connection to the shim's socket, and its viewer, if it has one.
 //!
-//! A viewer never stalls the program: its queue is bounded, and one that falls behind goes on from a fresh snapshot
-//! (terminals) or from the log (pipes and raw viewers, who must not miss a byte that is still recorded).
+//! A viewer never stalls the program: its queue is bounded, and one that falls behind continues from a fresh snapshot (terminals) or
+//! from the log (pipes and raw viewers, which must not miss a byte that is still recorded).
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -31,7 +31,7 @@ pub(super) struct Client {
     /// Bytes of the first queued frame that are sent already.
     sent: usize,
     queued: usize,
-    /// Bytes still to be sent up to the end of the last snapshot. However large that is, it does not put its viewer behind.
+    /// Bytes still to be sent up to the end of the last snapshot. However many, they do not count as the viewer lagging.
     drawing: usize,
     pub(super) greeted: bool,
     pub(super) watching: bool,
@@ -48,11 +48,11 @@ pub(super) struct Client {
 #[derive(Debug)]
 pub(super) struct Counted {
     pub(super) id: String,
-    /// The viewer is to be told how much there is.
+    /// The count has yet to be reported to the viewer.
     pub(super) is_news: bool,
 }
 
-/// Somebody who looks at the program.
+/// A client that watches the program.
 #[derive(Debug)]
 pub(super) struct Viewer {
     pub(super) name: String,
@@ -72,7 +72,7 @@ enum Feed {
     Snapshot,
 }
 
-/// What a viewer that has room needs now.
+/// What a viewer with queue capacity needs now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ViewerNeed {
     Nothing,
@@ -82,7 +82,7 @@ pub(super) enum ViewerNeed {
 }
 
 impl Viewer {
-    /// A viewer who wants the present state first.
+    /// A viewer that wants the current state first.
     pub(super) const fn from_snapshot(name: String) -> Self {
         Self { name, raw: false, feed: Feed::Snapshot, exit_sent: false }
     }
@@ -118,13 +118,13 @@ impl Client {
         self.stream.as_fd()
     }
 
-    /// Whether it waits to be written to: for what is queued, or for what would be once there is room.
+    /// Whether it needs to be written to: for queued frames, or for frames that will be queued once there is capacity.
     pub(super) fn wants_to_write(&self) -> bool {
         let behind = self.viewer.as_ref().is_some_and(|viewer| !matches!(viewer.feed, Feed::Live));
         behind || !self.outbox.is_empty()
     }
 
-    /// Queues a frame that must arrive. A peer that lets these pile up is gone for us.
+    /// Queues a frame that must arrive. A peer that lets these pile up is treated as disconnected.
     pub(super) fn push(&mut self, frame: Vec<u8>) {
         if self.queued > 2 * QUEUE_MAX && self.viewer.is_none() {
             self.dead = true;
@@ -141,7 +141,7 @@ impl Client {
         }
     }
 
-    /// New output. Whoever is behind reads it from the log, or not at all.
+    /// New output. A lagging viewer reads it from the log, or not at all.
     pub(super) fn output(&mut self, offset: u64, stream: Stream, data: &[u8], log: &Path, snapshots: bool) {
         let Some(viewer) = &mut self.viewer else { return };
         if !matches!(viewer.feed, Feed::Live) {
@@ -158,7 +158,7 @@ impl Client {
         }
     }
 
-    /// Makes a terminal's viewer start over from a snapshot (another size, for instance), behind what is queued.
+    /// Makes a terminal's viewer start over from a snapshot (after a resize, for instance), after the queued frames.
     pub(super) fn refresh(&mut self) {
         if let Some(viewer) = self.viewer.as_mut().filter(|viewer| !viewer.raw) {
             viewer.feed = Feed::Snapshot;
@@ -186,10 +186,10 @@ impl Client {
                 Feed::Snapshot => return if idle { ViewerNeed::Snapshot } else { ViewerNeed::Nothing },
                 Feed::Log(_) if !room => return ViewerNeed::Nothing,
                 Feed::Log(reader) => match reader.read(wire::CHUNK_BYTES_MAX) {
-                    // Bytes are missing: a screen can be drawn whole, a raw stream goes on behind the gap.
+                    // Bytes are missing: a screen can be redrawn in full, a raw stream continues after the gap.
                     Ok(_) if reader.missing() > 0 && snapshots && !viewer.raw => viewer.feed = Feed::Snapshot,
                     Ok(Some(piece)) => self.push(wire::output_frame(piece.offset, piece.stream, &piece.data)),
-                    // Everything recorded has been sent; what is missing behind it was lost to a full disk.
+                    // Everything recorded has been sent; the output missing after it was lost to a full disk.
                     Ok(None) if reader.next_offset() < end && snapshots && !viewer.raw => {
                         viewer.feed = Feed::Snapshot
                     }
@@ -199,7 +199,7 @@ impl Client {
         }
     }
 
-    /// Sends the present state; output goes on live behind it.
+    /// Sends the current state; live output follows it.
     pub(super) fn snapshot(&mut self, frame: Vec<u8>) {
         if let Some(viewer) = &mut self.viewer {
             viewer.feed = Feed::Live;
@@ -208,7 +208,7 @@ impl Client {
         self.drawing = self.queued;
     }
 
-    /// Sends the exit, in band behind the last output; only once.
+    /// Sends the exit, in band after the last output; only once.
     pub(super) fn exit(&mut self, frame: Vec<u8>) {
         if let Some(viewer) = &mut self.viewer {
             viewer.exit_sent = true;
@@ -221,7 +221,7 @@ impl Client {
         self.viewer.as_ref().is_some_and(|viewer| !viewer.exit_sent || !self.outbox.is_empty())
     }
 
-    /// Writes what the peer takes.
+    /// Writes as much as the peer accepts.
     pub(super) fn flush(&mut self) {
         while let Some(frame) = self.outbox.front() {
             match (&self.stream).write(&frame[self.sent..]) {
@@ -256,7 +256,7 @@ impl Client {
         }
     }
 
-    /// The next whole frame: kind and body. A length that cannot be ends the connection.
+    /// The next complete frame: kind and body. An invalid length ends the connection.
     pub(super) fn next_frame(&mut self) -> Option<(u8, Vec<u8>)> {
         match wire::peek(&self.inbox, FRAME_BYTES_MAX) {
             Ok(Some(length)) if self.inbox.len() >= length => {

@@ -72,7 +72,7 @@ impl Shim {
         Ok(ready)
     }
 
-    /// How long nothing may happen.
+    /// How long `poll` may wait.
     fn timeout(&self) -> Option<Timespec> {
         let linger = self.reaped.then_some(self.linger_until);
         let wakes = [

@@ -1,4 +1,4 @@
-//! What travels between an agent and a shim: the start order on stdin, and frames on the unix socket.
+//! The protocol between an agent and a shim: the start order on stdin, and frames on the unix socket.
 //!
 //! A shim outlives several versions of the agent, so this protocol has its own number and grows by
 //! addition only: prost messages for everything rare, raw bytes behind a kind byte for input and output.
@@ -150,13 +150,13 @@ pub struct Lease {
     pub hold_ms: u64,
 }
 
-/// A new deadline; answered with the [`Lease`] that holds then.
+/// A new deadline; answered with the resulting [`Lease`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct SetLease {
-    /// As [`Lease::deadline_ns`]. An earlier one than the present counts only with `lower`.
+    /// As [`Lease::deadline_ns`]. A deadline earlier than the current one applies only with `lower`.
     #[prost(uint64, tag = "1")]
     pub deadline_ns: u64,
-    /// By a bounding grant (P13), the only message that lowers a deadline.
+    /// Set by a bounding grant (P13), the only message that lowers a deadline.
     #[prost(bool, tag = "2")]
     pub lower: bool,
 }
@@ -279,7 +279,7 @@ pub struct Refused {
     pub message: String,
 }
 
-/// What the shim says on its stdout when it is ready, or why it is not.
+/// The shim's report on stdout: that it is ready, or why it is not.
 #[derive(Clone, PartialEq, Message)]
 pub struct Readiness {
     #[prost(message, optional, tag = "1")]

@@ -1,9 +1,9 @@
 //! The process that forks shims: started once by the agent, small, with one thread, everything linked already.
 //!
-//! A shim spawned from the binary spends most of its start on exec, dynamic linking and relocations; one forked here
-//! has that behind it. Each connection on the listening socket (stdout) is one start: it carries the order one way and
-//! the readiness back, exactly as stdin and stdout of a spawned shim do, and the forked child is that shim from there
-//! on. The agent's end shows as end of file on stdin; then the zygote goes, and the shims live on.
+//! A shim spawned from the binary spends most of its start on exec, dynamic linking and relocations; one forked here skips that. Each
+//! connection on the listening socket (stdout) is one start: it carries the order one way and the readiness back, exactly as stdin and
+//! stdout of a spawned shim do, and the forked child is that shim from there on. The agent's exit shows as end of file on stdin; then
+//! the zygote exits, and the shims keep running.
 //!
 //! Forked shims share their address layout and their hash seeds. All of them belong to one user; the commands they start
 //! are exec'd and have their own.
@@ -39,8 +39,7 @@ pub fn main() -> ! {
     fork::exit_now(i32::from(ended.is_err()))
 }
 
-/// What the third word of a zygote's command line is: its socket, padded, so that its children have room for a command line
-/// of their own.
+/// The third word of a zygote's command line: its socket, padded, so that its children have space for a command line of their own.
 #[must_use]
 pub fn title(socket: &Path) -> String {
     format!("{:TITLE_BYTES$}", socket.display())
@@ -55,7 +54,7 @@ fn begin() -> io::Result<()> {
     drop(std::fs::remove_file(socket));
     let listener = UnixListener::bind(socket)?;
     rustix::io::write(rustix::stdio::stdin(), format!("{}\n", std::process::id()).as_bytes())?;
-    // From here on it is what an agent starts by itself.
+    // From here on it is the same as a zygote that the agent starts itself.
     Err(Command::new("/proc/self/exe")
         .arg0(COMMAND_NAME)
         .args([ARGUMENT, &title(socket)])
@@ -112,7 +111,7 @@ fn wait(listener: &UnixListener, signals: &OwnedFd) -> io::Result<(bool, bool)> 
     Ok((!fds[0].revents().is_empty(), !fds[1].revents().is_empty()))
 }
 
-/// Buries children that have ended; true after SIGTERM.
+/// Reaps children that have ended; true after SIGTERM.
 fn told_to_end(signals: &OwnedFd) -> bool {
     let mut ends = false;
     while let Some(signal) = next_signal(signals) {
@@ -168,7 +167,7 @@ impl Title {
         if let (Some(last), Ok(memory)) =
             (text.last_mut(), std::fs::OpenOptions::new().write(true).open("/proc/self/mem"))
         {
-            // Without its final zero the kernel would show the environment behind it as well.
+            // Without its final zero the kernel would show the environment after it as well.
             *last = 0;
             // For the eye only.
             drop(memory.write_all_at(&text, self.start));

@@ -1,4 +1,4 @@
-//! One viewer: what it types goes to the shim, what the shim shows goes to it.
+//! Relays one viewer: its input goes to the shim, and the shim's output goes to it.
 
 use quinn::RecvStream;
 use stratavore_proto::frame::FrameReader;
@@ -12,8 +12,8 @@ use super::{PRIORITY_ATTACH, StreamFailure, Writer, ended, key_of};
 use crate::registry::Registry;
 use crate::runner::{Attachment, ClientError};
 
-/// Serves until the runner has ended, or the viewer has closed its side. A viewer that is behind when the shim goes
-/// sees the rest from the log.
+/// Serves until the runner has ended, or the viewer has closed its side. A viewer that lags when the shim exits gets the rest from the
+/// log.
 pub(super) async fn serve(
     attach: v1::AttachStream,
     writer: &mut Writer,
@@ -60,7 +60,7 @@ async fn relay_requests(
 
 /// How far a viewer has been served.
 struct Shown {
-    /// Of the next byte, once one is known.
+    /// The offset of the next byte, once one is known.
     offset: Option<u64>,
     exit: bool,
 }

@@ -1,5 +1,5 @@
-//! A viewer of what has ended: the recorded output, then how it ended. So a command that is over before anybody could
-//! attach is seen as if one had been there.
+//! Serves a viewer of an ended runner: the recorded output, then how it ended. So a command that ends before anyone can attach looks the
+//! same as if a viewer had been attached.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::shim::exit;
 /// Lines shown to a viewer that names no offset: what a person can scroll through.
 const TAIL_LINES: u64 = 1000;
 
-/// The end of a shim that died is on disk when the agent has read its directory: after its tries to reach it.
+/// The end of a dead shim is on disk once the agent has read its directory, which follows its attempts to reach the shim.
 const END_TIMEOUT: Duration = Duration::from_secs(20);
 const END_POLL: Duration = Duration::from_millis(50);
 
@@ -34,7 +34,7 @@ pub(super) async fn serve(
     replay(key, offset, end, writer, dir).await
 }
 
-/// Serves the rest to a viewer whose shim went while it was behind.
+/// Serves the rest to a viewer whose shim exited while it was lagging.
 pub(super) async fn finish(
     key: &RunnerKey,
     offset: Option<u64>,
@@ -84,7 +84,7 @@ fn end_of(dir: &DataDir, key: &RunnerKey) -> Option<v1::Observation> {
     unstarted(dir, key).or_else(|| exit::read(&dir.runner(key)).ok()??.observation)
 }
 
-/// The part of a chunk at or behind `from`.
+/// The part of a chunk at or after `from`.
 fn behind(mut chunk: v1::ReadLogsResponse, from: u64) -> Option<v1::AttachOutput> {
     let skip = usize::try_from(from.saturating_sub(chunk.offset)).unwrap_or(usize::MAX);
     if skip >= chunk.data.len() {

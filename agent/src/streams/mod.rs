@@ -1,5 +1,5 @@
-//! Streams that the gateway opens: one per viewer or request, each on its own, none of them near the control stream.
-//! A slow one is held back by its own flow control and by the shim's bound for viewers; it delays nobody else.
+//! Streams that the gateway opens: one per viewer or request, independent of each other and of the control stream. A slow one is held
+//! back by its own flow control and by the shim's bound for viewers; it delays no other.
 
 mod attach;
 mod ended;
@@ -51,8 +51,8 @@ pub(crate) async fn accept(connection: quinn::Connection, sessions: Arc<Sessions
     }
 }
 
-/// How many streams may be open together with one of this kind. Those who only watch leave room for those who type, and
-/// those for short requests and for the refusals themselves.
+/// How many streams may be open together with one of this kind. Streams that only watch leave capacity for those that type, and those
+/// leave capacity for short requests and for the refusals themselves.
 fn limit(request: Option<&Request>) -> usize {
     match request {
         Some(Request::Logs(logs)) if logs.read.as_ref().is_some_and(|read| read.follow) => 192,
@@ -225,7 +225,7 @@ impl From<ClientError> for StreamFailure {
     }
 }
 
-/// Writes replies; gathers those that come while others leave.
+/// Writes replies; batches those that arrive during a write.
 #[derive(Debug)]
 struct Writer {
     send: SendStream,

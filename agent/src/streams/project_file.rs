@@ -32,7 +32,7 @@ fn read(directory: &Path, private: &[PathBuf]) -> v1::ProjectFileReply {
     let directory = &PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
     let is_private =
         |real: PathBuf| private.iter().flat_map(|dir| dir.canonicalize()).any(|dir| real.starts_with(dir));
-    // One that cannot be entered is for the start to complain about.
+    // A directory that cannot be entered is left for the start to report.
     if directory.read_link().map_or(true, is_private) || !directory.join(".").is_dir() {
         return v1::ProjectFileReply::default();
     }

@@ -1,4 +1,4 @@
-//! A person beside the agent: a command in the session's tree, a connection to one of its ports, a checkpoint, a rewind.
+//! Lets a user work beside the agent: a command in the session's tree, a connection to one of its ports, a checkpoint, a rewind.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -30,7 +30,7 @@ use crate::account;
 use crate::sessions::{self, Exec, Sessions};
 
 const CHUNK_BYTES: usize = 64 * 1024;
-/// After a command's end: what it has left in the background may hold its output open.
+/// The wait after a command's end: its background processes may hold its output open.
 const QUIET: Duration = Duration::from_millis(200);
 
 type Served = Result<(), StreamFailure>;
@@ -170,7 +170,7 @@ async fn run(
         () = feed(reader, ends.input, ends.terminal) => Err(StreamFailure::Closed),
         _ = abandoned => Err(StreamFailure::Closed),
     };
-    // The person has gone, as at the end of an ssh connection.
+    // The user has disconnected, as at the end of an ssh connection.
     if let Some(group) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
         rustix::process::kill_process_group(group, Signal::HUP).ok();
     }
@@ -190,7 +190,7 @@ async fn show(
             ended.cancelled().await;
             tokio::time::sleep(QUIET).await;
         };
-        // A terminal says its end by an error.
+        // A terminal signals its end with an error.
         let length = tokio::select! {
             biased;
             read = from.read(&mut chunk) => read.unwrap_or(0),
@@ -203,7 +203,7 @@ async fn show(
     }
 }
 
-/// Returns when the person has gone.
+/// Returns when the user has disconnected.
 async fn feed(mut reader: FrameReader<RecvStream>, to: impl AsyncWrite + Unpin, terminal: Option<OwnedFd>) {
     let mut to = Some(to);
     while let Ok(Some(AttachRequest { message })) = reader.next().await {

@@ -15,7 +15,7 @@ use crate::epoch::{Epoch, RunnerKey};
 /// Reason shown while a start waits for disk space.
 pub(super) const REASON_DISK_FULL: &str = "disk_full";
 
-/// Takes one frame of desired state. A set may come in several frames (`more`); only its last one counts as seen.
+/// Handles one frame of desired state. A set may come in several frames (`more`); only its last one counts as seen.
 pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
     let Some(index) = desired.index.as_ref().map(Epoch::from) else {
         warn!("a desired set without index is ignored");
@@ -36,7 +36,7 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
         match RunnerKey::from_wire(&order.runner, order.epoch.as_ref()) {
             Ok(key) => {
                 set.named.insert(key.clone());
-                // What an earlier incarnation ordered was recalled when this one began.
+                // Starts ordered by an earlier incarnation were recalled when this one began.
                 let recalled = key.epoch().incarnation < index.incarnation;
                 let may_start = !stale && key.epoch() <= index && !recalled;
                 on_order(core, key.clone(), order, desired.full, may_start, &mut set.intents, out);
@@ -65,7 +65,7 @@ pub(super) fn on_desired(core: &mut Core, desired: v1::Desired, out: &mut Out) {
 #[derive(Debug, Default)]
 pub(super) struct Partial {
     named: BTreeSet<RunnerKey>,
-    /// Their directories are made with the last frame: only then is the index that ordered them seen.
+    /// Their directories are created with the last frame: only then does the index that ordered them count as seen.
     intents: Vec<RunnerKey>,
 }
 
@@ -128,12 +128,12 @@ fn end_unstarted(core: &mut Core, key: RunnerKey, out: &mut Out) {
     }
 }
 
-/// Whether all that is here is an order that this process has found and nobody has carried out.
+/// Whether the only trace here is a start intent that this process found and that was never executed.
 fn is_blank(core: &Core, key: &RunnerKey) -> bool {
     core.runners.get(key).is_some_and(|entry| entry.phase == Phase::Intended && entry.start.is_none())
 }
 
-/// An order about an epoch that is on this host.
+/// A request about an epoch that is on this host.
 fn on_known(
     core: &mut Core,
     key: &RunnerKey,
@@ -169,7 +169,7 @@ fn on_known(
     execute_stop(core, key, out);
 }
 
-/// The end needs no more reporting: the shim may go, the output stays.
+/// The end needs no more reporting: the shim may exit, the output stays.
 pub(super) fn settle(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     core.runners.remove(key);
     core.dirty.remove(key);
@@ -177,15 +177,15 @@ pub(super) fn settle(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     out.push(Effect::Reap { key: key.clone() });
 }
 
-/// The cluster has seen it run here, and this host knows nothing of it, as after the restore of a backup: it is never
-/// started again (P2). That nothing of it lives is proven first, then its end is told like any other.
+/// The cluster has seen it run here, but this host knows nothing of it, as after restoring a backup: it is never started again (P2).
+/// First the host proves that none of its processes is running, then it reports the end like any other.
 fn on_vanished(core: &mut Core, key: RunnerKey, out: &mut Out) {
     warn!(runner = %key, "it ran here, and its directory is gone");
     core.settled.insert(key.clone());
     out.push(Effect::Recall { key });
 }
 
-/// An order about an epoch of which this host has nothing.
+/// A request about an epoch of which this host has no trace.
 fn on_unknown(
     core: &mut Core,
     key: RunnerKey,
@@ -196,7 +196,7 @@ fn on_unknown(
     out: &mut Out,
 ) {
     if !may_start || key.epoch() <= core.floor {
-        // It was here and its directory is gone, or the set is older than what was seen: silence, never a second start.
+        // It was here and its directory is gone, or the set is older than the watermark: do nothing, never start it a second time.
         warn!(runner = %key, seen = %core.seen, "a start order for an epoch that this host has already seen is ignored");
         return;
     }
@@ -214,7 +214,7 @@ fn on_unknown(
         }
         (Want::Run, None) => warn!(runner = %key, "an order to run without a start is ignored"),
         (want, _) => {
-            // Over before it ever came here: said once, durably, so that no later set can start it.
+            // Ended before it ever reached this host: recorded once, durably, so that no later set can start it.
             let mut entry = Entry::new(&key, Phase::Held, None);
             entry.want = want;
             core.runners.insert(key.clone(), entry);
@@ -223,8 +223,8 @@ fn on_unknown(
     }
 }
 
-/// P14: a full set at `index` removes only epochs that its author can have known; what an earlier incarnation left is
-/// quarantined, since a restored state may never have heard of it.
+/// P14: a full set at `index` removes only epochs that its author can have known; those left by an earlier incarnation are quarantined,
+/// since a restored state may not know them.
 fn remove_absent(core: &mut Core, named: &BTreeSet<RunnerKey>, index: Epoch, out: &mut Out) {
     let absent: Vec<RunnerKey> =
         core.runners.keys().filter(|key| !named.contains(key) && key.epoch() <= index).cloned().collect();
@@ -258,7 +258,7 @@ fn quarantine(key: &RunnerKey, entry: &mut Entry) {
     entry.orphaned = true;
 }
 
-/// Puts every held start back on its way.
+/// Retries every held start.
 pub(super) fn retry_held(core: &mut Core, out: &mut Out) {
     let mut keys = Vec::new();
     for (key, entry) in &mut core.runners {
@@ -273,7 +273,7 @@ pub(super) fn retry_held(core: &mut Core, out: &mut Out) {
     }
 }
 
-/// Starts waiting runners while slots for starts are free; one that cannot be armed goes on waiting (P10).
+/// Starts waiting runners while start slots are free; one that cannot be armed keeps waiting (P10).
 pub(super) fn start_waiting(core: &mut Core, out: &mut Out) {
     if core.lease.granted.is_none() {
         return;

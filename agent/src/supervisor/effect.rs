@@ -1,14 +1,14 @@
-//! What the core asks of the shell, and what the shell tells the core.
+//! The effects that the core asks of the shell, and the events that the shell reports to the core.
 
 use stratavore_proto::v1;
 
 use super::deadline::{Deadline, ShimLease};
 use crate::epoch::{Epoch, RunnerKey};
 
-/// One order to the shell. Effects of one call are carried out in order; answers come back as inputs.
+/// One command to the shell. The effects of one call are executed in order; results come back as inputs.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Send on the present link; dropped without one (periodic messages only).
+    /// Send on the current link; dropped without one (periodic messages only).
     Send(Box<v1::agent_message::Message>),
     /// Make an empty directory for each key, then make `seen` durable, then answer
     /// [`RunnerEvent::Intended`] or [`RunnerEvent::IntentFailed`] for each.
@@ -16,16 +16,16 @@ pub enum Effect {
     /// Start the shim; answered by [`RunnerEvent::Observed`], [`RunnerEvent::Concluded`] or
     /// [`RunnerEvent::StartDeferred`].
     Spawn { key: RunnerKey, start: Box<v1::RunnerStart>, deadline: Deadline },
-    /// Tell the shim its deadline (P5, P11); the newest counts, and only `lower` may bring it nearer (P13). Answered by
+    /// Send the shim its deadline (P5, P11); the newest wins, and only `lower` may make it earlier (P13). Answered by
     /// [`RunnerEvent::Leased`].
     Lease { key: RunnerKey, deadline: Deadline, lower: bool },
-    /// Run the stop ladder. Idempotent; `force` goes straight to KILL.
+    /// Run the stop sequence. Idempotent; `force` goes straight to KILL.
     Stop { key: RunnerKey, force: bool, reason: String },
     /// Record durably that this epoch ends without ever having started; answered by [`RunnerEvent::Concluded`].
     Conclude { key: RunnerKey, state: v1::RunnerState, reason: String },
-    /// The end is acknowledged: let the shim go and mark the directory; output stays readable.
+    /// The end is acknowledged: dismiss the shim and mark the directory; output stays readable.
     Reap { key: RunnerKey },
-    /// Remove an intent that nobody wants any more.
+    /// Remove an intent that is no longer wanted.
     Discard { key: RunnerKey },
     /// The cluster names an epoch whose end it had acknowledged: read its record again and answer
     /// [`RunnerEvent::Recalled`].
@@ -45,11 +45,11 @@ pub struct Move {
     pub kind: MoveKind,
 }
 
-/// What becomes of the present link meanwhile (P17). In every case it is read and used until another stands.
+/// What happens to the current link meanwhile (P17). In every case it is read and used until another is established.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveKind {
-    /// Renewals are unanswered. The present link stays if it answers before another node was greeted. A new connection
-    /// to the same node may help, too: it may have been restarted, which QUIC notices late.
+    /// Renewals are unanswered. The current link stays if it answers before another node is sent a hello. A new connection to the same
+    /// node may help, too: it may have been restarted, which QUIC notices late.
     Silent,
     /// The node has no leader: moves only when another node has answered a renewal.
     Advised,
@@ -62,14 +62,14 @@ pub enum MoveKind {
 pub enum Finish {
     /// `stop --runners`: every runner was stopped on this host's own order.
     HostStopped,
-    /// The machine goes down: what may run elsewhere goes on there.
+    /// The machine is shutting down: runners that may run elsewhere continue there.
     HostShutdown,
     /// The cluster removed this host (P18).
     Removed,
 }
 
 impl Finish {
-    /// Recorded for each runner that ends for it.
+    /// The reason recorded for each runner that this ends.
     #[must_use]
     pub const fn reason(self) -> &'static str {
         match self {
@@ -87,9 +87,9 @@ pub enum RunnerEvent {
     Intended,
     /// The directory could not be made; nothing was started.
     IntentFailed { cause: String },
-    /// What the shim, or its record, says.
+    /// The state reported by the shim, or by its record.
     Observed(v1::Observation),
-    /// The connection to a living shim was lost and made again.
+    /// The connection to a running shim was lost and re-established.
     Readopted(v1::Observation),
     /// What deadline the shim holds; `None` when it did not say.
     Leased(Option<ShimLease>),

@@ -1,11 +1,11 @@
-//! One runner on this host: how far it is, what is wanted of it, and what was last seen of it.
+//! One runner on this host: its phase, its desired state, and its last observation.
 
 use stratavore_proto::v1;
 
 use super::deadline::{RunnerLease, Terms, note_running};
 use crate::epoch::RunnerKey;
 
-/// How far one epoch has come on this host. Only forward, except Held back to Intending.
+/// The phase of one epoch on this host. It only moves forward, except from Held back to Intending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     /// Cannot be started now (disk); tried again.
@@ -24,7 +24,7 @@ pub(crate) enum Phase {
     Ended,
 }
 
-/// What is wanted of one epoch. Monotone: within an epoch nothing goes back (P15).
+/// The desired state of one epoch. Monotonic: it never goes back within an epoch (P15).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Want {
     Run,
@@ -33,7 +33,7 @@ pub(crate) enum Want {
 }
 
 impl Want {
-    /// Combines two wishes into the stronger one; the first reason stays.
+    /// Combines two desired states into the stronger one; the first reason is kept.
     pub(crate) fn raise(&mut self, other: Self) {
         match (&mut *self, other) {
             (Self::Gone, _) | (_, Self::Run) => {}
@@ -53,7 +53,7 @@ impl Want {
     }
 }
 
-/// Recorded for what the cluster no longer wants here.
+/// The reason recorded for runners that the cluster no longer wants here.
 pub(crate) const REASON_NOT_WANTED: &str = "not_wanted";
 
 #[derive(Debug, Clone)]
@@ -66,7 +66,7 @@ pub(crate) struct Entry {
     pub(crate) report: v1::Observation,
     /// The stop that was last passed on: `Some(force)`.
     pub(crate) stop_sent: Option<bool>,
-    /// Starts that failed for want of something.
+    /// Starts that failed for lack of a resource.
     pub(crate) attempts: u32,
     /// Listed by no desired set although the cluster should know it (P14).
     pub(crate) orphaned: bool,
@@ -94,7 +94,7 @@ impl Entry {
         }
     }
 
-    /// An entry made from what the shim or its record says.
+    /// An entry built from the observation of the shim or its record.
     pub(crate) fn observed(report: v1::Observation) -> Self {
         let phase = if is_final(&report) { Phase::Ended } else { Phase::Live };
         let mut entry = Self {

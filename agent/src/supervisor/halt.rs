@@ -1,4 +1,4 @@
-//! Stops: of one runner, and of all on this host, by its own order, or because the cluster removed it (P18).
+//! Stops one runner, or all on this host: at the host's own request, or because the cluster removed it (P18).
 
 use stratavore_proto::v1;
 
@@ -14,8 +14,8 @@ pub(super) struct Halt {
     finished: bool,
 }
 
-/// Stops every runner and starts none any more; [`Effect::Finish`] follows when nothing lives. Needs no node.
-/// A removal overrides a stop that is under way.
+/// Stops every runner and starts no new ones; [`Effect::Finish`] follows when nothing is running. Needs no node. A removal overrides a
+/// stop in progress.
 pub fn on_halt(core: &mut Core, finish: Finish, reason: &str, out: &mut Out) {
     match &mut core.halt {
         Some(halt) if finish == Finish::Removed && !halt.finished => halt.finish = finish,
@@ -32,8 +32,8 @@ pub fn on_halt(core: &mut Core, finish: Finish, reason: &str, out: &mut Out) {
     finish_when_done(core, out);
 }
 
-/// Says once that nothing is left alive. Before a shutdown the cluster hears of it, if it can: work that goes on elsewhere does
-/// not wait for this machine then.
+/// Signals once that nothing is left running. Before a shutdown this is reported to the cluster if possible, so that work that continues
+/// elsewhere does not wait for this machine.
 pub(super) fn finish_when_done(core: &mut Core, out: &mut Out) {
     let Some(halt) = core.halt.as_mut().filter(|halt| !halt.finished) else { return };
     let told = halt.finish != Finish::HostShutdown || core.runners.is_empty() || !core.lease.is_up();
@@ -43,7 +43,7 @@ pub(super) fn finish_when_done(core: &mut Core, out: &mut Out) {
     }
 }
 
-/// Passes the wish to end on, as far as the entry is. Idempotent.
+/// Forwards the stop request, as far as the entry's phase allows. Idempotent.
 pub(super) fn execute_stop(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     let Some(entry) = core.runners.get_mut(key) else { return };
     let Some((force, reason)) = entry.want.stop() else { return };

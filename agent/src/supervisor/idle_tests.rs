@@ -60,7 +60,7 @@ fn order(core: &mut Core, ms: u64) -> Out {
     out
 }
 
-/// The deadline of what is started, in ms.
+/// The deadline of the started runner, in ms.
 fn started(out: &Out) -> Option<u64> {
     out.iter().find_map(|effect| match effect {
         Effect::Spawn { deadline, .. } => Some(deadline.ns() / MS),

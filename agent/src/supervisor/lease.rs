@@ -1,9 +1,9 @@
 //! Renewals and grants (P5, P13), and the other periodic messages of a link.
 //!
-//! A grant counts when it echoes a renewal that this process sent, on whatever link, under the present host epoch and
-//! boot. Deadlines of runners follow from it in `deadline`.
+//! A grant is valid when it echoes a renewal that this process sent, on any link, under the current host epoch and boot. `deadline`
+//! derives the runners' deadlines from it.
 //!
-//! A host without runners says nothing for as long as its last grant allows. The first order ends that at once.
+//! A host without runners sends nothing for as long as its last grant allows. The first start request ends that pause immediately.
 
 use std::collections::VecDeque;
 
@@ -36,7 +36,7 @@ const UNANSWERED_MAX: u32 = 2;
 /// rounds, so the next renewals arrive together, and a node wakes once for many of them.
 const ROUND_TRIP_MAX_NS: u64 = 250 * NS_PER_MS;
 
-/// What the agent knows of its lease, and when the present link wants what.
+/// The agent's view of its lease, and when the current link's periodic messages are due.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) host_epoch: Option<Epoch>,
@@ -48,7 +48,7 @@ pub(super) struct Lease {
     lease_ns: u64,
     /// When the last bounding grant of the host epoch arrived (P13), and its phase.
     bounding: Option<(u64, u64)>,
-    /// An unbounded or widened grant has counted since.
+    /// An unbounded or widened grant has been accepted since.
     wide: bool,
     /// The newest grant let this host pause, so it may be much older than a period.
     idle: bool,
@@ -84,7 +84,7 @@ struct LinkTimers {
     next_resync_ns: u64,
     /// Renewals since the last grant.
     unanswered: u32,
-    /// Nothing is sent before, unless a runner comes.
+    /// Nothing is sent before this time, unless a runner arrives.
     idle_until_ns: u64,
 }
 
@@ -121,7 +121,7 @@ impl Lease {
         }
     }
 
-    /// P13: since a bounding grant nothing wider has counted.
+    /// P13: no wider grant has been accepted since a bounding grant.
     pub(super) fn is_bounding(&self) -> bool {
         self.phase().is_some()
     }
@@ -142,8 +142,8 @@ impl Lease {
         if has_runners { next_ns } else { next_ns.max(up.idle_until_ns) }
     }
 
-    /// What a start needs before its ladder would begin, if the newest grant is an idle host's: time for two renewals, so
-    /// that an election does not end it. With less it waits for the renewal that its order has caused.
+    /// The time that a start needs before its stop sequence would begin, if the newest grant is an idle host's: two renewals, so that an
+    /// election does not end it. With less it waits for the renewal that its request has triggered.
     pub(super) fn idle_start_needs_ns(&self) -> Option<u64> {
         let renew_ns = self.up.as_ref().map_or(RENEW_DEFAULT_MS * NS_PER_MS, |up| up.renew_ns);
         self.idle.then(|| renew_ns.saturating_mul(UNANSWERED_MAX.into()))
@@ -206,7 +206,7 @@ impl Core {
     }
 }
 
-/// Takes a grant that echoes a renewal of this process, boot and host epoch; everything else is ignored.
+/// Accepts a grant that echoes a renewal of this process, boot and host epoch; everything else is ignored.
 pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mut Out) {
     let Some(renewal) = &grant.renewal else { return };
     let lease = &mut core.lease;
@@ -239,8 +239,8 @@ pub(super) fn on_grant(core: &mut Core, grant: &v1::Grant, now_ns: u64, out: &mu
 }
 
 impl Lease {
-    /// P13: what a grant says of width counts only if the renewal was sent after the last bounding grant had arrived;
-    /// the state that an earlier one was decided on may be older than that.
+    /// P13: a grant's width applies only if the renewal was sent after the last bounding grant arrived; an earlier renewal may have been
+    /// decided on state older than that grant.
     fn accept(&mut self, grant: &v1::Grant, b0_ns: u64, now_ns: u64) -> Granted {
         let newest_ns = self.granted.map_or(b0_ns, |granted| granted.b0_ns.max(b0_ns));
         let narrow = Granted { b0_ns: newest_ns, lease_ns: self.lease_ns, widen_ns: 0, unbounded: false };

@@ -1,4 +1,4 @@
-//! A leader with its clock, a host with another, shims with theirs, and a network between them, for the lease's tests.
+//! Test harness for the lease: a leader, a host and shims, each with its own clock, and a network between them.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub(super) const WIDEN_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub(super) struct Leader {
     pub(super) now_ms: u64,
-    /// P7: of the last renewal received.
+    /// P7: when the last renewal was received.
     pub(super) received_ms: Option<u64>,
     pub(super) unbounded: bool,
     pub(super) widened: bool,
@@ -86,7 +86,7 @@ pub(super) struct Field {
     pub(super) placed: BTreeMap<RunnerKey, Terms>,
     pub(super) index: u64,
     pub(super) died: usize,
-    /// P13: so many phases of bounding there were, the first for a host that was alone.
+    /// P13: the number of bounding phases so far, the first for a host that was alone.
     pub(super) phases: u64,
 }
 
@@ -195,7 +195,7 @@ impl Field {
         self.tell(&key);
     }
 
-    /// What the shim says of itself at a connection, or in answer to a deadline.
+    /// The shim's report on connecting, or in answer to a deadline.
     pub(super) fn tell(&mut self, key: &RunnerKey) {
         let Some(shim) = self.shims.get(key).copied() else { return };
         let report = v1::Observation { rev: 2, pid: 7, ..blank_report(key, v1::RunnerState::Running) };
@@ -256,7 +256,7 @@ impl Field {
             .collect();
         let seen = Epoch::new(1, self.index);
         self.core = Core::new(identity(), Inventory { seen, observed, ..Inventory::default() });
-        // Messages of the old process's links go nowhere; what is on its way to the leader arrives.
+        // Messages on the old process's links are dropped; those in flight to the leader arrive.
         self.down.clear();
         for key in self.shims.keys().cloned().collect::<Vec<_>>() {
             self.tell(&key);
@@ -264,7 +264,7 @@ impl Field {
         self.connect();
     }
 
-    /// I1: what the leader may fence is dead.
+    /// I1: every runner that the leader may fence is dead.
     pub(super) fn check(&self) {
         for (key, shim) in &self.shims {
             let terms = self.placed[key];

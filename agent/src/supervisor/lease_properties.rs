@@ -134,7 +134,7 @@ proptest! {
         for act in acts {
             play(&mut field, act);
         }
-        // And then the host is cut off for good.
+        // And then the host is cut off permanently.
         for _ in 0..60 {
             field.pass(5_000);
             field.check();

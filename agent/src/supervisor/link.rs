@@ -32,15 +32,15 @@ const CODE_REPLACED: &str = "replaced";
 pub enum LinkEvent {
     /// A gateway has answered the hello that [`Core::hello`] made for it.
     Up(Box<v1::Welcome>),
-    /// The link is gone. Runners go on.
+    /// The link is gone. Runners keep running.
     Down,
     /// Every node refuses this host's key: it was removed (P18).
     Revoked,
 }
 
 impl Core {
-    /// The first frame of a connection: everything on this host (P14). What changes after it is reported again once
-    /// the link is up; so is what waits for a present link, which may yet be the one that stays.
+    /// The first frame of a connection: everything on this host (P14). Later changes are reported again once the link is up; so are
+    /// reports queued for the current link, which may yet be the one that stays.
     pub fn hello(&mut self, connection: u64) -> v1::Hello {
         if !self.lease.is_up() {
             self.dirty.clear();
@@ -58,7 +58,7 @@ impl Core {
             runners: fitting(self.list()),
             host_epoch: self.lease.host_epoch.map(Into::into),
             version: self.identity.version.clone(),
-            // The link knows whom it follows.
+            // The link knows which incarnation it follows.
             follows: 0,
         }
     }
@@ -82,8 +82,8 @@ impl Core {
     }
 }
 
-/// What of the list one frame can hold, the living first: they are what a fence and a new host epoch ask for (P3). The rest
-/// is reported as soon as the link is up; until then its absence means no more than `lost`, under the same boot (P14).
+/// As much of the list as fits in one frame, running runners first: a fence and a new host epoch need them (P3). The rest is reported as
+/// soon as the link is up; until then its absence means no more than `lost`, under the same boot (P14).
 fn fitting(mut list: Vec<v1::Observation>) -> Vec<v1::Observation> {
     let size = |report: &v1::Observation| report.encoded_len() + REPORT_FRAMING_BYTES;
     if list.iter().map(size).sum::<usize>() <= LIST_BYTES_MAX {
@@ -107,7 +107,7 @@ pub fn on_link(core: &mut Core, event: LinkEvent, now_ns: u64, out: &mut Out) {
         LinkEvent::Up(welcome) => {
             drop_partial(core);
             if core.lease.is_up() {
-                // What the replaced link took after this one's hello may never have arrived.
+                // Reports sent on the replaced link after this one's hello may never have arrived.
                 let unheard = core.runners.iter().filter(|(_, entry)| entry.acked_rev < entry.report.rev);
                 core.dirty.extend(unheard.map(|(key, _)| key.clone()));
             }
@@ -143,7 +143,7 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out)
             warn!(reason = removed.reason, "the cluster removed this host; every runner is stopped");
             on_halt(core, Finish::Removed, Finish::Removed.reason(), out);
         }
-        // Of a newer connection of this host: the link moves there already.
+        // Replaced by a newer connection of this host: the link is already moving there.
         Message::GoAway(go_away) if go_away.code == CODE_REPLACED => {}
         Message::GoAway(go_away) => {
             info!(reason = go_away.reason, "the gateway asks this agent to move");
@@ -157,8 +157,8 @@ pub fn on_message(core: &mut Core, message: Message, now_ns: u64, out: &mut Out)
     }
 }
 
-/// A fence ends the host epoch that this agent believed to hold (P3). What it covers must not live: the next hello shows
-/// it dead, and then there is a new host epoch, into which everything else carries over with its deadline.
+/// A fence ends the host epoch that this agent believed it held (P3). The runners that it covers must not keep running: the next hello
+/// shows them dead, and then there is a new host epoch, into which all others carry over with their deadlines.
 fn on_refused(core: &mut Core, refused: &v1::Refused, out: &mut Out) {
     warn!(
         code = refused.code,

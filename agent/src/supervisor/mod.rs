@@ -1,9 +1,8 @@
 //! The agent's decisions, without any I/O: inputs go in, [`Effect`]s come out.
 //!
-//! Desired state flows down, observed state flows up, both idempotent by (runner, epoch). The shell feeds
-//! [`on_message`], [`on_runner`], [`on_link`], [`on_tick`], [`on_disk`] and [`on_halt`], carries out what they return,
-//! and pulls reports with [`Core::take_observed`] whenever the link has room: observed state is a latest-value map,
-//! never a queue.
+//! Desired state flows down, observed state flows up, both idempotent by (runner, epoch). The shell feeds [`on_message`], [`on_runner`],
+//! [`on_link`], [`on_tick`], [`on_disk`] and [`on_halt`], executes the effects that they return, and pulls reports with
+//! [`Core::take_observed`] whenever the link has capacity: observed state is a latest-value map, never a queue.
 //!
 //! Rules kept here: a start is durable intent first, and an epoch that has ended is never started again (P2);
 //! absence removes only what the author of a set can have known (P14); an end is reported until acknowledged;
@@ -71,7 +70,7 @@ const CODE_CHARS_MAX: usize = 32;
 /// Effects collected by one call.
 pub type Out = Vec<Effect>;
 
-/// Who this agent is; fixed for the life of the process, facts aside.
+/// This agent's identity; fixed for the life of the process, except for the facts.
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub host_id: String,
@@ -83,7 +82,7 @@ pub struct Identity {
     pub version: String,
 }
 
-/// What the data directory said at start.
+/// The contents of the data directory at startup.
 #[derive(Debug, Clone, Default)]
 pub struct Inventory {
     /// Highest state index that was durable.
@@ -92,7 +91,7 @@ pub struct Inventory {
     pub observed: Vec<v1::Observation>,
     /// Intents whose shim never started.
     pub intended: Vec<RunnerKey>,
-    /// Directories that cannot be judged yet: a shim may be starting. The shell goes on looking.
+    /// Directories whose state is still undecided: a shim may be starting. The shell keeps checking.
     pub unclear: Vec<RunnerKey>,
     /// Ended and acknowledged; their output is still there.
     pub settled: Vec<RunnerKey>,
@@ -166,7 +165,7 @@ impl Core {
         self.seen
     }
 
-    /// Runners that have, or may have, a living shim.
+    /// Runners that have, or may have, a running shim.
     #[must_use]
     pub fn live(&self) -> u32 {
         u32::try_from(self.runners.values().filter(|entry| entry.may_run()).count()).unwrap_or(u32::MAX)
@@ -184,7 +183,7 @@ impl Core {
         self.lease.last_rtt_us
     }
 
-    /// True when [`Core::take_observed`] has something to say.
+    /// True when [`Core::take_observed`] has reports to return.
     #[must_use]
     pub fn has_reports(&self) -> bool {
         !self.dirty.is_empty() && self.lease.is_up()
@@ -218,8 +217,8 @@ impl Core {
         self.lease.next_ns(!self.runners.is_empty()).min(held_ns)
     }
 
-    /// Everything on this host, ended ones until acknowledged. It must fit one frame whole, so when there is too much
-    /// to say, all is said more briefly.
+    /// Every runner on this host, ended ones until acknowledged. The list must fit in one frame, so if it is too large, all reports are
+    /// shortened.
     fn list(&self) -> Vec<v1::Observation> {
         let mut list: Vec<v1::Observation> =
             self.runners.values().map(|entry| entry.report.clone()).collect();
@@ -233,7 +232,7 @@ impl Core {
         self.dirty.insert(key.clone());
     }
 
-    /// What may be made durable as seen: below every start that is ordered and has no directory yet.
+    /// The watermark that may be made durable: below every start that is ordered and has no directory yet.
     fn durable_seen(&self) -> Epoch {
         let held = self.runners.iter().filter(|(_, entry)| entry.phase == Phase::Held);
         let lowest = held.map(|(key, _)| key.epoch().before()).min();
@@ -252,7 +251,7 @@ pub fn on_tick(core: &mut Core, now_ns: u64, out: &mut Out) {
     }
 }
 
-/// The data directory ran full, or has room again. While full nothing new is started.
+/// The data directory has filled up, or has free space again. While it is full nothing new is started.
 pub fn on_disk(core: &mut Core, full: bool, out: &mut Out) {
     let freed = core.disk_full && !full;
     core.disk_full = full;
@@ -271,7 +270,7 @@ fn trim(report: &mut v1::Observation) {
     }
 }
 
-/// Leaves what decides: state, codes, and one leftover, since any blocks a replacement (P15).
+/// Keeps only the fields that decisions need: state, codes, and one leftover, since any leftover blocks a replacement (P15).
 fn shorten(report: &mut v1::Observation) {
     cut(&mut report.reason, CODE_CHARS_MAX);
     if let Some(exit) = &mut report.exit {

@@ -1,4 +1,4 @@
-//! What holds for every history of launches, stops, crashes, power cuts, lags and full disks.
+//! Properties that hold for every history of launches, stops, crashes, power cuts, lags and full disks.
 
 use proptest::prelude::*;
 use stratavore_proto::v1;

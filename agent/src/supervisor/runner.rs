@@ -1,4 +1,4 @@
-//! What happens to runners on this host.
+//! Handles the events of runners on this host.
 
 use stratavore_proto::v1;
 use tracing::{info, warn};
@@ -42,7 +42,7 @@ fn on_intended(core: &mut Core, key: &RunnerKey, out: &mut Out) {
     start_waiting(core, out);
 }
 
-/// Keeps a start that cannot be carried out now, says why, and tries again on a tick.
+/// Holds a start that cannot be executed now, reports why, and retries on a tick.
 fn hold(core: &mut Core, key: &RunnerKey, from: Phase, cause: &str) {
     let Some(entry) = core.runners.get_mut(key).filter(|entry| entry.phase == from) else { return };
     warn!(runner = %key, cause, "the start is postponed and will be retried");
@@ -66,7 +66,7 @@ fn on_deferred(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Out) {
     start_waiting(core, out);
 }
 
-/// Want of space may pass at any time; anything else that persists is told to the person who launched it.
+/// Lack of space may end at any time; any other persistent cause is reported to the user who launched the runner.
 fn give_up_after_attempts(core: &mut Core, key: &RunnerKey, cause: &str, out: &mut Out) {
     let Some(entry) = core.runners.get_mut(key).filter(|_| !cause.starts_with(REASON_DISK_FULL)) else {
         return;

@@ -193,7 +193,7 @@ impl World {
         self.deliver(Down::ObservedAck(v1::ObservedAck { runners }));
     }
 
-    /// Answers the newest renewal under way, as a leader does.
+    /// Answers the newest renewal in flight, as a leader does.
     pub(super) fn grant(&mut self) {
         let now_ns = self.now_ns;
         let renewal = self.core.renewal(now_ns).filter(|_| self.linked);
@@ -266,7 +266,7 @@ impl World {
         self.core.check();
     }
 
-    /// Power cut: no process survives, and directories that nobody synced may be gone.
+    /// Power cut: no process survives, and unsynced directories may be lost.
     pub(super) fn cut_power(&mut self, directories_lost: bool) {
         self.power_was_cut = true;
         for dir in self.dirs.values_mut() {
@@ -373,7 +373,7 @@ impl World {
         self.input(|core, out| on_runner(core, key, RunnerEvent::Observed(report), out));
     }
 
-    /// Everything goes on without faults until nothing moves.
+    /// Runs without faults until nothing changes.
     pub(super) fn settle(&mut self) {
         self.set_disk(false);
         self.defer = None;

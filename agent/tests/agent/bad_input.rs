@@ -1,4 +1,4 @@
-//! What a person can get wrong before the agent is up: each is told with the next step.
+//! Tests of user mistakes before the agent starts: each error message gives the next step.
 
 use std::process::Output;
 

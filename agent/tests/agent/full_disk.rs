@@ -71,7 +71,7 @@ async fn a_full_disk_holds_starts_and_loses_nothing() {
     control.state_of(&late, Running).await;
 }
 
-/// Writes until nothing fits any more.
+/// Writes until the disk is full.
 fn fill(path: &std::path::Path) {
     use std::io::Write;
     let mut file = std::fs::File::create(path).unwrap();

@@ -33,7 +33,7 @@ async fn p17_a_gateway_without_answers_is_left_only_for_one_that_answers() {
     assert!(new.hello.connection > old.hello.connection, "P14");
     assert!(new.hello.runners.iter().any(|report| report.runner == runner && report.pid == pid));
     new.welcome(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
-    // Welcomed is not enough.
+    // A welcome alone is not enough.
     let still = tokio::time::timeout(Duration::from_millis(500), old.connection.closed()).await;
     assert!(still.is_err(), "the old link was closed before the new one answered");
     new.serve_until("the old link ends", closed(old.connection.clone())).await;
@@ -43,7 +43,7 @@ async fn p17_a_gateway_without_answers_is_left_only_for_one_that_answers() {
 #[tokio::test]
 async fn p17_a_gateway_that_answers_again_in_time_is_kept() {
     let (_farm, second, agent, mut old, _, _) = linked().await;
-    // The second one takes no connection, so nobody else can be greeted.
+    // The second gateway accepts no connection, so there is no other node to send a hello to.
     agent.says("another link is tried").await;
     old.serve_until("it stays", async {
         agent.says("the present node answers again").await;

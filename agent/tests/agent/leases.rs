@@ -1,4 +1,4 @@
-//! P3, P5, P9, P11, P13 with the real agent: who dies without contact, who lives, and by when.
+//! P3, P5, P9, P11, P13 with the real agent: which runners die without contact, by when, and which keep running.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::support::{Control, Farm, alive, epoch, run_order, unique_id, until, within};
 
-/// Long against a grace of 3 s and the load of a busy machine, short against a test's patience.
+/// Long compared with a grace of 3 s and delays on a busy machine, short compared with the test timeout.
 const LEASE: Duration = Duration::from_secs(9);
 
 fn millis(duration: Duration) -> u64 {
@@ -96,7 +96,7 @@ async fn p3_a_fence_kills_what_it_covers_and_the_rest_carries_over() {
             if again.hello.runners.iter().any(dead) {
                 break again;
             }
-            // As a cluster answers a list in which a covered one lives.
+            // The cluster's answer to a list in which a covered runner is still running.
             let covered = vec![v1::RunnerEpoch { runner: stop.runner.clone(), epoch: stop.epoch }];
             let refused = v1::Refused { code: "covered_alive".into(), covered, ..Default::default() };
             again.send(Down::Refused(refused)).await;
@@ -122,7 +122,7 @@ async fn p13_a_host_that_was_alone_says_when_its_shims_hold_a_deadline() {
         }
     })
     .await;
-    // Grants go on: the bounded one lives past any single deadline, and the silence of the gateway ends it.
+    // Grants continue: the bounded runner outlives any single deadline, and ends when the gateway stops answering.
     control.grants = v1::Grant::default();
     control.grants_more(3).await;
     let since = Instant::now();

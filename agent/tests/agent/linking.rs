@@ -1,4 +1,4 @@
-//! The link: who is followed, who is refused, and what survives both.
+//! Tests of the link: which nodes the agent follows, which it refuses, and what survives both.
 
 use stratavore_certs::tls::KeyStatus;
 use stratavore_certs::{Identity, PublicKey, Validity};

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use crate::full_disk::SmallDisk;
 use crate::support::{Farm, alive, order, program, run_order, stop, unique_id, until, within};
 
-/// `sleep`, and where it says that it was started.
+/// `sleep`, and the file in which it records that it was started.
 fn counted(farm: &Farm) -> (std::path::PathBuf, String) {
     let count = farm.dir.path().join(unique_id());
     let script = format!("echo started >> {}; exec sleep 1000", count.display());
@@ -21,7 +21,7 @@ fn starts(count: &std::path::Path) -> usize {
     std::fs::read_to_string(count).unwrap_or_default().lines().count()
 }
 
-/// An order that says what the cluster has seen.
+/// A command that includes what the cluster has seen.
 fn ran(order: v1::DesiredRunner) -> v1::DesiredRunner {
     v1::DesiredRunner { ran: true, ..order }
 }
@@ -51,7 +51,7 @@ async fn p02_a_restored_data_directory_starts_nothing_a_second_time() {
     until("both commands run", || starts(&count) + starts(&other) == 2).await;
     agent.kill().await;
     let (running, gone) = (first.unwrap(), second.unwrap());
-    // One of them dies with its shim while nobody looks.
+    // One runner dies with its shim, unobserved.
     let shim = std::fs::read_to_string(farm.runner_dir(&dead, 11).join("shim.json")).unwrap();
     let shim: serde_json::Value = serde_json::from_str(&shim).unwrap();
     let shim = i32::try_from(shim["pid"].as_i64().unwrap()).unwrap();
@@ -117,7 +117,7 @@ async fn on_a_read_only_file_system_sessions_can_be_stopped() {
     let (agent, mut control) = farm.agent_with(10, vec![run_order(&runner, 10, "exec sleep 1000")]).await;
     let running = control.state_of(&runner, Running).await;
     agent.kill().await;
-    // Only for this command: what writes keeps a file system from being made read-only as a whole.
+    // Only for this command: a writer prevents remounting the whole file system read-only.
     let script = "mount --bind \"$1\" \"$1\" && mount -o remount,ro,bind \"$1\" || exit 77; exec \"$2\" stop --runners --data-dir \"$1\"";
     let mut stop = Command::new("unshare");
     stop.args(["--mount", "sh", "-c", script, "sh"]).arg(farm.data_dir());

@@ -1,4 +1,4 @@
-//! The real agent, its shims and runners, against a gateway that says what is desired.
+//! Tests of the real agent, its shims and runners, against a gateway that sends the desired state.
 
 use rustix::process::Signal;
 use stratavore_proto::frame::FrameReader;
@@ -12,7 +12,7 @@ use crate::support::{
     Agent, Control, Farm, alive, epoch, order, run_order, shims_of, stop, unique_id, until, within,
 };
 
-/// A script that says that it ran, then waits for its end.
+/// A script that records that it ran, then waits to be stopped.
 fn counted(farm: &Farm) -> (std::path::PathBuf, String) {
     let count = farm.dir.path().join(unique_id());
     let script = format!("echo started >> {}; exec sleep 1000", count.display());
@@ -52,7 +52,7 @@ async fn a_runner_outlives_its_agent_and_is_started_once() {
     assert_eq!(starts(&count), 1);
     assert!(!alive(running.pid));
 
-    // Not acknowledged: told again after the next crash, and then no more.
+    // Not acknowledged: reported again after the next crash, and not after that.
     agent.kill().await;
     let agent = farm.agent();
     let mut third = farm.gateway.accept().await;
@@ -67,7 +67,7 @@ async fn a_runner_outlives_its_agent_and_is_started_once() {
     assert!(farm.gateway.accept().await.hello.runners.is_empty());
 }
 
-/// Reads output frames until `enough`; the bytes, and the offset behind them.
+/// Reads output frames until `enough`; returns the bytes and the offset after them.
 async fn read_output(
     reader: &mut FrameReader<quinn::RecvStream>,
     from: u64,
@@ -282,7 +282,7 @@ async fn stop_runners_needs_no_node_and_no_agent() {
     assert!(!alive(running.pid));
     until("its shim is gone", || shims_of(&first) == 0).await;
 
-    // At the next start it is told as ended, and nothing is started again.
+    // At the next start it is reported as ended, and nothing is restarted.
     let (agent, mut control) = farm
         .agent_with(11, vec![run_order(&first, 10, ignoring), run_order(&second, 11, "exec sleep 1000")])
         .await;

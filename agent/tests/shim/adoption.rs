@@ -1,4 +1,4 @@
-//! Agents come and go; the directory says what is.
+//! Tests of adopting shims across agent restarts; the directory is the source of truth.
 
 use std::io::{Read, Write};
 use std::process::Command;
@@ -91,7 +91,7 @@ async fn a_shim_that_was_killed_is_lost_and_its_tree_gone() {
     }
 }
 
-/// Ends it without its socket, as an order to stop does; how it ended.
+/// Ends the runner without its socket, as a stop request does; returns how it ended.
 async fn ended_by_force(place: &Place) -> v1::Observation {
     assert!(place.launcher.end(&place.dir(), true).unwrap(), "it lived until now");
     match place.launcher.adopt(&place.dir()).await.unwrap() {
@@ -100,7 +100,7 @@ async fn ended_by_force(place: &Place) -> v1::Observation {
     }
 }
 
-/// It lives, is shown as running, and an order still ends it.
+/// The runner is alive, is shown as running, and a stop request still ends it.
 async fn is_silent(place: &Place, why: &str) {
     let identity = place.identity();
     match place.launcher.adopt(&place.dir()).await.unwrap() {
@@ -147,7 +147,7 @@ async fn a_shim_of_another_protocol_lives_until_somebody_wants_its_end() {
     std::thread::spawn(move || {
         let refused = Refused { code: "protocol".into(), message: "this shim speaks protocol 7 to 9".into() };
         for mut stream in stand_in.incoming().flatten() {
-            // Its greeting, so that the answer is not lost with the connection.
+            // Reads the hello, so that the answer is not lost with the connection.
             let read = stream.read(&mut [0; 64]).unwrap();
             assert!(read > 0);
             stream.write_all(&frame(kind::REFUSED, &refused)).unwrap();
@@ -186,7 +186,7 @@ async fn adopted(place: &Place) -> stratavore_agent::runner::Client {
     }
 }
 
-/// A dead runner's number may have been given to somebody else, whose session then looks like the runner's.
+/// A dead runner's pid may have been reused by another process, whose session then looks like the runner's.
 #[tokio::test]
 async fn a_session_that_has_a_dead_runners_number_is_a_strangers() {
     let place = Place::new();
@@ -195,7 +195,7 @@ async fn a_session_that_has_a_dead_runners_number_is_a_strangers() {
     signal_all(&[identity.pid], Signal::KILL);
     until("it is dead", || Stat::read(identity.child).is_none_or(|stat| !stat.alive())).await;
     drop(client);
-    // Starts are told apart by hundredths of a second; no number is given again within one.
+    // Start times have a resolution of a hundredth of a second; no pid is reused within that time.
     tokio::time::sleep(Duration::from_millis(20)).await;
     let mut stranger = Command::new("setsid").args(["sleep", "1000"]).spawn().unwrap();
     identity.child = i32::try_from(stranger.id()).unwrap();
@@ -250,7 +250,7 @@ async fn an_empty_directory_never_ran() {
     assert_eq!(end(&client).await.exit.unwrap().code, Some(0));
 }
 
-/// A data directory as an agent has it, in which the place's runner is.
+/// An agent's data directory that contains the runner of `place`.
 fn data(place: &Place, name: &str) -> std::path::PathBuf {
     let root = place.path().join(name);
     std::fs::create_dir_all(root.join("runners")).unwrap();

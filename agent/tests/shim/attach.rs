@@ -1,4 +1,4 @@
-//! Viewers: one drives, many look, none holds anybody up, and no byte is lost or comes twice.
+//! Tests of viewers: one drives, many observe, none blocks another, and no byte is lost or duplicated.
 
 use stratavore_agent::runner::ClientError;
 use stratavore_proto::v1;

@@ -27,7 +27,7 @@ fn ns(at: Duration) -> u64 {
 fn leased(fence: FencePreference, deadline: Duration) -> Place {
     let mut place = Place::with_fence(fence);
     place.lease = Lease { deadline_ns: ns(deadline), ..Default::default() };
-    // Longer than the second that KILL comes ahead, so that there is a ladder before it.
+    // Longer than the second by which KILL precedes the deadline, so that the stop sequence runs first.
     place.kill_grace = Duration::from_secs(3);
     place
 }
@@ -37,7 +37,7 @@ fn fences() -> impl Iterator<Item = FencePreference> {
     strong.into_iter().filter(|fence| super::tree::possible(*fence))
 }
 
-/// Deaf to everything but KILL, with a daemon that has left its session.
+/// Ignores every signal but KILL, and has a daemon that has left its session.
 fn deaf(tag: &str) -> String {
     format!("{}; trap '' TERM INT HUP; while :; do sleep 1; done", super::tree::daemonise(tag))
 }
@@ -118,7 +118,7 @@ async fn p5_a_later_deadline_is_life_and_no_death_of_the_client_extends_it() {
     let deadline = now() + NEAR;
     let place = leased(FencePreference::Auto, deadline);
     let client = place.start(shell("exec sleep 1000", false)).await;
-    // The ladder begins a grace before it, which is after the first deadline still.
+    // The stop sequence begins one grace period before this, which is still after the first deadline.
     let later = ns(deadline + Duration::from_secs(5));
     assert_eq!(client.set_lease(later, false).await.unwrap().deadline_ns, later);
     assert_eq!(client.set_lease(ns(deadline), false).await.unwrap().deadline_ns, later, "never lowered");
@@ -154,7 +154,7 @@ async fn p10_a_start_behind_its_deadline_executes_nothing() {
         other => panic!("{other:?}"),
     }
     assert!(!trace.exists());
-    // Nothing ran, so nothing has ended: with a later deadline it may.
+    // Nothing ran, so nothing has ended: the runner may start with a later deadline.
     let Place { launcher, .. } = &place;
     let mut spec = place.spec(shell(&script, false));
     spec.lease.deadline_ns = 0;

@@ -1,4 +1,4 @@
-//! The shim from outside: every test starts the real binary and looks with the means of another process.
+//! Black-box tests of the shim: every test starts the real binary and observes it from another process.
 #![allow(clippy::unwrap_used, reason = "clippy's exemption for tests does not see their helpers")]
 
 mod adoption;

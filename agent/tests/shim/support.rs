@@ -1,4 +1,4 @@
-//! A place for one runner, and waiting without sleeping on hope.
+//! Test support: a directory for one runner, and waiting on conditions instead of fixed sleeps.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub(crate) const SCOPE: &str = "shimtest";
 
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// A directory for one epoch, its sockets and its launcher. Kills what is left when it goes.
+/// A directory for one epoch, its sockets and its launcher. Kills remaining processes when dropped.
 pub(crate) struct Place {
     root: tempfile::TempDir,
     pub(crate) dir: PathBuf,
@@ -58,7 +58,7 @@ impl Place {
         place
     }
 
-    /// The runner has its second socket: only one that lasts gets it.
+    /// Waits for the runner's second socket, which only a long-lived runner gets.
     pub(crate) async fn has_lasted(&self) {
         until("its second socket", || self.dir().join("sock").exists()).await;
     }
@@ -192,7 +192,7 @@ pub(crate) struct Viewer {
     pub(crate) screen: Vec<u8>,
     pub(crate) stderr: Vec<u8>,
     pub(crate) driver: Option<v1::AttachDriver>,
-    /// How much of its counted input the runner has.
+    /// How much of the viewer's counted input the runner has received.
     pub(crate) taken: Option<u64>,
     pub(crate) exit: Option<v1::Exit>,
     /// Offsets that did not continue where the last piece ended.
@@ -237,7 +237,7 @@ impl Viewer {
         true
     }
 
-    /// Takes the messages that are there already.
+    /// Processes the messages that have already arrived.
     pub(crate) fn step_what_is_there(&mut self) {
         while let Ok(response) = self.attachment.responses.try_recv() {
             self.take(response);
@@ -303,7 +303,7 @@ impl Viewer {
         within(self.attachment.requests.send(v1::AttachRequest { message: Some(message) })).await.unwrap();
     }
 
-    /// What carries requests, for whoever types while the viewer looks.
+    /// The request sender, for typing while the viewer reads.
     pub(crate) fn requests(&self) -> tokio::sync::mpsc::Sender<v1::AttachRequest> {
         self.attachment.requests.clone()
     }

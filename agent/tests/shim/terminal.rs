@@ -1,4 +1,4 @@
-//! The terminal as programs see it: size, answers, and the same picture for whoever comes later.
+//! Tests of the terminal as programs see it: size, query replies, and the same screen for viewers that attach later.
 
 use stratavore_proto::v1;
 use stratavore_proto::v1::attach_request::Message as Ask;

@@ -6,8 +6,8 @@ use stratavore_proto::v1::RunnerState;
 
 use super::support::*;
 
-/// A daemon as bad as they come: forked twice, in its own session, with a clean environment, deaf to TERM, HUP and
-/// INT. It is found from outside by its last argument.
+/// A worst-case daemon: forked twice, in its own session, with a clean environment, ignoring TERM, HUP and INT. It is found from outside
+/// by its last argument.
 pub(crate) fn daemonise(tag: &str) -> String {
     let deaf = "trap \"\" TERM HUP INT; while :; do sleep 1; done";
     format!(
@@ -40,7 +40,7 @@ async fn the_tree_is_killed(fence: FencePreference, force: bool) {
     assert_eq!(ended.fence, wanted);
 }
 
-/// Whether this host lets us use that fence; said, not hidden, when not.
+/// Whether this host lets us use that fence; prints a notice if not.
 pub(crate) fn possible(fence: FencePreference) -> bool {
     let features = stratavore_agent::runner::Host::prepare(SCOPE).features();
     let has = |name: &str| features.iter().any(|feature| feature == name);
@@ -107,13 +107,13 @@ async fn an_interrupt_is_enough_for_those_who_listen() {
 #[tokio::test]
 async fn the_end_is_recorded_once_and_stays() {
     let place = Place::new();
-    // Deaf to the interrupt, ended by TERM: the ladder is half way up when the tree is gone.
+    // Ignores the interrupt and is ended by TERM: the tree is gone halfway through the stop sequence.
     let client = place.start(shell("trap '' INT; echo up; exec sleep 1000", false)).await;
     let mut viewer = Viewer::open(&client, raw_from(0)).await;
     viewer.until_text("up").await;
     client.stop(false, "").await.unwrap();
     let ended = end(&client).await;
-    // Well past every further rung, KILL and its patience included.
+    // Well past every later stage, including KILL and its timeout.
     let waited = std::time::Instant::now();
     until("time passes", || waited.elapsed().as_millis() > 6500).await;
     let record = stratavore_agent::shim::exit::read(&place.dir()).unwrap().unwrap().observation.unwrap();
@@ -209,7 +209,7 @@ async fn a_host_that_goes_down_ends_its_runners_and_is_named_as_the_cause() {
     descendants::signal_all(&[shim], rustix::process::Signal::TERM);
     let ended = end(&client).await;
     assert_eq!(ended.reason, "host_shutdown");
-    // No agent comes for the end any more: it is on disk, and the shim holds up nobody's shutdown.
+    // No agent will collect the exit any more: it is on disk, and the shim does not delay shutdown.
     until("the shim has gone", || !descendants::Stat::read(shim).is_some_and(|stat| stat.alive())).await;
     assert_eq!(stratavore_agent::shim::exit::read(&place.dir()).unwrap().unwrap().observation, Some(ended));
 }

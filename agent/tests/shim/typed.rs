@@ -1,4 +1,5 @@
-//! Typed text arrives once, whatever breaks on the way, and whoever types is held back by a program that does not read.
+//! Tests that typed text arrives exactly once despite failures, and that a program that does not read applies backpressure to the
+//! sender.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -52,7 +53,7 @@ async fn typed_text_arrives_once_over_connections_that_break() {
         let mut viewer = Viewer::open(&client, typist("me", connections > 0)).await;
         assert_eq!(typing.opened(viewer.ready.taken), 0);
         assert!(viewer.ready.driver);
-        // Each breaks with something else on its way.
+        // Each connection breaks with different data in flight.
         let messages = connections % 4;
         for _ in 0..messages {
             let Some(message) = typing.next_message() else { break };
@@ -108,7 +109,7 @@ async fn whoever_comes_back_takes_the_keyboard_from_nobody_who_came_since() {
     let client = place.start(shell("stty -echo; while read line; do echo said:$line; done", true)).await;
     let anna = Viewer::try_open(&client, typist("anna", false), "anna").await.unwrap();
     let mut bert = Viewer::try_open(&client, typist("bert", true), "bert").await.unwrap();
-    // Her old connection is still open, as one over a dead node is.
+    // This user's old connection is still open, as one through a dead node would be.
     let mut again = Viewer::try_open(&client, typist("anna", true), "anna").await.unwrap();
     assert_eq!((again.ready.driver, again.ready.driver_name.as_str()), (false, "bert"));
     let stray = v1::AttachTyped { offset: 0, data: "anna\n".into() };
@@ -119,7 +120,7 @@ async fn whoever_comes_back_takes_the_keyboard_from_nobody_who_came_since() {
     again.until_text("said:bert").await;
     assert!(!again.text().contains("said:anna"));
     assert_eq!(again.taken, Some(0));
-    // His own old connection is no obstacle.
+    // The user's own old connection does not block this.
     let back = Viewer::try_open(&client, typist("bert", false), "bert").await.unwrap();
     assert_eq!((back.ready.driver, back.ready.taken), (true, Some(5)));
 }
@@ -135,7 +136,7 @@ async fn what_is_sent_again_under_its_request_id_is_typed_once() {
     assert_eq!(client.input_once(Vec::new(), false, "script", "3").await.unwrap(), Some(0));
     assert_eq!(client.input_once(b"one\n".to_vec(), false, "script", "3").await.unwrap(), Some(4));
     compare(&client, &file, "one\ntwo\none\n").await;
-    // How it went can still be asked when the program has ended, maybe by this very input.
+    // The result can still be queried after the program has ended, possibly because of this very input.
     assert_eq!(client.input_once(b"two\n".to_vec(), false, "script", "2").await.unwrap(), Some(4));
     match client.input_once(b"late\n".to_vec(), false, "script", "4").await {
         Err(ClientError::Refused { code, .. }) => assert_eq!(code, "runner_ended"),

@@ -1,4 +1,4 @@
-//! Shims come from a zygote, and live without it.
+//! Tests that shims are forked from a zygote and keep running without it.
 
 use std::time::Instant;
 
@@ -106,7 +106,7 @@ async fn a_dead_zygote_is_replaced_and_a_missing_one_is_done_without() {
     client.reap().await.unwrap();
 
     let other = Place::new();
-    // Where a directory lies no socket can be bound.
+    // A socket cannot be bound at the path of a directory.
     std::fs::create_dir(other.path().join("s/zygote.sock")).unwrap();
     let client = other.start(shell("exit 8", true)).await;
     assert_eq!(end(&client).await.exit.unwrap().code, Some(8));

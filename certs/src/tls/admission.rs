@@ -1,4 +1,4 @@
-//! The server's side of who may enter: chain, cluster, kind of identity, and then the registry.
+//! Server-side admission of clients: checks the chain, the cluster, the kind of identity, and then the registry.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,14 +21,13 @@ use crate::validity::Validity;
 pub enum KeyStatus {
     /// This key is registered for this identity.
     Admit,
-    /// It was, and has been removed: the client is told so (alert 44), because an agent that was removed stops its
-    /// runners (P18).
+    /// The key was registered and has been removed. The client is told (alert 44), because a removed agent stops its runners (P18).
     Revoked,
-    /// Never heard of it here, which may only mean that this node lags behind (alert 49).
+    /// The key is unknown here, which may only mean that this node lags behind (alert 49).
     Unknown,
 }
 
-/// Asked in every handshake, from the thread that does it: answer from memory.
+/// Called in every handshake, on the handshake's thread: must answer from memory.
 pub trait Admission: Send + Sync {
     /// May the holder of the key `spki` act as `identity`? The chain has been verified before.
     fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus;
@@ -51,7 +50,7 @@ impl AdmittedClients {
         Ok(Self { chain, cluster: own.cluster().to_owned(), kinds, registry, is_mandatory: true })
     }
 
-    /// Lets in whoever shows no certificate, too. One that is shown must be good.
+    /// Also admits clients without a certificate. A certificate that is presented must be valid.
     pub(super) fn or_anonymous(self) -> Self {
         Self { is_mandatory: false, ..self }
     }

@@ -1,5 +1,5 @@
-//! What a party shows of itself: one key, certified by each CA that the cluster has had. In a handshake of TLS 1.3 both ends
-//! name the CAs that they trust, and each shows the certificate of the newest one that the other end names.
+//! The certificates to present: one key, certified by each CA that the cluster has had. In a TLS 1.3 handshake both ends name the CAs
+//! they trust, and each presents the certificate from the newest CA that the other end names.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl Chains {
         Self::of(own, |one| vec![one.certificate_der().clone()])
     }
 
-    /// Of a node. Behind each certificate stands its CA, and behind a former one the present one: see [`present_ca`].
+    /// A node's chains. Each certificate is followed by its CA, and a former CA by the current one: see [`present_ca`].
     pub(super) fn of_node(own: &Credentials) -> Result<Arc<Self>, Error> {
         Self::of(own, |one| {
             let mut chain = vec![one.certificate_der().clone(), one.issuer_der().clone()];
@@ -52,7 +52,7 @@ impl Chains {
         Ok(Arc::new(Self(own.certified().map(shown).collect::<Result<_, _>>()?)))
     }
 
-    /// For somebody who trusts the CAs of these names. Where he knows none of them he shall see that: it is the newest.
+    /// The chain for a peer that trusts the CAs with these names. If none matches, the newest, so that the peer sees the mismatch.
     fn for_one_who_names<'a>(
         &self,
         trusted: impl Iterator<Item = &'a [u8]> + Clone,
@@ -62,7 +62,7 @@ impl Chains {
     }
 }
 
-/// A CA's name, as handshakes have it.
+/// A CA's name, as encoded in handshakes.
 fn name_of(ca: &CertificateDer<'static>) -> Result<Vec<u8>, Error> {
     let mut root = RootCertStore::empty();
     root.add(ca.clone())?;
@@ -81,7 +81,7 @@ impl ResolvesServerCert for Chains {
             None if hello.alpn().is_none_or(|mut offered| offered.any(|protocol| protocol == ALPN_HTTP1)) => {
                 self.0.first().map(|chain| chain.shown.clone())
             }
-            // Programs of the first release name none, and know the first CA.
+            // Programs of the first release name no CA, and know only the first one.
             None => self.0.last().map(|chain| chain.shown.clone()),
         }
     }
@@ -101,7 +101,7 @@ impl ResolvesClientCert for Chains {
     }
 }
 
-/// The cluster's present CA, as a node that has been verified says: it stands at the end of its chain.
+/// The cluster's current CA according to a verified node: the last certificate of its chain.
 #[must_use]
 pub fn present_ca<'a, 'b>(chain: &'a [CertificateDer<'b>]) -> Option<&'a CertificateDer<'b>> {
     match chain {

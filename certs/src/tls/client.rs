@@ -1,4 +1,4 @@
-//! Configurations of those who call nodes.
+//! TLS configurations for clients of nodes.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::tls::chains::Chains;
 use crate::tls::server_identity::{NodeServer, PinnedServer};
 use crate::tls::{ALPN_AGENT, ALPN_HTTP2, provider};
 
-/// For users and forwarding nodes: any node of the own cluster will do.
+/// For users and forwarding nodes: any node of the same cluster is accepted.
 ///
 /// # Errors
 /// [`Error::Tls`] or [`Error::Verifier`].
@@ -29,8 +29,8 @@ pub fn raft_client(own: &Credentials, node_id: u64) -> Result<Arc<ClientConfig>,
     mutual(own, NodeServer::of_cluster(own)?.with_id(node_id), ALPN_HTTP2)
 }
 
-/// For agents. `trusted` are the keys of the nodes in the last trust bundle (P18), whoever certified them; `None` until there
-/// is one, and then the CA decides.
+/// For agents. `trusted` are the node keys in the last trust bundle (P18), regardless of their issuer; `None` until there is a bundle,
+/// in which case the CA decides.
 ///
 /// # Errors
 /// As [`grpc_client`].
@@ -42,8 +42,8 @@ pub fn quic_client(own: &Credentials, trusted: Option<Vec<SpkiHash>>) -> Result<
     mutual(own, server, ALPN_AGENT)
 }
 
-/// For those who hold a token and nothing else. The handshake fails unless the CA has the pinned key, issued the
-/// server's certificate, and that names a node of the token's cluster: only then may the secret be sent.
+/// For joiners, which hold only a token. The handshake fails unless the CA has the pinned key and issued the server's certificate, and
+/// the certificate names a node of the token's cluster: only then may the secret be sent.
 ///
 /// # Errors
 /// [`Error::Tls`].
@@ -58,7 +58,7 @@ type Prepared = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientC
 fn base(verifier: Arc<dyn ServerCertVerifier>) -> Result<Prepared, Error> {
     Ok(ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        // "Dangerous" is what the library calls any verifier of one's own; ours checks chain, signature and more.
+        // The library calls every custom verifier "dangerous"; ours checks chain, signature and more.
         .dangerous()
         .with_custom_certificate_verifier(verifier))
 }
@@ -71,7 +71,7 @@ fn mutual(own: &Credentials, server: NodeServer, alpn: &[u8]) -> Result<Arc<Clie
 fn finish(mut config: ClientConfig, alpn: &[u8]) -> Arc<ClientConfig> {
     config.alpn_protocols = vec![alpn.to_vec()];
     config.resumption = Resumption::disabled();
-    // Servers are known by identity; the placeholder name need not travel.
+    // Servers are verified by identity; the placeholder name need not be sent.
     config.enable_sni = false;
     Arc::new(config)
 }

@@ -1,4 +1,4 @@
-//! What a refused client can learn: in TLS 1.3 the server's verdict arrives as an alert after the client has finished.
+//! Why a handshake was refused. In TLS 1.3 the server's refusal arrives as an alert after the client has finished the handshake.
 
 use std::error::Error as StdError;
 
@@ -36,7 +36,7 @@ pub enum Refusal {
     /// Alert 70: not TLS 1.3.
     #[error("the other end does not speak TLS 1.3")]
     Version,
-    /// Alert 120: no common application protocol, so another port than we think.
+    /// Alert 120: no common application protocol, so this is the wrong port.
     #[error("the other end speaks another protocol; check the port number")]
     Protocol,
     /// We refused the server.
@@ -69,7 +69,7 @@ impl Refusal {
         }
     }
 
-    /// Looks for a TLS verdict in `error` and its sources: errors of tokio-rustls, hyper and tonic all carry one.
+    /// Looks for a TLS refusal in `error` and its sources: errors of tokio-rustls, hyper and tonic all carry one.
     #[must_use]
     pub fn find(error: &(dyn StdError + 'static)) -> Option<Self> {
         let mut next = Some(error);
@@ -78,7 +78,7 @@ impl Refusal {
             if let Some(found) = current.downcast_ref::<rustls::Error>().and_then(Self::of_tls) {
                 return Some(found);
             }
-            // The source of an I/O error that wraps another error is the source of that one, not that one.
+            // `source` of a wrapping I/O error skips the wrapped error and returns that error's source.
             next = match current.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
                 Some(inner) => Some(inner),
                 None => current.source(),

@@ -13,8 +13,8 @@ use crate::tls::admission::{Admission, AdmittedClients, Kinds};
 use crate::tls::chains::Chains;
 use crate::tls::{ALPN_AGENT, ALPN_HTTP1, ALPN_HTTP2, provider};
 
-/// Users, and nodes that forward for them. Hosts have no business on the API. A client may also show no certificate
-/// at all, for REST with a token: the node must not let such a connection speak gRPC.
+/// For users, and nodes that forward for them; hosts may not use the API. A client may also present no certificate, for REST with a
+/// token: the node must not let such a connection use gRPC.
 ///
 /// # Errors
 /// [`Error::Tls`] or [`Error::Verifier`].
@@ -43,8 +43,8 @@ pub fn quic_server(own: &Credentials, registry: Arc<dyn Admission>) -> Result<Ar
     mutual(own, registry, |peer| matches!(peer, Identity::Host { .. }), ALPN_AGENT)
 }
 
-/// Strangers with a token: the only port that asks for no client certificate. The chain it shows ends in the present CA itself, which
-/// is what a token pins.
+/// For unauthenticated clients with a token: the only port that asks for no client certificate. Its chain ends in the current CA itself,
+/// which is what a token pins.
 ///
 /// # Errors
 /// As [`grpc_server`].

@@ -87,7 +87,7 @@ fn node_of(
 pub(super) struct NodeServer {
     algorithms: Algorithms,
     roots: Arc<RootCertStore>,
-    /// Of the roots: what the server is told, which may be certified by several.
+    /// The roots' names, sent to the server, which may be certified by several CAs.
     names: Vec<DistinguishedName>,
     cluster: String,
     id: Option<u64>,
@@ -153,7 +153,7 @@ impl ServerCertVerifier for NodeServer {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // A key in the list needs nobody's word: a restored node may have that of an older CA only.
+        // A listed key needs no CA check: a restored node may only have a certificate from an older CA.
         if self.keys.is_none() {
             self.algorithms.check_chain(end_entity, &self.roots, now)?;
         }

@@ -1,5 +1,5 @@
-//! A cluster has another CA, since a removed node kept the key of the first one: who still meets whom, and who is believed no
-//! more.
+//! Handshakes after a cluster changes its CA because a removed node kept the old key: which peers can still connect, and which are no
+//! longer trusted.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use stratavore_certs::{Ca, Credentials, KeyPair, SpkiHash, Validity};
 
 use crate::{CLUSTER, Outcome, credentials, host, meet, node, now, saying, user};
 
-/// A node that was there when each of these was the cluster's CA, the newest first.
+/// A node that was a member under each of these CAs, newest first.
 fn node_of(id: u64, cas: &[&Ca]) -> Credentials {
     let (key, identity) = (KeyPair::generate().unwrap(), node(id));
     let mut certified = cas.iter().map(|ca| {
@@ -73,7 +73,7 @@ async fn nodes_that_know_different_cas_meet_by_one_that_both_know() {
 async fn an_agent_believes_the_keys_in_its_list_whoever_certified_them() {
     let [first, second] = cas();
     let machine = credentials(&first, &host()).trusting(second.certificate_der()).unwrap();
-    // Of a backup from before the change.
+    // From a backup taken before the change.
     let restored = credentials(&first, &node(9));
     let meet_trusting = async |keys: Option<Vec<SpkiHash>>| {
         let server = tls::quic_server(&restored, saying(KeyStatus::Admit)).unwrap();
@@ -85,7 +85,7 @@ async fn an_agent_believes_the_keys_in_its_list_whoever_certified_them() {
     assert_eq!(meet_trusting(None).await.refusal(), Refusal::ForeignServer);
 }
 
-/// As programs of the first release it names no CA. It takes any server, to see what it is shown.
+/// Names no CA, like programs of the first release. Accepts any server, to see which certificates it presents.
 #[derive(Debug)]
 struct NamesNone;
 

@@ -1,4 +1,4 @@
-//! Real handshakes in memory: who gets in, and what those learn who do not.
+//! Real handshakes in memory: which peers are admitted, and what rejected peers learn.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
@@ -201,7 +201,7 @@ async fn a_foreign_ca_is_refused_by_both_sides() {
     let server = tls::grpc_server(&ours.node, registry.clone()).unwrap();
     let outcome = meet(server, tls::grpc_client(&stranger).unwrap()).await;
     assert_eq!(outcome.refusal(), Refusal::ForeignServer);
-    // A client that believes our server, with a certificate of theirs.
+    // A client that trusts our server but has a certificate from the other cluster.
     let server = tls::grpc_server(&ours.node, registry.clone()).unwrap();
     let outcome = meet(server, believing(&stranger, &ours.node)).await;
     assert_eq!(outcome.refusal(), Refusal::OtherCluster);
@@ -231,7 +231,7 @@ async fn another_cluster_under_the_same_ca_is_refused() {
     assert!(matches!(refusal, Refusal::Server(ServerError::NotANode { .. })), "{refusal:?}");
 }
 
-/// Of somebody who was away for too long, and of somebody whose clock, or whose issuer's, is wrong.
+/// Validity periods of a peer that was away for too long, and of a peer whose clock, or whose issuer's clock, is wrong.
 const OUTSIDE_OF_THEIR_LIFE: [fn() -> Validity; 2] = [
     || Validity { not_before_unix_s: now() - 1000, not_after_unix_s: now() - 500 },
     || Validity { not_before_unix_s: now() + 500, not_after_unix_s: now() + 1000 },

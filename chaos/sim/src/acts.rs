@@ -1,4 +1,4 @@
-//! What people do: users launch, kill and restart; operators move hosts, end what is dead, and plan absences.
+//! Simulated human actions: users launch, kill and restart; operators move hosts, end dead runners, and plan outages.
 
 use stratavore_model::command::{
     CordonHost, DeclareHostDead, DeclareRunnerDead, DrainHost, Finalize, Joiner, Kill, Launch, RedeemToken,
@@ -29,7 +29,7 @@ macro_rules! kinds {
                 match self { $(Self::$variant => $name,)* }
             }
 
-            /// Seconds between two of them, at the least.
+            /// Minimum number of seconds between two such actions.
             pub(super) const fn seconds(self) -> u64 {
                 match self { $(Self::$variant => $seconds,)* }
             }
@@ -43,7 +43,7 @@ kinds! {
     KillForce = "act-kill-force", 60;
     Restart = "act-restart", 30;
     Quota = "act-quota", 80;
-    /// Right behind launches, so that some wait and some run.
+    /// Right after launches, so that some runners wait and some run.
     QuotaFalls = "act-quota-falls", 60;
     ClockReset = "act-clock-reset", 120;
     Cordon = "act-cordon", 80;
@@ -60,11 +60,11 @@ kinds! {
     DeclareHostDead = "act-declare-host-dead", 60;
     Finalize = "act-finalize", 100;
     Reinstall = "act-reinstall", 200;
-    /// Of a host that joined after the backup.
+    /// For a host that joined after the backup.
     BringBack = "act-bring-back", 60;
 }
 
-/// One more than may vote.
+/// One more than the maximum number of voters.
 const NODES_MAX: usize = 6;
 
 /// One act of a plan.
@@ -101,7 +101,7 @@ impl World {
                 let max_runners = if how.is_multiple_of(2) { usual } else { 1 };
                 name.parse().ok().map(|project| Command::SetQuota(SetQuota { project, max_runners }))
             }
-            // To uncordon a host says that a copy of it is gone, which nobody says while there is one.
+            // Uncordoning a host declares that its clone is gone, which no operator does while the clone exists.
             ActKind::Cordon | ActKind::Uncordon => drawn_host(state, whom, |host| !host.cloned).map(|host| {
                 Command::CordonHost(CordonHost { host: host.to_string(), cordoned: kind == ActKind::Cordon })
             }),
@@ -169,7 +169,7 @@ impl World {
         Some(Command::Launch(Launch { project, ids, name: None, spec, no_queue: false }))
     }
 
-    /// An operator vouches for a runner's end only when it has ended, and its machine is off.
+    /// An operator declares a runner dead only when it has ended and its machine is off.
     fn dead_runner(&self, whom: u64) -> Option<Command> {
         let dead = |runner: &RunnerRecord| {
             let host = runner.host;
@@ -209,7 +209,7 @@ impl World {
         }
     }
 
-    /// A node more, unless there are many already.
+    /// Adds a node, unless there are many already.
     fn add_node(&mut self) {
         if self.log.mirror.nodes().filter(|node| !node.removed).count() >= NODES_MAX {
             return;
@@ -226,7 +226,7 @@ impl World {
         self.question(Question::Join(RedeemToken { token: id, secret_sha256: [7; 32], spki, joiner }));
     }
 
-    /// A restored backup may be older than what hosts remember of an end (P14): then an operator has to vouch for it.
+    /// A restored backup may be older than what hosts remember of an end (P14): then an operator has to declare the runner dead.
     fn vouch_for_forgotten(&mut self) {
         let state = &self.log.mirror;
         let forgotten = self.machines.iter().flat_map(|machine| &machine.disk.forgotten);
@@ -241,7 +241,7 @@ impl World {
         }
     }
 
-    /// When everything heals somebody puts right what people had changed.
+    /// When everything heals, an operator reverts the changes that people made.
     pub(super) fn put_right(&mut self) {
         let hosts: Vec<(HostId, bool)> = self
             .log

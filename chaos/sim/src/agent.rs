@@ -1,5 +1,5 @@
-//! The process around the agent's core, as `agent/src/shell` is in the product: carries out effects, feeds what comes of
-//! them back. Nothing here decides.
+//! The simulated process around the agent's core, like `agent/src/shell` in the product: executes effects and feeds their results back.
+//! It makes no decisions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,7 +21,7 @@ use super::machine::Dir;
 use super::mutant::Mutant;
 use super::world::{What, World};
 
-/// As the agent: a directory that cannot be judged is looked at again, and a shim that takes no order to stop for so long is
+/// As in the agent: a directory whose state is unclear is checked again, and a shim that accepts no stop request for this long is
 /// killed.
 const READOPT_PAUSE: Ns = SECOND;
 const MUTE_MAX: Ns = 16 * SECOND;
@@ -42,7 +42,7 @@ pub(super) struct Agent {
     pub(super) search: Option<Search>,
     pub(super) tries: u64,
     pub(super) failures: u32,
-    /// P1: when a node of the incarnation that it follows answered last, or until when it may pause.
+    /// P1: when a node of the followed incarnation last answered, or until when the agent may pause.
     pub(super) answered_at: Ns,
     pub(super) used: u64,
     tick_at: Ns,
@@ -145,7 +145,7 @@ impl World {
         }
     }
 
-    /// Tells the core what a shim says, and from then on every change of it.
+    /// Passes a shim's report to the core, and every later change to it.
     fn follow(&mut self, machine: usize, key: &RunnerKey, again: bool) {
         let Some(shim) = self.machines[machine].shims.get(key) else { return };
         let (report, held) = (shim.report(), shim.held());
@@ -159,7 +159,7 @@ impl World {
         self.tell(machine, key, RunnerEvent::Leased(Some(held)));
     }
 
-    /// A shim died without a word: what it left is killed, and the record written now.
+    /// A shim died without reporting: kills its remaining processes and writes the record now.
     pub(super) fn without_shim(&mut self, machine: usize, key: &RunnerKey) -> v1::Observation {
         let wall = self.wall(self.machines[machine].ahead_ms);
         let (now, subject) = (self.now, &mut self.machines[machine]);
@@ -266,7 +266,7 @@ impl World {
             Effect::Spawn { key, start, deadline } => self.spawn(machine, &key, &start, deadline),
             Effect::Lease { key, deadline, lower } => {
                 let agent = self.machines[machine].agent.as_ref();
-                if agent.is_some_and(|agent| agent.deadlines.wish(&key, deadline, lower)) {
+                if agent.is_some_and(|agent| agent.deadlines.want(&key, deadline, lower)) {
                     self.at_agent(machine, MS, What::Wish(key));
                 }
             }
@@ -377,7 +377,7 @@ impl World {
         self.write(machine, Op::Acknowledge(key.clone()));
     }
 
-    /// A message of the present link.
+    /// Handles a message from the current link.
     pub(super) fn take_message(&mut self, machine: usize, mut message: node_message::Message) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
         if let node_message::Message::Desired(desired) = &mut message {
@@ -396,7 +396,7 @@ impl World {
         self.core(machine, |core, out| on_link(core, event, now_ns, out));
     }
 
-    /// Only of a mistaken agent.
+    /// Used only by a mutant agent.
     fn forget_what_ran(&self, desired: &mut v1::Desired) {
         if self.is(Mutant::StartsWhatRan) {
             desired.runners.iter_mut().for_each(|order| order.ran = false);

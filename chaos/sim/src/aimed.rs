@@ -1,4 +1,4 @@
-//! Faults that are aimed at a moment or a role. Blind ones meet it once in thousands of seeds.
+//! Faults that target a specific moment or role. Random faults hit these only once in thousands of seeds.
 
 use stratavore_model::Command;
 use stratavore_model::command::DrainHost;
@@ -8,10 +8,10 @@ use super::faults::{Fault, FaultKind};
 use super::world::World;
 
 impl World {
-    /// The fault of the plan, with whom it hits now and for how long.
+    /// The planned fault, with its current target and duration.
     pub(super) fn aim(&self, fault: Fault) -> Fault {
         let hold = self.plan.lease.hold_ms * MS;
-        // Its end has to find the same one, whoever joins meanwhile.
+        // The end of the fault must find the same machine, even if others join meanwhile.
         let machine = self.machine_of(fault.whom) as u64;
         match fault.kind {
             FaultKind::SplitLeader => {
@@ -26,7 +26,7 @@ impl World {
         }
     }
 
-    /// While its agent is frozen the commands of a host finish, and somebody drains it.
+    /// A host's commands finish while its agent is frozen, and an operator drains the host.
     pub(super) fn finish_unheard(&mut self, machine: usize, on: bool) {
         self.pause_agent(machine, on);
         if !on {

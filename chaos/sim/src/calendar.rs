@@ -1,7 +1,7 @@
-//! Wall clocks and calendars: clocks that are wrong, each by its own, and months in which nothing happens.
+//! Simulated wall clocks and calendars: clocks that are each wrong by a different amount, and months in which nothing happens.
 //!
-//! Whoever is on during such months goes on counting spans of time, and who was off begins a new boot: all that is left of them
-//! is what calendars show. So they pass in one moment here.
+//! Machines that are on during such months keep counting durations, and those that were off begin a new boot: the only trace of the
+//! months is the calendar date. So here they pass in an instant.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +16,24 @@ use super::world::{What, World};
 /// By how much a wall clock is wrong, either way, at the most: a slow one, a wrong hour, a wrong date, a wrong year.
 const WRONG_BY_MS: [u64; 4] = [4_000, 3_600_000, 5 * DAY_MS, 500 * DAY_MS];
 
-/// One of so many wrong clocks has lost its battery, and begins in 1970.
+/// One in this many wrong clocks has lost its battery, and starts in 1970.
 const WITHOUT_BATTERY: u64 = 8;
 
-/// "Months" are so many days.
+/// The range of days that counts as "months".
 const DAYS: (u64, u64) = (20, 400);
 
 /// Everything is off this long before the months pass, and this much longer.
 const FARM_OFF: Ns = 3 * SECOND;
 
-/// The longest time for which one of them is off in the end, and what of it comes before the months: all that others wait for,
-/// but with the longest holds.
+/// The longest time for which a single machine ends up being off, and the part of it before the months: enough for every wait by the
+/// others, except with the longest holds.
 const ALONE_OFF: Ns = 200 * SECOND;
 const ALONE_BEFORE: Ns = 190 * SECOND;
 
 /// P4: as long as a node remembers what the others' clocks showed.
 const REMEMBERED: Ns = 600 * SECOND;
 
-/// How far a clock is ahead that is wrong while the right ones show `now_ms`.
+/// How far ahead a wrong clock is when correct clocks show `now_ms`.
 pub(super) fn error_ms(drawn: u64, now_ms: u64) -> i64 {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     if drawn.is_multiple_of(WITHOUT_BATTERY) {
@@ -45,7 +45,7 @@ pub(super) fn error_ms(drawn: u64, now_ms: u64) -> i64 {
 }
 
 impl World {
-    /// What a wall clock shows that is so far ahead of the right ones, in ms of the Unix epoch.
+    /// The time on a wall clock that is `ahead_ms` ahead of correct clocks, in ms of the Unix epoch.
     pub(super) fn wall(&self, ahead_ms: i64) -> u64 {
         let shown = wall_ms(self.now).saturating_add(self.skipped_ms);
         shown.saturating_add_signed(ahead_ms)
@@ -60,7 +60,7 @@ impl World {
         subject.ahead_ms = ahead_ms;
     }
 
-    /// Whether others may take the clock of this node for wrong, now or by what they remember.
+    /// Whether other nodes may consider this node's clock wrong, now or from remembered samples.
     pub(super) fn is_doubtful(&self, node: usize) -> bool {
         let subject = &self.nodes[node];
         is_off(subject.ahead_ms) || subject.was_off_at.is_some_and(|at| self.now < at + REMEMBERED)
@@ -114,7 +114,7 @@ impl World {
         self.note(|| format!("{days} days pass"));
         self.skipped_ms += days * DAY_MS;
         self.clients.give_up(self.now);
-        // What was heard of the others' clocks has been forgotten and heard anew since.
+        // Since then, the samples of the other nodes' clocks have been forgotten and collected again.
         let voters: BTreeSet<NodeId> = self.voters().map(node_id).collect();
         for (number, node) in self.nodes.iter_mut().enumerate() {
             node.clocks = Clocks::new(node_id(number));

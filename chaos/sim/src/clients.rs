@@ -1,5 +1,5 @@
-//! People and programs that ask nodes for something, again and under the same request id when no answer comes, and what they
-//! were promised. A request without an answer is unknown, never absent.
+//! Simulated people and programs that send requests to nodes and retry under the same request id when no answer comes, and the promises
+//! they received. An unanswered request has an unknown outcome; it never counts as not made.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub(super) enum Question {
     User(Command, Uuid),
     /// With a join token; the key is the retry's identity.
     Join(RedeemToken),
-    /// That the cluster's time be lowered; so often the node has done so for this request.
+    /// A request to lower the cluster's time; `times` counts how often the node has done so for this request.
     Reset { request: Uuid, times: u8 },
 }
 
@@ -53,36 +53,36 @@ impl Question {
 #[derive(Debug)]
 pub(super) struct Answer {
     reply: Reply,
-    /// Of the state that it was read from.
+    /// The incarnation of the state that it was read from.
     incarnation: u64,
 }
 
 #[derive(Debug)]
 struct Client {
     question: Question,
-    /// How far the clock is ahead that made the request id.
+    /// How far ahead the clock that created the request id is.
     ahead_ms: i64,
     asked_at: Ns,
     attempts: u32,
-    /// The first attempt under the present request id, and how many of them may have reached a node.
+    /// The first attempt under the current request id, and how many attempts may have reached a node.
     first: u32,
     sent: u32,
     until: Ns,
     answered: bool,
 }
 
-/// All of them, and what they know.
+/// All clients, and what they know.
 #[derive(Debug)]
 pub(super) struct Clients {
     clients: Vec<Client>,
     random: Random,
     /// How far ahead each person's clock is.
     clocks_ms: [i64; PEOPLE],
-    /// When everybody has asked once more, behind all that failed.
+    /// When every client made one more request, after all faults.
     last_call: Option<Ns>,
     /// Runners whose launch was acknowledged (I2).
     pub(super) promised: Vec<RunnerId>,
-    /// P25: for which request a node has made up the id of a runner.
+    /// P25: the request for which a node generated each runner id.
     pub(super) asked: BTreeMap<RunnerId, Uuid>,
     /// P25: the first answer to each launch.
     pub(super) launched: BTreeMap<Uuid, Vec<RunnerId>>,
@@ -107,7 +107,7 @@ impl Clients {
         }
     }
 
-    /// Nothing that was promised binds a cluster that was restored from before it.
+    /// A cluster restored from an earlier backup is not bound by later promises.
     pub(super) fn forget(&mut self) {
         self.promised.clear();
         self.launched.clear();
@@ -119,7 +119,7 @@ impl Clients {
         self.clients.iter_mut().for_each(|client| client.until = client.until.min(now));
     }
 
-    /// What somebody has asked for since the last call, and nobody has answered.
+    /// A request made since the last call that has not been answered.
     pub(super) fn unheard(&self) -> Option<&'static str> {
         let last_call = self.last_call?;
         let unheard = self.clients.iter().find(|client| client.asked_at >= last_call && !client.answered);
@@ -138,7 +138,7 @@ impl World {
         self.ask_by_clock(|request| Question::User(command, request));
     }
 
-    /// Somebody asks, under a request id that his machine's clock has made.
+    /// Makes a request under a request id created from the clock of the client's machine.
     pub(super) fn ask_by_clock(&mut self, question: impl FnOnce(Uuid) -> Question) {
         let ahead_ms = self.clients.random.pick(&self.clients.clocks_ms).copied().unwrap_or(0);
         let now_ms = self.wall(ahead_ms);
@@ -149,20 +149,20 @@ impl World {
         }
     }
 
-    /// As somebody who puts things right: again until it is done, also where most nodes have gone.
+    /// Acts as an operator making repairs: retries until done, even when most nodes are gone.
     pub(super) fn insist(&mut self, command: Command) {
         self.ask(command);
         self.be_patient();
     }
 
-    /// Whoever has asked last waits longer.
+    /// Makes the most recent client wait longer.
     pub(super) fn be_patient(&mut self) {
         if let Some(client) = self.clients.clients.last_mut() {
             client.until += 10 * GIVE_UP;
         }
     }
 
-    /// Everything is healed: whoever asks now is heard.
+    /// Everything is healed: every request made now gets an answer.
     pub(super) fn ask_once_more(&mut self) {
         self.clients.last_call = Some(self.now);
         for _ in 0..PEOPLE {
@@ -212,7 +212,7 @@ impl World {
         }
     }
 
-    /// At a node: ids are made up anew for every attempt.
+    /// At a node: new ids are generated for every attempt.
     pub(super) fn client_asks(&mut self, node: usize, number: usize, attempt: u32) {
         let Some(mut question) = self.clients.clients.get(number).map(|client| client.question.clone())
         else {
@@ -242,7 +242,7 @@ impl World {
         self.propose_question(node, (number, attempt), question, until);
     }
 
-    /// What a mistaken node judges the quota by.
+    /// The quota check of a mutant node.
     fn has_room(&self, node: usize, launch: &Launch) -> bool {
         let state = &self.nodes[node].state;
         let max = state.project(&launch.project).map_or(0, |project| project.max_runners);
@@ -310,7 +310,7 @@ impl World {
     pub(super) fn client_answer(&mut self, number: usize, attempt: u32, answer: Answer) {
         let now = self.now;
         let Some(client) = self.clients.clients.get_mut(number) else { return };
-        // Who has given up hears nothing more, and who asks anew nothing of what he asked before.
+        // A client that has given up gets no more answers, and one that started a new request gets none to its earlier one.
         if now >= client.until || attempt < client.first {
             return;
         }
@@ -337,8 +337,8 @@ impl World {
         }
     }
 
-    /// As the command line: a first attempt that was refused for its time has done nothing, so it is made anew by the cluster's
-    /// time, once.
+    /// As in the command line: a first attempt that was refused for its timestamp had no effect, so it is retried once with the
+    /// cluster's time.
     fn client_refused(&mut self, number: usize, rejected: &Rejected) {
         let told = told_by(&requests::refused(rejected.clone()));
         let Some(client) = self.clients.clients.get(number) else { return };

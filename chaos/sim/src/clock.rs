@@ -50,7 +50,7 @@ pub(super) const fn wall_ms(now: Ns) -> u64 {
     BEGAN_UNIX_MS + now / MS
 }
 
-/// `12.345 s`, as stories tell it.
+/// `12.345 s`, as printed in stories.
 pub(super) fn told(at: Ns) -> String {
     format!("{:>8}.{:03} s", at / SECOND, at % SECOND / MS)
 }

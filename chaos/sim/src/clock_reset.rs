@@ -1,4 +1,4 @@
-//! `cluster clock reset`: asked for when the time is wrong and when it is not, and carried out as by the node that is asked.
+//! Simulates `cluster clock reset`: requested both when the time is wrong and when it is not, and executed as the receiving node would.
 
 use stratavore_model::{Entry, Reply};
 use stratavore_node::sans_io::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
@@ -10,7 +10,7 @@ use super::founding::admin;
 use super::mutant::Mutant;
 use super::world::{What, World};
 
-/// A time that a node has lowered for somebody.
+/// A time that a node has lowered on request.
 #[derive(Debug)]
 pub(super) struct Lowered {
     client: usize,
@@ -25,7 +25,7 @@ impl World {
         self.ask_by_clock(|request| Question::Reset { request, times: 0 });
     }
 
-    /// All clocks are right again. Whoever sees that the cluster's time is not resets it.
+    /// All clocks are right again. A user who sees that the cluster's time is wrong resets it.
     pub(super) fn cure_clock(&mut self) {
         if is_ahead(&self.log.mirror, stratavore_model::Millis(self.wall(0))) {
             self.reset_clock();
@@ -41,7 +41,7 @@ impl World {
         Entry { actor: admin(), request_id: Some(id), at, term: None, command }
     }
 
-    /// It was committed: what comes of the first attempt is the answer, and a while later the node looks again.
+    /// The reset was committed: the result of the first attempt is the answer, and the node checks again a while later.
     pub(super) fn time_lowered(
         &mut self,
         node: usize,

@@ -1,4 +1,4 @@
-//! `stratavore-sim`: plays seeds, tells the story of one that fails, and says on one page what was tried.
+//! `stratavore-sim`: runs seeds, prints the story of one that fails, and summarises on one page what was tried.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};

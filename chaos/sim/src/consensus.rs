@@ -1,6 +1,6 @@
-//! Raft's place: an oracle of the committed sequence. It has elections, leaders that do not know that they are none any
-//! more, entries that are lost with a leader or survive it under their old term, and proposals whose outcome nobody hears.
-//! What raft promises it keeps: one sequence, one leader per term, a round of followers only for who leads.
+//! Stand-in for Raft: an oracle of the committed sequence. It has elections, leaders that do not know they were deposed, entries that
+//! are lost with a leader or survive it under their old term, and proposals whose outcome is never reported. It keeps Raft's guarantees:
+//! one sequence, one leader per term, and followers confirm a round only for the real leader.
 
 use std::rc::Rc;
 
@@ -22,7 +22,7 @@ const SNAPSHOT_LAG: usize = 40;
 /// A leader whose round nobody answers gives up after this long.
 const ROUND_TIMEOUT: Ns = SECOND;
 
-/// What syncing a log takes at the worst on a disk that is overloaded, and yet no raft gives up.
+/// The worst-case time to sync a log on a disk that is overloaded, but not enough for raft to give up.
 const SYNC_MAX: Ns = 3 * SECOND;
 
 /// Until a leader without quorum tries again to commit.
@@ -35,11 +35,11 @@ pub(super) struct Slot {
     /// None: a leader's first, empty entry.
     pub(super) entry: Option<Rc<Entry>>,
     pub(super) reply: Option<Reply>,
-    /// I12: of the state after it, where nodes are asked.
+    /// I12: digest of the state after this entry, at indexes where nodes are checked.
     pub(super) digest: Option<[u8; 32]>,
 }
 
-/// Whose call an entry is.
+/// The caller that proposed an entry.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Proposer {
     pub(super) node: usize,
@@ -100,7 +100,7 @@ impl Consensus {
         self.random.between(SECOND, 2 * SECOND)
     }
 
-    /// Restore: nothing behind `index` ever happened.
+    /// Restore: nothing after `index` ever happened.
     pub(super) fn cut(&mut self, index: u64, mirror: State) {
         self.slots.truncate(usize::try_from(index).unwrap_or(0));
         self.tail.clear();
@@ -134,7 +134,7 @@ impl World {
         self.nodes.get(node).is_some_and(|subject| subject.up && subject.paused == 0) && self.has_quorum(node)
     }
 
-    /// Who can lead, who has heard of it, who lags.
+    /// Tracks which nodes can lead, which know the leader, and which lag.
     pub(super) fn watch(&mut self) {
         for node in 0..self.nodes.len() {
             self.hear(node);
@@ -158,7 +158,7 @@ impl World {
         }
     }
 
-    /// A node learns who leads, and one that leads no more learns that, some time after it could have.
+    /// After a delay, a node learns who the leader is, and a deposed leader learns that it was deposed.
     fn hear(&mut self, node: usize) {
         if !self.nodes[node].up || self.nodes[node].paused > 0 {
             return;
@@ -186,7 +186,7 @@ impl World {
         }
     }
 
-    /// Makes `node` the leader of a new term; `kept` of the entries under way survive, under their old term.
+    /// Makes `node` the leader of a new term; `kept` of the entries in flight survive, under their old term.
     fn elect(&mut self, node: usize, kept: usize) {
         let same = self.log.leader == Some(node);
         if !same {
@@ -208,7 +208,7 @@ impl World {
         self.at(self.now + after, What::Commit(term));
     }
 
-    /// An election without need; half of them planned, so that nothing under way is lost.
+    /// A needless election; half of them are planned, so that no entry in flight is lost.
     pub(super) fn depose(&mut self, drawn: u64) {
         let able = self.able();
         let Some(node) = able.get(usize::try_from(drawn % 7).unwrap_or(0) % able.len().max(1)).copied()
@@ -220,7 +220,7 @@ impl World {
         self.elect(node, kept);
     }
 
-    /// The leader lets another node lead, which has everything that is under way.
+    /// The leader hands over to another node, which has every entry in flight.
     pub(super) fn hand_over(&mut self, to: usize) {
         self.elect(to, self.log.tail.len());
     }
@@ -236,7 +236,7 @@ impl World {
         }
     }
 
-    /// Until a majority has an entry on disk. A question who leads touches no disk.
+    /// Time until a majority has an entry on disk. A leadership check touches no disk.
     fn commit_time(&mut self) -> Ns {
         let slow = self.wrong.slow_log > 0 && self.log.random.chance(500);
         self.delay() + if slow { self.log.random.below(SYNC_MAX) } else { 0 }
@@ -266,7 +266,7 @@ impl World {
         }
     }
 
-    /// Tells the proposer's node where its entry lies, unless that answer gets lost.
+    /// Sends the entry's index to the proposer's node, unless that answer gets lost.
     fn acknowledge(&mut self, leader: usize, from: Proposer, index: u64) {
         if self.nodes[from.node].life != from.life {
             return;
@@ -281,7 +281,7 @@ impl World {
         }
     }
 
-    /// The next entry of the sequence: what it does is decided here, and everything that must hold is asked.
+    /// Commits the next entry of the sequence: its effect is decided here, and every invariant is checked.
     pub(super) fn commit_one(&mut self, term: u64, entry: Rc<Entry>) {
         let before = self.log.mirror.clone();
         let index = self.log.committed() + 1;
@@ -310,7 +310,7 @@ impl World {
         self.start_joined(&changes);
     }
 
-    /// What was appended and this node has not applied.
+    /// The appended entries that this node has not applied.
     pub(super) fn ahead_of(&self, node: usize) -> impl Iterator<Item = &Entry> {
         let applied = usize::try_from(self.nodes[node].applied).unwrap_or(usize::MAX);
         let committed = self.log.slots.iter().skip(applied).filter_map(|slot| slot.entry.as_deref());
@@ -335,7 +335,7 @@ impl World {
         }
     }
 
-    /// Applies at one node; I12 is asked at every index.
+    /// Applies at one node; I12 is checked at every index.
     pub(super) fn apply_upto(&mut self, node: usize, upto: u64) {
         let (from, upto) = (self.nodes[node].applied, upto.min(self.log.committed()));
         if upto <= from {

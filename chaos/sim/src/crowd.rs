@@ -1,5 +1,5 @@
-//! One host with thousands of runners: what a lost connection, a restart and a reboot are with so many. Only when asked for, since
-//! it costs a hundred ordinary worlds.
+//! One host with thousands of runners, to test a lost connection, a restart and a reboot at that scale. Runs only on request, since it
+//! costs as much as a hundred ordinary worlds.
 
 use stratavore_model::command::{CreateProject, LAUNCH_COUNT_MAX, Launch};
 use stratavore_model::{Command, OnDisconnect, RunnerId, RunnerSpec};
@@ -7,16 +7,16 @@ use stratavore_model::{Command, OnDisconnect, RunnerId, RunnerSpec};
 use super::clock::SECOND;
 use super::world::{What, World};
 
-/// As many as `--slots` is used with.
+/// As many as `--slots` is set to in practice.
 const RUNNERS: u32 = 5_000;
 
 const PROJECT: &str = "crowd";
 
-/// Happenings of a second that each place for a runner may bring.
+/// Simulation events per second that each runner slot may cause.
 const BUSY_PER_SLOT: u64 = 50;
 
 impl World {
-    /// The host offers so many places, and gets a project of its own.
+    /// The host offers this many slots, and gets its own project.
     pub(super) fn gather(&mut self, machine: usize) {
         self.machines[machine].plan.slots = RUNNERS;
         self.crash_agent(machine, SECOND);
@@ -34,7 +34,7 @@ impl World {
         self.at(self.now + 3 * SECOND, What::Crowd(machine));
     }
 
-    /// They come as soon as the project is there.
+    /// The runners are launched as soon as the project exists.
     pub(super) fn crowd_comes(&mut self, machine: usize) {
         let state = &self.log.mirror;
         let Ok(project) = PROJECT.parse() else { return };
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// What a second may bring: more where thousands run.
+    /// Maximum simulation events per second: higher where thousands of runners run.
     pub(super) fn busy_max(&self) -> u64 {
         self.machines.iter().map(|machine| u64::from(machine.plan.slots) * BUSY_PER_SLOT).sum()
     }

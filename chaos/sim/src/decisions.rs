@@ -1,5 +1,4 @@
-//! `stratavore-sim decisions`: how fast placement decides, by itself and in memory: what the leader's loop does between two
-//! commits.
+//! `stratavore-sim decisions`: benchmarks placement alone and in memory, which is the work of the leader's loop between two commits.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ use lab::Lab;
 #[path = "../../../model/tests/lab/mod.rs"]
 pub(crate) mod lab;
 
-/// The farm that the aim is about.
+/// The farm size that the performance target refers to.
 const HOSTS: usize = 5_000;
 /// Slots of each host: twice what is placed below, so that planning never runs out of room.
 const SLOTS: u32 = 20;
@@ -56,7 +55,7 @@ pub fn run() {
     println!("scheduler_misfits_plan {:.3} ms", percentile(misfits(), 50));
 }
 
-/// Milliseconds below which so many of a hundred lie.
+/// The given percentile of `times`, in milliseconds.
 fn percentile(mut times: Vec<Duration>, percent: usize) -> f64 {
     times.sort_unstable();
     times[times.len().saturating_sub(1) * percent / 100].as_secs_f64() * 1e3
@@ -99,7 +98,7 @@ fn full_cluster() -> Vec<Duration> {
     samples(&lab.state)
 }
 
-/// One plan while there is room, but for nobody in a long queue.
+/// One plan while there is free capacity, but no runner in a long queue fits.
 fn misfits() -> Vec<Duration> {
     let mut lab = Lab::new();
     lab.checked = false;

@@ -1,5 +1,5 @@
-//! How an agent gets to a node, and to another one while the first stays (P17). Which node is dialled when is no question of
-//! safety, so it is played here and not taken from the agent's sockets.
+//! How an agent connects to a node, and to a second one while it keeps the first (P17). Dial order and timing do not affect safety, so
+//! they are simulated here instead of using the agent's socket code.
 
 use stratavore_agent::sans_io::is_decision;
 use stratavore_agent::supervisor::{LinkEvent, MoveKind};
@@ -25,11 +25,11 @@ const LATER: &str = "later_incarnation";
 /// On the way to a node.
 #[derive(Debug)]
 pub(super) struct Search {
-    /// None: there is no present link.
+    /// None: there is no current link.
     kind: Option<MoveKind>,
     try_number: u64,
     link: Option<usize>,
-    /// It has welcomed this host; what came behind that, while its answer to a renewal is waited for.
+    /// The node has welcomed this host; also the messages received after that, while waiting for its answer to a renewal.
     welcome: Option<Box<v1::Welcome>>,
     early: Vec<node_message::Message>,
 }
@@ -46,7 +46,7 @@ impl World {
         if kind.is_some_and(|kind| kind != MoveKind::Silent) && avoid == Some(node) {
             node = (node + 1) % nodes;
         }
-        // Nobody is told of a removed one.
+        // No agent is told about a removed node.
         while self.nodes[node].retired {
             node = (node + 1) % nodes;
         }
@@ -138,7 +138,7 @@ impl World {
         self.at_agent(machine, after, What::Redial);
     }
 
-    /// The core wants another link; the present one stays until that answers.
+    /// The core wants another link; the current one stays until the new one answers.
     pub(super) fn look_for_another(&mut self, machine: usize, kind: MoveKind) {
         let agent = self.machines[machine].agent.as_ref();
         if agent.is_some_and(|agent| agent.link.is_some() && agent.search.is_none()) {
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    /// Something was said on a link.
+    /// A message arrived on a link.
     pub(super) fn said(&mut self, machine: usize, link: usize, word: Word) {
         match word {
             Word::Close => {
@@ -226,7 +226,7 @@ impl World {
         }
     }
 
-    /// The other link takes the place of the present one.
+    /// The other link replaces the current one.
     fn move_to(&mut self, machine: usize, link: usize) {
         let Some(agent) = &mut self.machines[machine].agent else { return };
         let Some(Search { welcome: Some(welcome), early, .. }) = agent.search.take() else { return };

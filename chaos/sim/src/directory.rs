@@ -1,5 +1,5 @@
-//! Directories of an agent that are older than what its machine has done since: put back from a backup, or copied with the whole
-//! machine. What neither the cluster nor the directory has heard of can be started twice, so both wait until nothing is under way.
+//! Faults that make an agent's directory stale: restored from a backup, or copied with the whole machine. A runner that neither the
+//! cluster nor the directory knows of can be started twice, so both faults wait until nothing is in flight.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::RunnerEvent;
@@ -28,7 +28,7 @@ impl World {
             return;
         }
         self.agent_dies(machine);
-        // Half of the time what is newer than the backup has died too, so that only the cluster knows that it ran.
+        // Half of the time, runners newer than the backup have died too, so that only the cluster knows that they ran.
         let mortal = self.machines[machine].shims.iter().filter(|(key, shim)| {
             drawn.is_multiple_of(2) && shim.is_strong() && !shim.is_stuck() && !backup.dirs.contains_key(key)
         });
@@ -53,7 +53,7 @@ impl World {
         })
     }
 
-    /// As the agent that starts: living shims that the directory does not know are noted in it again.
+    /// As at agent startup: running shims that the directory does not know are recorded in it again.
     pub(super) fn take_back(&mut self, machine: usize) {
         let boot = self.machines[machine].boot_id(machine);
         let subject = &mut self.machines[machine];
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// What is on record about an epoch; where there is nothing, or no more than the order to start it, its end is proven now.
+    /// The record of an epoch; if there is none, or only the start request, its end is proven now.
     pub(super) fn recall(&mut self, machine: usize, key: &RunnerKey) {
         let boot = self.machines[machine].boot_id(machine);
         let dirs = &mut self.machines[machine].disk.dirs;

@@ -1,4 +1,4 @@
-//! What goes wrong: one table of kinds, what each does when it begins, and what ends with it.
+//! Fault injection: one table of fault kinds, with what each does when it begins and when it ends.
 
 use super::clock::{Ns, SECOND, told};
 use super::network::Spot;
@@ -35,7 +35,7 @@ kinds! {
     Drop = "drop", 100;
     Delay = "delay", 100;
     Duplicate = "duplicate", 100;
-    /// What is relayed between nodes overtakes.
+    /// Messages relayed between nodes are reordered.
     Reorder = "reorder", 100;
     /// A node or a host is cut off from all others.
     Partition = "partition", 130;
@@ -86,7 +86,7 @@ kinds! {
     Upgrade = "upgrade", 60;
     /// A host boots again and again.
     BootLoop = "boot-loop", 60;
-    /// A host goes down in order.
+    /// A host shuts down cleanly.
     Shutdown = "shutdown", 90;
     /// The agent's directory is put back from a backup.
     OldDirectory = "old-directory", 60;
@@ -105,7 +105,7 @@ kinds! {
 }
 
 impl FaultKind {
-    /// More than one a run would leave nothing of the rest.
+    /// More than one per run would crowd out everything else.
     pub(super) const fn happens_once(self) -> bool {
         matches!(
             self,
@@ -126,12 +126,12 @@ pub(super) struct Fault {
     pub(super) at: Ns,
     pub(super) lasts: Ns,
     pub(super) kind: FaultKind,
-    /// Drawn numbers that name whom it hits.
+    /// Random numbers that select the fault's targets.
     pub(super) whom: u64,
     pub(super) other: u64,
 }
 
-/// What is wrong at the moment, counted, since faults overlap.
+/// The active faults, as counts, since faults overlap.
 #[derive(Debug, Default)]
 pub(super) struct Wrong {
     pub(super) drop: u32,

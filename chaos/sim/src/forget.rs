@@ -1,4 +1,4 @@
-//! What a leader forgets because time passes (P25, P26): as the node's own loop, by the same decisions.
+//! Simulates the leader's trimming of old data (P25, P26), with the same decisions as the node's own loop.
 
 use std::time::Duration;
 

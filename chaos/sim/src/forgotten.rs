@@ -1,5 +1,5 @@
-//! P30: hosts that joined after the backup which the cluster was restored from. No node lets them in; they knock and run on, the
-//! cluster waits for them, and some day somebody lets them join again.
+//! P30: hosts that joined after the backup that the cluster was restored from. No node admits them; they keep dialling and running, the
+//! cluster waits for them, and eventually an operator lets them join again.
 
 use stratavore_model::command::{Joiner, NoteForgotten, RedeemToken};
 use stratavore_model::query::{Admission, admission};
@@ -23,7 +23,7 @@ const JOINS: Ns = 2 * SECOND;
 /// An agent here dials one node after the other, so it needs longer than a real one until each has heard of it.
 const SLOWER: Ns = 5 * SECOND;
 
-/// What the page of all seeds calls them.
+/// Their name on the summary page of all seeds.
 pub(super) const FORGOTTEN: &str = "host.forgotten";
 
 impl World {
@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    /// Somebody gives the machine a new token, until it is in.
+    /// An operator gives the machine new tokens until it has joined.
     pub(super) fn bring_back(&mut self, machine: usize) {
         let subject = &self.machines[machine];
         let out = self.admission(&self.log.mirror, machine) == Admission::Unknown;
@@ -87,7 +87,7 @@ impl World {
         self.machines.iter().any(|machine| machine.host == host && machine.disk.spki == *spki)
     }
 
-    /// When no node could have heard a machine last.
+    /// Records the last time at which no node could have heard from a machine.
     pub(super) fn watch_unheard(&mut self) {
         if self.log.mirror.incarnation() > 1 {
             for machine in 0..self.machines.len() {
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// A runner is placed: where it runs already, on machines that nobody could know of, it may live twice.
+    /// A runner is placed: it may run twice if it already runs on a machine that the cluster could not know of.
     pub(super) fn forgive_unheard(&mut self, runner: RunnerId) {
         for (machine, key) in self.running_epochs(runner) {
             let epoch = Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
@@ -112,7 +112,7 @@ impl World {
         let waited = Ns::try_from(FORGOTTEN_HOSTS_WAIT.as_nanos()).unwrap_or(Ns::MAX) + SLOWER;
         match self.admission(&self.log.mirror, machine) {
             Admission::Admitted => false,
-            // An operator gave it up with what ran there.
+            // An operator abandoned the host along with its runners.
             Admission::Removed => true,
             Admission::Unknown => {
                 !self.log.mirror.is_at(REVISED_SINCE)

@@ -1,5 +1,5 @@
-//! How a world begins: a cluster, its nodes and hosts, joined as they would be; how nodes get a newer program, and how all of
-//! it comes back from a backup.
+//! Sets up a world: a cluster with its nodes and hosts, joined as in production. Also upgrades nodes and restores the cluster from a
+//! backup.
 
 use std::rc::Rc;
 
@@ -52,7 +52,7 @@ impl World {
         CreateToken { id, role, ttl_ms: 0, labels: Default::default(), secret_sha256: [7; 32], roles: None }
     }
 
-    /// An entry of the beginning: committed and known to everybody at once.
+    /// A setup entry: committed and known to every node immediately.
     fn establish(&mut self, actor: Actor, command: Command) -> Option<Reply> {
         let at = Millis(self.wall(0));
         self.commit_one(1, Rc::new(Entry { actor, request_id: None, at, term: None, command }));

@@ -34,7 +34,7 @@ const REPORT_RETRY: Ns = 50 * MS;
 /// Renewals whose answer may still come.
 const TICKETS_MAX: usize = 64;
 
-/// Only of a mistaken gateway: as long against what a host here runs as 4,096 were against 5,000.
+/// Used only by a mutant gateway: the same ratio to a simulated host's runners as 4,096 was to 5,000.
 const LONG_LIST: usize = 3;
 
 const PERIODS: Periods = Periods { resync: Duration::from_secs(10), load_report: Duration::from_secs(600) };
@@ -307,7 +307,7 @@ impl World {
         }
     }
 
-    /// Confirms its state with the leader, and does what has waited for that.
+    /// Confirms the node's state with the leader, and does the work that was waiting for that.
     pub(super) fn node_pulse(&mut self, node: usize) {
         self.check_served(node);
         self.ask_clocks(node);

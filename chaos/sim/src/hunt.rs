@@ -1,4 +1,4 @@
-//! `stratavore-sim mutants`: plays seeds with each mistake of `MUTANTS.md` until one of them is noticed.
+//! `stratavore-sim mutants`: for each deliberate bug in `MUTANTS.md`, runs seeds until one detects it.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -106,7 +106,7 @@ fn hunt(mutant: Mutant, from: u64) -> Option<Caught> {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let case = Case { mutant: Some(mutant), ..Case::new(seed, MINUTES_DEFAULT) };
                     let Some(broken) = play_safely(&case, false).broken else { continue };
-                    // A seed that fails by itself has noticed nothing.
+                    // A seed that also fails without the mutant has detected nothing.
                     if play_safely(&Case::new(seed, MINUTES_DEFAULT), false).broken.is_some() {
                         continue;
                     }

@@ -1,5 +1,5 @@
-//! One host that does not get well when everything else does: it stays off, or boots again and again. What it ran, and what may be
-//! started again, has to go on elsewhere within the time that is stated: 1.01 holds behind its machine's last word (P7, P8).
+//! One host that does not recover when everything else does: it stays off, or reboots repeatedly. Its restartable runners must resume
+//! elsewhere within the stated time: 1.01 holds after its machine's last message (P7, P8).
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::liveness::{LEADER_WITHIN, WIDENED_MAX};
 use super::random::Random;
 use super::world::World;
 
-/// Beyond the stated time: the leader's looks, a commit, a plan.
+/// Allowance beyond the stated time, for the leader's checks, a commit and a plan.
 const TIMEOUT: Ns = 8 * SECOND;
 
 /// What is wrong with it.
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// Work that a machine took away, and that nobody has started again in time.
+    /// Finds work that was lost with a machine and not restarted in time.
     pub(super) fn find_stranded(&self, found: &mut BTreeMap<String, String>) {
         if !self.log.mirror.is_at(REVISED_SINCE) {
             return;
@@ -73,11 +73,11 @@ impl World {
         let since = self.taken.since(runner.id, runner.epoch)?;
         let host = self.log.mirror.host(runner.host?)?;
         let goes_on = runner.restart_wanted || (runner.is_live() && runner.want == Want::Run);
-        // P11, P13: what may live on for ever is never replaced.
+        // P11, P13: a runner that may run forever is never replaced.
         let ends = runner.on_disconnect == OnDisconnect::Stop && host.lease.bound == LeaseBound::Bounded;
         let hold = runner.hold_ms.max(host.lease.ttl_ms) * MS + WIDENED_MAX;
         let due = since.max(self.plan.heals_at + LEADER_WITHIN) + hold / 100 * 101 + TIMEOUT;
-        // Nobody but a person can know of a machine that stays off what no signal could end there.
+        // On a machine that stays off, only a person can know the fate of processes that no signal could end.
         let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
         let ends = ends && !(named && self.is_off(host.id));
         (goes_on && ends && !host.unlisted && self.now > due).then_some(since)
@@ -111,7 +111,7 @@ impl World {
                     .machines
                     .iter()
                     .any(|machine| machine.host == host.id && machine.name == runner.spec.host);
-                // What a host has brought that the cluster did not know is for that host only.
+                // A runner that a host listed and the cluster did not know is pinned to that host.
                 let own = runner.pinned.is_none_or(|pinned| pinned == host.id);
                 (runner.spec.host.is_empty() && own) || called
             };

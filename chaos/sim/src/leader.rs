@@ -1,5 +1,5 @@
-//! What a node does while it believes to lead: the loop around the leases, and placement. As in the node, the loop waits for
-//! each of its proposals, and a new one of the same term is as good as dead once the term is over.
+//! What a node does while it believes it is the leader: the lease loop and placement. As in the real node, the loop waits for each of
+//! its proposals, and a new one of the same term is effectively dead once the term is over.
 
 use std::collections::VecDeque;
 
@@ -18,10 +18,10 @@ use super::network::Spot;
 use super::node::{Ask, Done, Failure};
 use super::world::{What, World};
 
-/// As the node: looks at the clocks per lease.
+/// As in the node: timer checks per lease.
 const LOOKS_PER_LEASE: u64 = 20;
 
-/// Placement looks again after this long, for what only time brings: the end of a back-off.
+/// Placement runs again after this long, for changes that only time causes: the end of a back-off.
 const PLACE_TICK: Ns = SECOND;
 
 /// Who waits for the answer to a renewal.
@@ -59,7 +59,7 @@ pub(super) struct Lead {
     origin: Ns,
     /// None before the term's own first commit.
     leases: Option<Leases>,
-    /// Only of a mistaken leader: clocks that hear no renewals.
+    /// Used only by a mutant leader: timers that receive no renewals.
     pub(super) deaf: Option<Leases>,
     state_clock: StateClock,
     asking: bool,
@@ -69,7 +69,7 @@ pub(super) struct Lead {
     agenda: VecDeque<Chore>,
     look_due: bool,
     assigning: bool,
-    /// Placements that went along with a launch are under way.
+    /// Speculative placements that were proposed with a launch are in flight.
     pub(super) guessing: bool,
     placed_at: Ns,
     pub(super) trims: Trims,
@@ -265,7 +265,7 @@ impl World {
         }
     }
 
-    /// What is relayed between nodes may overtake while a fault reorders.
+    /// Messages relayed between nodes may overtake each other during a reorder fault.
     pub(super) fn relay_delay(&mut self) -> Ns {
         let usual = self.delay();
         if self.wrong.reorder > 0 && self.network.chance(400) {
@@ -296,7 +296,7 @@ impl World {
         }
     }
 
-    /// What is refused is planned again after a moment, as the node's loop is slower than a virtual one.
+    /// A refused placement is planned again after a moment, as the node's loop is slower than a virtual one.
     fn place_later(&mut self, node: usize) {
         self.at_node(node, 20 * MS, What::Place);
     }

@@ -1,5 +1,5 @@
-//! What the agent writes, in the order in which its core decided it, as its ledger does: what the index may say follows from
-//! what lacks its directory.
+//! Simulates the agent's ledger: writes in the order that the core decided. The index that may be recorded depends on which starts still
+//! lack a directory.
 
 use std::collections::VecDeque;
 
@@ -60,7 +60,7 @@ impl World {
         }
     }
 
-    /// What waits is written, in its order; what the index may say follows from what lacks its directory.
+    /// Writes the pending operations in order; the index that may be recorded depends on which starts still lack a directory.
     pub(super) fn batch(&mut self, machine: usize) {
         let (now, wall) = (self.now, self.wall(self.machines[machine].ahead_ms));
         let subject = &mut self.machines[machine];

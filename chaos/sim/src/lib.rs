@@ -1,4 +1,4 @@
-//! The simulation: the product's decisions together, on one thread, in virtual time, in a world that is against them.
+//! The simulation: runs the product's decision logic together, on one thread, in virtual time, in a hostile world.
 //!
 //! ```text
 //!  plan (seed) -> faults, acts -> world: queue of happenings
@@ -8,9 +8,9 @@
 //!                           machine: agent (core) --> shims (countdown, ladder, state) --> every start of a process
 //! ```
 //!
-//! What decides is the product's: `model::apply`, `scheduler::plan`, the node's [`stratavore_node::sans_io`], the agent's
-//! [`stratavore_agent::supervisor`] and [`stratavore_agent::sans_io`]. What is played here: raft, the network, disks, clocks,
-//! processes, people. First a phase in which nothing may break, then everything heals and the cluster has to heal, too.
+//! The decision logic is the product's: `model::apply`, `scheduler::plan`, the node's [`stratavore_node::sans_io`], the agent's
+//! [`stratavore_agent::supervisor`] and [`stratavore_agent::sans_io`]. Simulated here: raft, the network, disks, clocks, processes,
+//! people. In the first phase no invariant may break; then all faults heal and the cluster has to recover.
 
 mod acts;
 mod agent;
@@ -111,7 +111,7 @@ impl Case {
         plan
     }
 
-    /// The numbers of the faults and acts that begin behind a moment.
+    /// The numbers of the faults and acts that begin after `at`.
     fn begins_after(&self, at: Ns) -> Vec<usize> {
         let plan = Plan::new(self.seed, self.minutes, &self.only);
         let faults = plan.faults.iter().map(|fault| fault.at);
@@ -130,7 +130,7 @@ impl Case {
 #[derive(Debug, Clone, Default)]
 pub struct Outcome {
     pub broken: Option<Broken>,
-    /// Of everything that happened: the same case twice gives the same.
+    /// Digest of everything that happened: the same case always gives the same digest.
     pub digest: u64,
     /// Virtual time played, in ns.
     pub played_ns: u64,
@@ -147,7 +147,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Of a case in which the product panicked.
+    /// The outcome of a case in which the product panicked.
     fn panicked(what: String) -> Self {
         let broken = Some(Broken { rule: "panic", what, at: 0 });
         Self { broken, ..Self::default() }

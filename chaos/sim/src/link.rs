@@ -1,5 +1,5 @@
-//! Connections between agents and nodes: in order and whole within one, as QUIC is. What a cut holds up arrives late, or
-//! not at all when the cut outlasts the idle timeout.
+//! Simulated connections between agents and nodes: each is ordered and lossless, like QUIC. Messages delayed by a cut arrive late, or
+//! never if the cut outlasts the idle timeout.
 
 use std::collections::VecDeque;
 
@@ -13,15 +13,15 @@ use super::world::{What, World};
 /// A connection over which nothing comes for so long is dead.
 const IDLE_TIMEOUT: Ns = 45 * SECOND;
 
-/// Until what is held up is tried again.
+/// Delay before a held message is retried.
 const RETRY: Ns = 100 * MS;
 
-/// What is said on a connection.
+/// A message on a connection.
 #[derive(Debug)]
 pub(super) enum Word {
     Up(agent_message::Message),
     Down(node_message::Message),
-    /// The node closes it behind this.
+    /// The node closes the connection after this.
     Close,
 }
 
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// Whether a word that has come so far arrives; else it is held, with everything behind it.
+    /// Whether a message that has come this far is delivered; otherwise it is held, with every message after it.
     pub(super) fn arrives(&mut self, number: usize, word: Word, upwards: bool) -> Option<Word> {
         let now = self.now;
         let link = self.links.get_mut(&number)?;

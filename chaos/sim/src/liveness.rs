@@ -1,6 +1,6 @@
-//! I16: when everything is healed the cluster heals, and serves. A leader within 5 s, hosts ready within 25 s (an agent that
-//! failed for long pauses for up to 8 s before its next round), and when every wait that the protocol asks for is over,
-//! what is desired is what runs, everywhere.
+//! I16: when all faults have healed, the cluster recovers and serves. It has a leader within 5 s and ready hosts within 25 s (an agent
+//! that has failed for long pauses for up to 8 s before its next round). Once every wait that the protocol requires is over, the running
+//! state matches the desired state everywhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ use super::world::World;
 
 pub(super) const LEADER_WITHIN: Ns = 5 * SECOND;
 const HOSTS_WITHIN: Ns = 25 * SECOND;
-/// What hosts wait besides before they follow a restored cluster (P1), with the longest pause of their agents.
+/// The extra time that hosts wait before they follow a restored cluster (P1), including their agents' longest pause.
 const FOLLOWED_WITHIN: Ns = 25 * SECOND;
 /// Beyond the waits of the protocol.
 const ALL_WITHIN: Ns = 40 * SECOND;
 
-/// What is wrong has to be wrong in each of so many looks: commands end by themselves all the time.
+/// A discrepancy must persist over this many checks, since commands exit on their own all the time.
 const LOOKS: u32 = 4;
 const BETWEEN_LOOKS: Ns = 6 * SECOND;
 
@@ -32,7 +32,7 @@ impl World {
         self.fall_ill();
         self.heal();
         let healed = self.now;
-        // One that joins meanwhile has its own time.
+        // A host that joins meanwhile has its own deadline.
         let present: BTreeSet<HostId> = self.log.mirror.hosts().map(|host| host.id).collect();
         self.play(healed + LEADER_WITHIN);
         if !self.is_over() && !self.log.leader.is_some_and(|leader| self.log.began && self.can_serve(leader))
@@ -90,7 +90,7 @@ impl World {
         self.machines.iter().any(|machine| !machine.retired && lost.contains(&machine.disk.followed))
     }
 
-    /// The original waits for the silence of its copy (P8).
+    /// The original waits until its clone stops responding (P8).
     fn was_copied(&self, host: HostId) -> bool {
         self.machines.iter().any(|machine| machine.host == host && machine.scrapped)
     }
@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    /// Hosts that a working machine stands behind. Of two machines with one identity nothing is expected.
+    /// Hosts that have a working machine. Nothing is expected of two machines with one identity.
     fn working_hosts(&self) -> BTreeSet<HostId> {
         let state = &self.log.mirror;
         let works = |host: HostId| {
@@ -133,7 +133,7 @@ impl World {
         self.log.mirror.hosts().filter(heard).filter(|host| host.state != HostState::Ready).collect()
     }
 
-    /// Where what is desired and what is differ, by a name for each.
+    /// Differences between the desired and the actual state, each under a name.
     fn discrepancies(&self) -> BTreeMap<String, String> {
         let mut found = BTreeMap::new();
         for HostRecord { name, .. } in self.unready_hosts() {
@@ -161,13 +161,13 @@ impl World {
     fn why_not_right(&self, runner: &RunnerRecord, working: &BTreeSet<HostId>) -> Option<String> {
         let host = runner.host.filter(|host| working.contains(host))?;
         let HostRecord { name, cloned, .. } = self.log.mirror.host(host)?;
-        // P8: it may live on the other machine, until a person says that there is none.
+        // P8: the runner may be running on the other machine, until a person declares that there is none.
         if *cloned && runner.on_disconnect == OnDisconnect::Keep && runner.marks.boot.is_some() {
             return None;
         }
         if !runner.is_live() {
             let named = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
-            // What was left went with a reboot.
+            // A reboot ended the leftover processes.
             let owed = !runner.settled && (!named || self.log.mirror.is_at(REVISED_SINCE));
             return owed.then(|| format!("nobody has shown it dead: {}", runner.reason));
         }
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    /// P21: who is registered is a member, and an odd number votes.
+    /// P21: every registered node is a member, and the number of voters is odd.
     fn find_members(&self, found: &mut BTreeMap<String, String>) {
         let state = &self.log.mirror;
         let registered = state.nodes().filter(|node| !node.removed).count();

@@ -1,4 +1,4 @@
-//! A machine that runs things: power, clock, disk, and what of an agent and its shims outlives what.
+//! A simulated host machine: power, clock, disk, and which parts of an agent and its shims survive which failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +77,7 @@ pub(super) struct Machine {
     /// Such a copy, switched off for good.
     pub(super) scrapped: bool,
     pub(super) power: Power,
-    /// When no node could have heard its agent last, behind a restore.
+    /// After a restore, the last time at which no node could have heard from its agent.
     pub(super) unheard_at: Ns,
     pub(super) disk: Disk,
     /// Of the disk.
@@ -94,8 +94,8 @@ impl Machine {
         self.clock.at(now)
     }
 
-    /// Whether a process of this epoch runs. On a machine that sleeps none does whose deadline has passed: the kernel's
-    /// timer fires before anything else goes on.
+    /// Whether a process of this epoch is running. On a suspended machine, one whose deadline has passed is not: the kernel's timer
+    /// fires before anything else resumes.
     pub(super) fn runs(&self, key: &RunnerKey, now: Ns) -> bool {
         let Some(shim) = self.shims.get(key).filter(|shim| self.powered && shim.tree_lives()) else {
             return false;
@@ -263,7 +263,7 @@ impl World {
         subject.agent = None;
         subject.agent_life += 1;
         subject.agent_paused = 0;
-        // Of a paused agent nothing is left to go on; what belongs to the machine itself stays.
+        // Drops the paused agent's pending events; those of the machine itself stay.
         subject.backlog.retain(|happening| matches!(happening.whom, super::world::Whom::Machine { .. }));
     }
 

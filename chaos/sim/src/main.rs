@@ -1,5 +1,5 @@
-//! `stratavore-sim --seed N`: the simulation. Its commands are what else needs the product's libraries: mistakes made on purpose,
-//! bytes that nobody would write, the speed of placement, and a fault that no signal makes.
+//! `stratavore-sim --seed N`: the simulation. Its subcommands are the other tools that need the product's libraries: deliberate bugs,
+//! fuzzing, placement benchmarks, and a fault that no signal can cause.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,5 +1,5 @@
-//! P21: who votes. The product says which change is due. A change is an entry of raft's own, which a majority of the old and
-//! of the new voters must have; here that is asked, and then it is done at once.
+//! P21: voter membership. The product decides which change is due. A change is a raft entry that a majority of both the old and the new
+//! voters must have; the simulation checks that, then makes the change immediately.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ impl World {
         self.log.members.iter().filter(|member| member.voter).map(|member| index_of(member.node))
     }
 
-    /// The registered nodes are the members, as many of them as may be with a vote.
+    /// Makes the registered nodes the members, with as many voters as allowed.
     pub(super) fn found_members(&mut self) {
         let present = self.registered();
         let voters = present.len() - usize::from(present.len().is_multiple_of(2));
@@ -39,7 +39,7 @@ impl World {
         present.map(|node| (node.id, node.addresses.raft.clone())).collect()
     }
 
-    /// The leader looks whether the members are those that shall be.
+    /// The leader checks whether the members match the desired ones.
     pub(super) fn follow_registry(&mut self, leader: usize) {
         if self.log.leader != Some(leader) || !self.log.began || !self.can_serve(leader) {
             return;
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// It has left the configuration: its process says so and ends.
+    /// The node has left the configuration: its process reports that and exits.
     fn retire_node(&mut self, node: usize) {
         if self.nodes.get(node).is_some_and(|subject| !subject.retired) {
             self.nodes[node].retired = true;

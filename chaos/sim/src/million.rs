@@ -1,4 +1,4 @@
-//! `stratavore-sim million`: how long the planner takes for the largest queue on a large farm, by itself and in memory.
+//! `stratavore-sim million`: measures how long the planner takes for the largest queue on a large farm, alone and in memory.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub fn run(group_per_launch: bool) {
         lab.user(Command::Launch(launch)).expect("a launch");
         forget(&mut lab);
     }
-    // Long enough for the planner to ask who must have room kept.
+    // Long enough for the planner to check which runners need a reservation.
     lab.pass(10 * 60_000);
     let (mut placed, mut took, mut longest) = (0, Duration::ZERO, Duration::ZERO);
     while lab.state.queue().len() > 0 {

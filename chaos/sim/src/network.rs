@@ -1,4 +1,4 @@
-//! Who reaches whom: directed, blocked as often as faults say so, and how long a message takes.
+//! The simulated network: directed reachability, with a count of the faults that block each direction, and message delays.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A control-plane node: its applied state, the proposals it has under way, and what it does about what was applied.
+//! A simulated control-plane node: its applied state, its proposals in flight, and its reactions to applied entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -14,14 +14,14 @@ use super::leader::Lead;
 use super::network::Spot;
 use super::world::{Happening, What, World};
 
-/// As raft's handle: until an outcome is called unknown, and how long a leader is looked for.
+/// As in raft's handle: the time until an outcome is declared unknown, and how long to look for a leader.
 const PROPOSE_TIMEOUT: Ns = 10 * SECOND;
 const LEADER_TIMEOUT: Ns = 5 * SECOND;
 
 /// Until a leader is looked for again.
 const ROUTE_RETRY: Ns = 50 * MS;
 
-/// What a node's clock shows when the world begins: more than anybody looks back.
+/// A node's clock reading when the world begins: longer than any code looks back.
 const UP_BEFORE: Ns = 3_600 * SECOND;
 
 /// What a leader asks its followers for.
@@ -48,7 +48,7 @@ pub(super) enum Done {
     /// Decided at that moment.
     Trim(Moment),
     Assign,
-    /// Of the placements that went along with a launch.
+    /// For the speculative placements that were proposed with a launch.
     Guess,
     Forgotten(HostId, SpkiHash),
     Client {
@@ -74,7 +74,7 @@ struct Call {
     entry: Rc<Entry>,
     since: Ns,
     index: Option<u64>,
-    /// Another look for a leader is on its way.
+    /// Another search for a leader is scheduled.
     routing: bool,
     /// It was stamped before this node led.
     stamped_before: bool,
@@ -118,7 +118,7 @@ pub(super) struct Node {
     pub(super) max_version: u32,
     pub(super) state: State,
     pub(super) applied: u64,
-    /// Entries up to here are on their way.
+    /// Entries up to this index are in flight.
     pub(super) offered: u64,
     /// Who leads, as far as it knows.
     pub(super) view: Option<usize>,
@@ -131,10 +131,10 @@ pub(super) struct Node {
     /// Renewals relayed to the leader, by ticket: whose connection the answer is for.
     pub(super) tickets: BTreeMap<u64, usize>,
     pub(super) tickets_made: u64,
-    /// Only of a mistaken gateway: the last grant of each host.
+    /// Used only by a mutant gateway: the last grant of each host.
     pub(super) grants: BTreeMap<HostId, v1::Grant>,
     pub(super) reports: VecDeque<Reports>,
-    /// Those that are proposed at the moment, and since when.
+    /// The reports that are currently being proposed, and since when.
     pub(super) reporting: Vec<Reports>,
     pub(super) reporting_since: Ns,
     /// When its state was last known to be current (P17).
@@ -256,12 +256,13 @@ impl World {
         self.route(node, call);
     }
 
-    /// Here if this node believes to lead, else to whom it takes for the leader. What names a term is never forwarded (P7).
+    /// Routes to this node if it believes it leads, else to the node it considers the leader. A proposal that names a term is never
+    /// forwarded (P7).
     fn route(&mut self, node: usize, number: u64) {
         let Some(call) = self.nodes[node].calls.get(&number) else { return };
         let (mut entry, since, stamped_before) = (Rc::clone(&call.entry), call.since, call.stamped_before);
         if let Some(term) = self.nodes[node].leads() {
-            // In an old term it is written to a log that will be thrown away: nobody says so.
+            // In an old term the entry goes to a log that will be discarded, and the proposer is not told.
             if self.log.leader == Some(node) && self.log.term == term {
                 if stamped_before {
                     self.stamp_entry(node, Rc::make_mut(&mut entry));
@@ -304,7 +305,7 @@ impl World {
         }
     }
 
-    /// Whoever repeats a proposal whose answer is late has it in the log twice, and other entries between the two.
+    /// Retrying a proposal whose answer is late puts it in the log twice, with other entries in between.
     fn repeated(&mut self, node: usize, entry: Rc<Entry>) {
         if self.log.leader == Some(node) && entry.term == Some(self.log.term) {
             self.append(entry, None);
@@ -351,7 +352,7 @@ impl World {
         }
     }
 
-    /// Whoever proposed hears the outcome.
+    /// Delivers the outcome to the proposer.
     fn answered(&mut self, node: usize, done: Done, entry: &Entry, outcome: Result<Reply, Failure>) {
         match done {
             Done::Nobody => {}
@@ -373,7 +374,7 @@ impl World {
         }
     }
 
-    /// Proposals of a leader that is none any more have an unknown outcome.
+    /// Proposals of a deposed leader have an unknown outcome.
     pub(super) fn fail_own_calls(&mut self, node: usize) {
         let numbers: Vec<u64> = self.nodes[node].calls.keys().copied().collect();
         for number in numbers {

@@ -1,5 +1,5 @@
-//! What one seed plays: the shape of the cluster, what people do, and what goes wrong when. Everything here follows from
-//! the seed, so that a part of it can be left out and the rest stays.
+//! The plan of one seed: the shape of the cluster, what people do, and which faults happen when. Everything here derives from the seed,
+//! so that one part can be left out without changing the rest.
 
 use stratavore_model::LeaseNumbers;
 use stratavore_model::command::{COMMAND_VERSION, FIRST_RELEASE};
@@ -13,7 +13,7 @@ use super::random::Random;
 /// Largest error of a clock that P5 and P7 allow, in millionths.
 pub(super) const CLOCK_PPM_MAX: i64 = 10_000;
 
-/// Of ten kinds of faults so many happen in one seed: few together reach deeper than all at once.
+/// The share of fault kinds that happen in one seed: a few together reach deeper than all at once.
 const KINDS_PER_MILLE: u64 = 350;
 
 /// A machine that runs things.
@@ -34,7 +34,7 @@ pub(super) struct Plan {
     pub(super) nodes: Vec<i64>,
     pub(super) hosts: Vec<HostPlan>,
     pub(super) lease: LeaseNumbers,
-    /// P22: what the cluster was founded at.
+    /// P22: the version at which the cluster was founded.
     pub(super) version: u32,
     pub(super) faults: Vec<Fault>,
     pub(super) acts: Vec<Act>,

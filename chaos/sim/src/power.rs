@@ -1,4 +1,4 @@
-//! Machines that go down in order, and machines that do not stay up.
+//! Machines that shut down cleanly, and machines that keep rebooting.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::{Finish, on_halt};
@@ -8,10 +8,10 @@ use super::ill::Ill;
 use super::mutant::Mutant;
 use super::world::{What, World};
 
-/// What a machine gives its services when it goes down; then the power goes.
+/// The time that a machine gives its services at shutdown, before the power goes off.
 const ORDERLY_MAX: Ns = 30 * SECOND;
 
-/// The same where no agent runs: its shims are told by themselves, and nobody waits for the cluster.
+/// The same where no agent runs: the shims are notified directly, and nothing waits for the cluster.
 const ALONE: Ns = 8 * SECOND;
 
 /// The shortest time that a machine is up: enough for its agent to be welcomed.
@@ -25,11 +25,11 @@ pub(super) struct Loop {
     until: Ns,
 }
 
-/// How a machine stands with its power.
+/// A machine's power state.
 #[derive(Debug, Default)]
 pub(super) struct Power {
     pub(super) looping: Option<Loop>,
-    /// It goes down in order, and stays off for so long.
+    /// The machine is shutting down cleanly, and will stay off for this long.
     pub(super) going_down: Option<Ns>,
     pub(super) ill: Option<Ill>,
 }
@@ -65,7 +65,7 @@ impl World {
     pub(super) fn power_goes(&mut self, machine: usize) {
         let is_healed = self.now >= self.plan.heals_at;
         let power = &mut self.machines[machine].power;
-        // Whoever was shut down when everything healed is switched on again at once.
+        // A machine that was shut down when everything healed is switched on again immediately.
         let shut_down = power.going_down.take().map(|off| if is_healed { off.min(SECOND) } else { off });
         let off = shut_down.or_else(|| power.looping.map(|looping| looping.down));
         if let Some(off) = off {
@@ -73,7 +73,7 @@ impl World {
         }
     }
 
-    /// The machine is shut down in order: its runners are stopped and their ends told while the network is there.
+    /// Shuts the machine down cleanly: its runners are stopped and their ends reported while the network is up.
     pub(super) fn shut_down(&mut self, machine: usize, lasts: Ns) {
         let subject = &mut self.machines[machine];
         if !subject.powered || subject.power.going_down.is_some() {

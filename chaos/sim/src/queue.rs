@@ -1,4 +1,4 @@
-//! What is going to happen, in the order of time; what falls on one moment, in the order in which it was scheduled.
+//! The queue of future events, in time order; events at the same instant are in the order in which they were scheduled.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,4 +1,4 @@
-//! Quotas that fall while runners wait and run.
+//! Lowers quotas while runners wait and run.
 
 use stratavore_model::Command;
 use stratavore_model::command::SetQuota;

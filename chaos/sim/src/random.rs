@@ -1,5 +1,5 @@
-//! The generator: splitmix64 seeds xoshiro256**. Every part of a world has a stream of its own, so that leaving out one
-//! fault changes as little as possible of the rest, which is what shrinking lives on.
+//! The generator: splitmix64 seeds xoshiro256**. Every part of a world has its own stream, so that leaving out one fault changes the
+//! rest as little as possible, which shrinking depends on.
 
 /// One stream.
 #[derive(Debug, Clone)]

@@ -1,5 +1,5 @@
-//! A machine that is installed anew: removed from the cluster, wiped, and joined again under the name that it had. Whoever asked
-//! for that name means the machine.
+//! Reinstalls a machine: it is removed from the cluster, wiped, and joined again under its old name. A request for that name means this
+//! machine.
 
 use stratavore_model::command::{Joiner, RedeemToken, RemoveHost};
 use stratavore_model::{Command, HostState, Role};
@@ -9,7 +9,7 @@ use super::clock::{Ns, SECOND};
 use super::machine::Disk;
 use super::world::{What, World};
 
-/// What an installation takes, and between two tries to join.
+/// The duration of an installation, and the pause between two attempts to join.
 const INSTALLING: Ns = 10 * SECOND;
 
 impl World {

@@ -1,6 +1,6 @@
-//! P1: a second cluster beside the one that serves. Somebody has tried out a backup, or let a node that was only cut off go on
-//! alone: at the address of one node there answers another history, of a later incarnation. Hosts have to stay where they are
-//! for as long as their own nodes serve.
+//! P1: a second cluster next to the serving one. An operator has tried out a backup, or let a node that was only cut off continue alone,
+//! so one node's address answers with another history, of a later incarnation. Hosts must stay with their own nodes for as long as those
+//! serve.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::mutant::Mutant;
 use super::network::Spot;
 use super::world::{What, World};
 
-/// Between two looks at who serves whom.
+/// Interval between checks of which cluster serves which host.
 const PULSE: Ns = 250 * MS;
 
 /// For so long at least the node's place is taken.
@@ -31,10 +31,10 @@ const FRESH: Ns = 2 * SECOND;
 /// The second cluster: one node.
 #[derive(Debug)]
 pub(super) struct Rival {
-    /// In whose place it answers.
+    /// The node at whose address it answers.
     place: usize,
     state: State,
-    /// When no node of its own could answer a machine last.
+    /// The last time at which none of a machine's own nodes could answer it.
     unserved: BTreeMap<usize, Ns>,
 }
 
@@ -86,7 +86,7 @@ impl World {
             })
     }
 
-    /// The incarnation that a host's hello names: the one that it follows, or any when nobody of it has answered for long.
+    /// The incarnation that a host's hello names: the one that it follows, or any if no node of that one has answered for a long time.
     pub(super) fn follows(&self, machine: usize) -> u64 {
         let subject = &self.machines[machine];
         let Some(agent) = &subject.agent else { return 0 };
@@ -104,7 +104,7 @@ impl World {
         let Some(rival) = self.rival.take_if(|rival| check_cluster(&rival.state, &hello).is_ok()) else {
             return self.search_failed(machine);
         };
-        // Somebody notices, and ends the trial: what two clusters do to one host is not played.
+        // An operator notices and ends the trial: the effect of two clusters on one host is not simulated.
         let unserved = rival.unserved.get(&machine);
         if unserved.is_none_or(|unserved| self.now - unserved > SERVED) {
             let name = self.machines[machine].name.clone();

@@ -1,4 +1,5 @@
-//! One runner's shim and its process tree. What it decides comes from the shim's own cores: countdown, ladder and state.
+//! One runner's simulated shim and its process tree. Decisions come from the shim's own sans-I/O logic: countdown, stop sequence and
+//! state.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::sans_io::{Countdown, Ended, Outcome, ShimState, StopAction, StopSequence};
@@ -79,7 +80,7 @@ impl Shim {
         self.alive && self.stopped == 0 && matches!(self.stage, Stage::Running | Stage::Ended)
     }
 
-    /// It has written who it is.
+    /// The shim has written its identity.
     pub(super) const fn has_identity(&self) -> bool {
         self.alive && matches!(self.stage, Stage::Running | Stage::Ended)
     }
@@ -321,7 +322,7 @@ impl World {
         let epoch =
             stratavore_model::Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
         let runner = key.runner().parse().ok().and_then(|id| state.runner(id));
-        // An order from before a restore is not this state's.
+        // A command from before a restore does not belong to this state.
         epoch.incarnation == state.incarnation()
             && runner.is_some_and(|runner| {
                 runner.is_live() && runner.epoch == Some(epoch) && runner.want == stratavore_model::Want::Run
@@ -363,7 +364,7 @@ impl World {
         self.schedule_wake(machine, key);
     }
 
-    /// Only where something is mistaken: a deadline as if a grant had come this moment.
+    /// Used only by mutants: sets a deadline as if a grant had just arrived.
     pub(super) fn lease_anew(&mut self, machine: usize, key: &RunnerKey) {
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let Some(shim) = self.shim(machine, key) else { return };
@@ -424,7 +425,7 @@ impl World {
         alive.get(at).map(|key| (*key).clone())
     }
 
-    /// What could not be ended ends at last; nobody is stopped any more.
+    /// Stuck processes finally end, and no shim stays stopped.
     pub(super) fn heal_shims(&mut self, machine: usize) {
         let keys: Vec<RunnerKey> = self.machines[machine].shims.keys().cloned().collect();
         for key in keys {
@@ -436,7 +437,7 @@ impl World {
         }
     }
 
-    /// The next look: the timer, the ladder, the end of the command.
+    /// Schedules the next wake-up: the timer, the stop sequence, or the end of the command.
     pub(super) fn schedule_wake(&mut self, machine: usize, key: &RunnerKey) {
         let (now, subject) = (self.now, &mut self.machines[machine]);
         let clock = subject.clock;
@@ -462,7 +463,7 @@ impl World {
         let started_it = subject.shims.get(key).is_some_and(|shim| shim.spawner == subject.agent_life);
         let follows = |agent: &&mut Agent| started_it || agent.attached.contains(key);
         let at = subject.agent.as_mut().filter(follows).map(|agent| {
-            // In order per runner, as the task that follows it tells it.
+            // In order per runner, as the task that follows the runner reports them.
             let last = agent.told_at.entry(key.clone()).or_insert(0);
             *last = (*last + 1).max(self.now + after);
             *last

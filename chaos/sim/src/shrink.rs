@@ -1,11 +1,11 @@
-//! Makes a failing case small: without what came behind its end, then without every fault and act that it does not need.
+//! Minimises a failing case: drops everything after its end, then every fault and act that it does not need.
 
 use std::time::{Duration, Instant};
 
 use super::{Case, Outcome, play};
 
-/// Plays the case and every smaller one that still breaks the same rule, for at most `max_wait`; the smallest, with what
-/// became of it. `said` hears of every step.
+/// Runs the case and every smaller one that still breaks the same rule, for at most `max_wait`; returns the smallest, with its outcome.
+/// `said` is called at every step.
 pub fn shrink(case: &Case, max_wait: Duration, said: &mut dyn FnMut(&str)) -> (Case, Outcome) {
     let began = Instant::now();
     let mut best = (case.clone(), play(case, true));
@@ -40,7 +40,7 @@ pub fn shrink(case: &Case, max_wait: Duration, said: &mut dyn FnMut(&str)) -> (C
     best
 }
 
-/// What was going to happen behind the end of a world changes nothing of it.
+/// Events scheduled after the end of a world do not affect it.
 fn cut_behind_the_end((case, outcome): &mut (Case, Outcome)) {
     if let Some(broken) = &outcome.broken {
         let later = case.begins_after(broken.at);

@@ -1,4 +1,5 @@
-//! A launch takes its placements along, in one append, when the node that is asked leads and no other guess is under way.
+//! Speculative placement: a launch is appended together with its placements when the receiving node is the leader and no other
+//! speculation is in flight.
 
 use stratavore_model::command::Assign;
 use stratavore_model::{Command, Entry};

@@ -19,7 +19,7 @@ impl World {
         Millis(self.wall(self.nodes[node].ahead_ms))
     }
 
-    /// What the node's clock for spans of time shows, as its core wants it.
+    /// The node's monotonic clock, in the form that its sans-I/O logic needs.
     fn instant(&self, node: usize) -> std::time::Instant {
         self.zero + Duration::from_nanos(self.nodes[node].clock.at(self.now))
     }
@@ -29,8 +29,8 @@ impl World {
         self.nodes[node].clocks.stamp(self.wall_of_node(node), self.instant(node))
     }
 
-    /// As raft's handle does: the caller's time, unless this node's clock has a say. Whoever writes a forwarded entry stamps it
-    /// once more.
+    /// As in raft's handle: the caller's time, unless this node's clock overrides it. The node that writes a forwarded entry stamps it
+    /// again.
     pub(super) fn stamp_entry(&self, node: usize, entry: &mut Entry) {
         let stamp = self.stamp(node);
         if self.is(Mutant::ReportBringsItsTime) {

@@ -1,7 +1,7 @@
 //! `stratavore-sim steady`: days of steady load in virtual time, and every table within its bounds (P25, P26).
 //!
-//! Only what a leader applies, places and forgets, by the product's own decisions: there are no connections, no processes and
-//! no faults but a wrong clock that somebody resets, so that two days take seconds.
+//! Covers only what a leader applies, places and trims, using the product's own decisions. There are no connections, no processes and no
+//! faults except a wrong clock that an operator resets, so two days take seconds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

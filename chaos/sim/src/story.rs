@@ -1,4 +1,4 @@
-//! What happened, in the words of the product, and a digest of all of it: the same seed twice must give the same one.
+//! The log of what happened, in the product's terms, and a digest of all of it: the same seed must always give the same digest.
 
 /// Lines kept of a story: the last ones before the end say most.
 const LINES_MAX: usize = 400;
@@ -12,7 +12,7 @@ pub(super) struct Story {
 }
 
 impl Story {
-    /// `told`: keep the lines, which cost more than what they tell; the digest is kept in any case.
+    /// `told`: keep the lines, which cost more than the events that they describe; the digest is always kept.
     pub(super) const fn new(told: bool) -> Self {
         Self { told, lines: std::collections::VecDeque::new(), digest: 0xcbf2_9ce4_8422_2325 }
     }

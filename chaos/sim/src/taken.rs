@@ -1,5 +1,5 @@
-//! What machines took away: epochs whose processes neither their command nor a person has ended. Only the machines know it, and
-//! what the cluster makes of their reports is compared with it.
+//! Tracks epochs lost to machine failures: those whose processes neither their command nor a person ended. Only the machines know this,
+//! and the cluster's conclusions from their reports are compared with it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What all seeds gave together, and the page that says so: what was tried, against what, what came of it, what held.
+//! The totals over all seeds, and the summary page: what was tried, against what, the results, and what held.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ const TOLD: [&str; 9] = [
     FORGOTTEN,
 ];
 
-/// The seeds of one run, while they are played and behind it.
+/// The seeds of one run, during and after it.
 #[derive(Debug, Default)]
 pub(super) struct Total {
     next: u64,
@@ -86,7 +86,7 @@ impl Total {
         Some(self.failed.entry(seed).or_insert_with(|| format!("{}: {}", broken.rule, broken.what)))
     }
 
-    /// A line while it goes on; with the seed at which another run would have to begin.
+    /// A progress line, with the seed at which another run would have to begin.
     pub(super) fn progress(&self) -> String {
         let from = self.under_way.first().copied().unwrap_or(self.next);
         let (hours, failed) = (self.played_ns as f64 / HOUR_NS, self.failed.len());

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Case, FaultKind};
 
-/// Counts up whenever a seed no longer means what it meant: then an old file says nothing.
+/// Incremented whenever the meaning of a seed changes, which makes old files invalid.
 const FORMAT: u64 = 3;
 
 /// A case with the digest of its run.
@@ -58,7 +58,7 @@ impl Trace {
     /// Writes a file.
     ///
     /// # Errors
-    /// As the file system says.
+    /// When the file system returns an error.
     pub fn write(&self, path: &Path) -> Result<(), TraceError> {
         let only: Vec<&str> = self.case.only.iter().map(|kind| kind.name()).collect();
         let value = json!({

@@ -1,7 +1,7 @@
-//! The world of one seed: everything in it, the queue of what is going to happen, and who it happens to.
+//! The world of one seed: everything in it, the queue of future events, and their targets.
 //!
-//! What happens to a process that is paused waits until it goes on; what was going to happen to one that has died does not
-//! happen. Nothing here decides for the product: decisions come from its own cores.
+//! Events for a paused process wait until it resumes; events for a process that has died are dropped. Nothing here decides for the
+//! product: decisions come from its own sans-I/O logic.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ use super::queue::Queue;
 use super::random::Random;
 use super::story::Story;
 
-/// Whom something happens to. A number of life: of a process that has died since nothing happens.
+/// The target of an event, with a life number: events for a process that has since died are dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Whom {
     World,
@@ -129,7 +129,7 @@ pub(super) enum What {
         client: usize,
         attempt: u32,
     },
-    /// A node looks whether the time that it has lowered has stayed so.
+    /// A node checks whether the time that it lowered has stayed lowered.
     ClockLook(super::clock_reset::Lowered),
 
     PowerOn {
@@ -186,9 +186,9 @@ pub(super) struct Happening {
 pub(super) struct World {
     pub(super) plan: Plan,
     pub(super) now: Ns,
-    /// Of months in which nothing happened: calendars show them, and no clock has counted them.
+    /// The length of the skipped months: calendars show them, but no clock has counted them.
     pub(super) skipped_ms: u64,
-    /// What nodes' cores count spans of time from; only differences are ever asked for.
+    /// The origin from which the nodes' sans-I/O logic measures durations; only differences are ever used.
     pub(super) zero: std::time::Instant,
     queue: Queue<Happening>,
     pub(super) network: Network,
@@ -210,7 +210,7 @@ pub(super) struct World {
     busy: (Ns, u64),
 }
 
-/// Happenings of one virtual second: far more than any second needs, so that a loop that feeds itself is found.
+/// Limit on events per virtual second: far more than any second needs, so that a feedback loop is detected.
 const BUSY_MAX: u64 = 20_000;
 
 /// How often the oracle looks at who can lead.
@@ -369,7 +369,7 @@ impl World {
         }
     }
 
-    /// What waited for a process that goes on, in its order.
+    /// Delivers, in order, the events that waited for a process that now resumes.
     pub(super) fn resume(&mut self, backlog: Vec<Happening>) {
         for happening in backlog {
             self.queue.push(self.now, happening);

@@ -1,6 +1,6 @@
-//! Durable commands many at a time: what agents report. Each observation is a command of its own (another revision and
-//! state of a runner, with 256 bytes of reason, a row and an event); a frame carries 64 of them on the agent's open QUIC
-//! stream, and gateways put many frames into one log entry. Beside etcd's puts of 512 clients, which has no such way.
+//! Benchmarks batched durable commands: agents' reports. Each observation is its own command (a new revision and state of a runner, with
+//! 256 bytes of reason, a row and an event); a frame carries 64 of them on the agent's open QUIC stream, and gateways put many frames
+//! into one log entry. Compared with puts from 512 clients to etcd, which has no such path.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a control node holds in memory after a write load, beside etcd after as many writes.
+//! Measures a control node's memory after a write load, compared with etcd after as many writes.
 
 use std::time::Duration;
 

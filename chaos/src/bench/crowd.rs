@@ -1,4 +1,4 @@
-//! What a person waits for at the command line while 10,000 runners run, on 100 simulated hosts.
+//! Measures command-line latency while 10,000 runners run on 100 simulated hosts.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ fn median(mut work: impl FnMut()) -> f64 {
     samples.p50()
 }
 
-/// Looks after every write, where `Terminal::shows` would pause between its looks.
+/// Checks after every write, whereas `Terminal::shows` would pause between checks.
 fn await_text(terminal: &Terminal, text: &str) {
     let began = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! `kill -9` of the leader until the next accepted write at a node that is left, and whether any acknowledged write is
-//! gone. Writes are of keys of their own, so that each can be looked for afterwards.
+//! Measures the time from `kill -9` of the leader to the next accepted write at a surviving node, and whether any acknowledged write is
+//! lost. Each write has its own key, so that it can be looked up afterwards.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -144,7 +144,7 @@ async fn first_accepted<W: Write>(writers: Vec<W>, acknowledged: &Acknowledged, 
         assert!(began.elapsed() < PROBE_BOUND, "no write is accepted {PROBE_BOUND:?} after the kill");
     }
     let took = began.elapsed();
-    // The others are waited for: what they are told counts as well.
+    // Waits for the other probes: their acknowledgements count too.
     while probes.join_next().await.is_some() {}
     took
 }

@@ -20,7 +20,7 @@ use crate::load::Operation;
 const HANDOVERS: u64 = 9;
 /// Writing clients of every node.
 const CLIENTS: usize = 4;
-/// Of load before and after.
+/// Duration of the load before and after.
 const AROUND: Duration = Duration::from_millis(500);
 
 /// Planned changes of leader on either side.
@@ -71,7 +71,7 @@ fn peer_once(peer: &EtcdCluster, runtime: &Runtime) -> Duration {
     runtime.block_on(gap(writers, hand_over))
 }
 
-/// The longest time without an acknowledgement from just before `hand_over` until well behind it.
+/// The longest time without an acknowledgement from just before `hand_over` until well after it.
 async fn gap<O: Operation>(writers: Vec<O>, hand_over: impl Future<Output = anyhow::Result<()>>) -> Duration {
     let acknowledged: Arc<Mutex<Vec<Instant>>> = Arc::default();
     let mut tasks = JoinSet::new();

@@ -1,4 +1,4 @@
-//! What twenty thousand idle agents cost the leader and all nodes, a change of leader under them, and their first runners.
+//! Measures what twenty thousand idle agents cost the leader and all nodes, a leader change under that load, and their first runners.
 
 use std::time::{Duration, Instant};
 

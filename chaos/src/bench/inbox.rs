@@ -1,4 +1,4 @@
-//! The way of a question and of its answer, with the real Claude Code in its terminal and three nodes.
+//! Measures the latency of a question and of its answer, with the real Claude Code in its terminal and three nodes.
 
 use std::time::{Duration, SystemTime};
 

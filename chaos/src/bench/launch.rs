@@ -27,7 +27,7 @@ const SUSTAINED: u32 = 4000;
 const BATCH: u32 = 50;
 /// Requests in flight: enough to keep the commit pipeline full.
 const IN_FLIGHT: u32 = 8;
-/// Of a request that a slow machine has not committed in time, under the same id.
+/// Retries, under the same id, of a request that a slow machine has not committed in time.
 const RETRIES: u32 = 5;
 /// More than are ever live or waiting here.
 pub(super) const MAX_RUNNERS: &str = "100000";

@@ -1,4 +1,4 @@
-//! Figures from outside, each as `name value unit` on stdout, its aim beside it on stderr.
+//! Black-box benchmarks. Each figure goes to stdout as `name value unit`, and its target to stderr.
 
 use std::borrow::Cow;
 
@@ -82,7 +82,7 @@ pub struct Benchmark {
     pub run: fn(Effort) -> Vec<Figure>,
 }
 
-/// Every benchmark, cheapest and least noisy first; those of a cluster of three nodes behind those of one.
+/// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
 pub const ALL: [Benchmark; 31] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },

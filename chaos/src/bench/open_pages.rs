@@ -15,7 +15,7 @@ use crate::{api, rest};
 const PAGES: u64 = 1000;
 const DEVICES: usize = 20;
 const RUNNERS: usize = 200;
-/// Every page hears of each.
+/// Every page is notified of each change.
 const CHANGE_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Default)]

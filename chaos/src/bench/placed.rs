@@ -25,16 +25,16 @@ const BATCH: u32 = 100;
 /// A hundredth of the rate that is expected.
 const BOUND: Duration = Duration::from_secs(500);
 
-/// What is within the time.
+/// Which work is timed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Timed {
-    /// The runners wait behind cordons. Their placement, and the reports that they run.
+    /// The runners wait for cordoned hosts. Times their placement, and the reports that they run.
     Placement,
     /// Their launch, too, and the reports that they have ended.
     WholeLife,
 }
 
-/// Of runners that wait; and beside it of runners that are launched and end within the same time.
+/// The rate for waiting runners, and for comparison the rate for runners that are launched and end within the measured time.
 #[must_use]
 pub fn runners(effort: Effort) -> Vec<Figure> {
     let total = u32::try_from(effort.seconds(RUNNERS)).map_or(RUNNERS_MAX, |total| total.min(RUNNERS_MAX));

@@ -16,7 +16,7 @@ const AGENTS: usize = 2000;
 const SLOTS: u32 = 10;
 /// There and back; each is one figure.
 const MOVES: usize = 4;
-/// Between two: the farewells of the one before.
+/// Pause between two moves, for the close notices of the previous one.
 const REST: Duration = Duration::from_secs(2);
 const BOUND: Duration = Duration::from_secs(60);
 

@@ -1,4 +1,4 @@
-//! Placement by itself, in memory, as the simulator measures it: it has the scheduler inside.
+//! Benchmarks placement alone and in memory. The simulator does the measuring, since it contains the scheduler.
 
 use std::process::Command;
 

@@ -49,7 +49,7 @@ pub fn conversation() -> Vec<Figure> {
     }
     let file = farm.laptop(&format!("ls {}/agent/projects/*/*.jsonl", place(&farm, &name).display()));
     for n in 0..100 {
-        // Out of step with the agent's looks.
+        // Out of step with the agent's polling.
         std::thread::sleep(Duration::from_millis(n * 37 % 200));
         let (words, began) = (format!("line {n}"), Instant::now());
         append(file.trim().as_ref(), &answer(&own_id, n, &words).to_string());

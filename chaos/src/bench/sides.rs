@@ -35,7 +35,7 @@ const LABEL_BYTES: usize = VALUE_BYTES / LABELS.len() - 1;
 /// Setting up takes seconds.
 pub const SET_UP: Duration = Duration::from_secs(120);
 
-/// Repetitions of a short measurement; the middle one counts.
+/// Repetitions of a short measurement; the median counts.
 pub const REPETITIONS: usize = 3;
 
 /// Clients and the connections that they share, as etcd's own benchmark is run.
@@ -139,8 +139,8 @@ pub fn project(name: &str) -> v1::CreateProjectRequest {
     }
 }
 
-/// Ids of one client, in the form of version 7: time, what tells the client apart, and a count. A driver that asked the kernel
-/// for each would spend a twentieth of its time there.
+/// Request ids of one client, in the form of version 7: time, a client identifier, and a counter. A driver that asked the kernel for
+/// each would spend a twentieth of its time there.
 #[derive(Clone, Debug)]
 struct Ids {
     client: [u8; 16],
@@ -162,7 +162,7 @@ impl Ids {
     }
 }
 
-/// Sets 256 bytes of labels of one host, others each time.
+/// Sets 256 bytes of labels on one host, different ones each time.
 #[derive(Clone, Debug)]
 pub struct LabelWriter {
     client: HostServiceClient<Channel>,
@@ -228,7 +228,7 @@ fn etcd_key(at: usize) -> Vec<u8> {
     format!("key-{at}").into_bytes()
 }
 
-/// Puts 256 bytes under one key, others each time.
+/// Puts 256 bytes under one key, different ones each time.
 #[derive(Clone, Debug)]
 pub struct EtcdWriter {
     client: EtcdClient,
@@ -301,27 +301,27 @@ impl Runs {
         self.0.push((load, each));
     }
 
-    /// The middle of one figure; `None` when nothing was run.
+    /// The median of one figure; `None` when nothing was run.
     #[must_use]
     pub fn middle(&self, of: impl Fn(&Load) -> f64) -> Option<f64> {
         (!self.0.is_empty()).then(|| median(self.0.iter().map(|(load, _)| of(load))))
     }
 
-    /// The middle of the servers' processor time for one command, in microseconds.
+    /// The median of the servers' processor time for one command, in microseconds.
     #[must_use]
     pub fn cpu(&self) -> Option<f64> {
         (!self.0.is_empty()).then(|| median(self.0.iter().map(|(_, each)| *each)))
     }
 }
 
-/// What a comparison should give; empty = said only.
+/// The targets of a comparison; empty = only reported.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Aims {
-    /// Of our rate to theirs.
+    /// Target ratio of our rate to theirs.
     pub rate: &'static str,
-    /// Of our median time to theirs.
+    /// Target ratio of our median time to theirs.
     pub p50: &'static str,
-    /// Of our 99th percentile to theirs.
+    /// Target ratio of our 99th percentile to theirs.
     pub p99: &'static str,
 }
 

@@ -1,4 +1,4 @@
-//! A node with a million runners that wait: its memory, what people ask of it, its start, and the end of that queue.
+//! Benchmarks a node with a million waiting runners: its memory, user requests, its startup, and the end of that queue.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use crate::farm::{LocalFarm, Plan};
 use crate::processes::memory_kib;
 
 const WAITING: u32 = 1_000_000;
-/// Runners of one request: as many as it takes.
+/// Runners per request: as many as a request allows.
 const BATCH: u32 = 1000;
 
 /// The most resident memory that the node has had.

@@ -1,5 +1,4 @@
-//! Three etcd members on loopback, as Debian's `etcd-server` has them, with certificates asked of clients and of each other, as people
-//! run them.
+//! Three etcd members on loopback, from Debian's `etcd-server`, requiring certificates from clients and peers as in typical deployments.
 
 pub mod wire;
 
@@ -25,13 +24,13 @@ const MEMBERS: usize = 3;
 
 /// A member on this machine answers at once or not at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Of a look at a member's state.
+/// Timeout for querying a member's state.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Room for the longest run: the default of 2 GiB would end one.
 const QUOTA_BYTES: &str = "8589934592";
 
-/// Name of the files with what every member and client shows.
+/// Name of the files with the credentials that every member and client presents.
 const SHOWN: &str = "member";
 
 #[derive(Debug)]
@@ -98,7 +97,7 @@ impl EtcdCluster {
         let all: Vec<String> = self.members.iter().enumerate().map(peer).collect();
         let Ports { grpc, raft, .. } = self.members[at].ports;
         let mut command = Command::new("etcd");
-        // Nothing of the caller but where the program is: its flags can also come from variables.
+        // Inherits nothing from the caller except the program's location, since etcd also reads flags from variables.
         command
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
@@ -172,7 +171,7 @@ impl EtcdCluster {
         let address = format!("127.0.0.1:{}", self.members[at].ports.grpc);
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(CONNECT_TIMEOUT);
         let connector = TlsConnector::from(tls::grpc_client(&self.credentials).expect("a good certificate"));
-        // As the product's clients: whoever drives both must cost the same beside both.
+        // As in the product's clients: the load driver must cost the same on both sides.
         let dial = tower::service_fn(move |_: http::Uri| {
             let (address, connector) = (address.clone(), connector.clone());
             async move {

@@ -1,4 +1,4 @@
-//! What of etcd's gRPC API the comparison needs: the few fields, written down by hand from its `rpc.proto` (version 3).
+//! The few fields of etcd's gRPC API that the comparison needs, copied by hand from its `rpc.proto` (version 3).
 
 use prost::Message;
 use tonic::transport::Channel;
@@ -143,7 +143,7 @@ impl EtcdClient {
         Ok(found.kvs.into_iter().map(|kv| kv.key).collect())
     }
 
-    /// Who answers, and whom it takes for the leader (0 = nobody).
+    /// The member that answers, and the member it considers the leader (0 = none).
     ///
     /// # Errors
     /// The server's status.

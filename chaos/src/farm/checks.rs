@@ -1,4 +1,4 @@
-//! What a farm shows, waited for.
+//! Helpers that query a farm and wait for it to reach a state.
 
 use serde_json::Value;
 

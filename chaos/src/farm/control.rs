@@ -1,4 +1,4 @@
-//! Who leads, who votes: what the control plane says about itself, through the command line like everything else.
+//! Queries the control plane for its leader and voters, through the command line like everything else.
 
 use serde_json::Value;
 

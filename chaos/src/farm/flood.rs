@@ -1,4 +1,4 @@
-//! A runner that writes numbered lines, and clients that write down what they see of it: what a survival is judged by.
+//! A runner that writes numbered lines, and clients that record what they see of it. Survival tests are checked against these.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ impl Flood {
     pub fn start(farm: &LocalFarm, project: &str, flags: &[&str], lines_per_second: u32) -> Self {
         let tag = uuid::Uuid::new_v4().simple().to_string();
         let (go, stop) = (farm.path(&format!("go-{tag}")), farm.path(&format!("stop-{tag}")));
-        // All of a long form has to stay in the log.
+        // All output of the long form has to stay in the log.
         let rate = survival::either(lines_per_second, lines_per_second.div_ceil(10)).to_string();
         let code = EXIT_CODE.to_string();
         let command = farm.probe(&["lines", &go.to_string_lossy(), &stop.to_string_lossy(), &rate, &code]);
@@ -115,7 +115,7 @@ impl Viewer {
         fs::read_to_string(&self.said).unwrap_or_default()
     }
 
-    /// The runner has ended: waits until the viewer has, and checks that it saw every line once.
+    /// After the runner has ended: waits until the viewer exits, and checks that it saw every line once.
     ///
     /// # Panics
     /// When a line is lost or doubled, or the viewer stays.

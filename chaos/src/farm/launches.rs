@@ -1,4 +1,4 @@
-//! Launches that go on while something else happens to a farm.
+//! Keeps launching runners while a test does something else to a farm.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,11 +11,11 @@ use crate::survival;
 use super::LocalFarm;
 use super::commands::text;
 
-/// After a refusal: with every node dead the next one comes as fast.
+/// Pause after a refusal: with every node dead, the next refusal comes just as fast.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// In the short form, after an acknowledged launch, so many times as long as it took: what happens to the farm meanwhile needs
-/// the processors, too.
+/// In the short form, pauses after an acknowledged launch for this many times as long as it took, since the rest of the test needs the
+/// processors too.
 const REST: u32 = 4;
 
 /// Launches until `enough`; the ids of those that were acknowledged.
@@ -34,8 +34,8 @@ fn launches(mut command: impl FnMut() -> std::process::Command, enough: &AtomicB
 }
 
 impl LocalFarm {
-    /// The faults of a survival: once, or in the long form round after round, with launches in project `demo` going on all
-    /// the time, of which every acknowledged one has to have run.
+    /// Runs a survival test's faults once, or repeatedly in the long form, while launches in project `demo` continue; every acknowledged
+    /// launch must have run.
     #[track_caller]
     pub fn survives(&mut self, mut faults: impl FnMut(&mut Self)) {
         if !survival::is_long() {

@@ -66,7 +66,7 @@ pub struct LocalFarm {
     binaries: Binaries,
     directory: tempfile::TempDir,
     plan: Plan,
-    /// What every program that is started from now on has in its environment besides.
+    /// Extra environment variables for every program started from now on.
     pub environment: Vec<(OsString, OsString)>,
     /// Nodes in the order they joined; there is always the first one.
     pub nodes: Vec<Node>,
@@ -137,8 +137,8 @@ impl LocalFarm {
         &self.binaries
     }
 
-    /// From now on programs of this build are started; what runs goes on. All nodes of a cluster need the same heartbeats, and those
-    /// of the first release have no choice.
+    /// Starts programs of this build from now on; running ones continue. All nodes of a cluster need the same heartbeats, and those of
+    /// the first release are not configurable.
     pub fn use_programs(&mut self, binaries: &Binaries) {
         self.environment.retain(|(name, _)| name != SLOW_HEARTBEATS.0);
         self.binaries = binaries.clone();
@@ -169,7 +169,7 @@ impl LocalFarm {
         if copy.exists() { copy } else { self.nodes[0].data.join("admin.yaml") }
     }
 
-    /// A command with the farm's environment and nothing of the caller's.
+    /// A command with the farm's environment and none of the caller's.
     #[must_use]
     pub fn command(&self, program: &Path) -> Command {
         self.command_at(None, program)

@@ -1,4 +1,4 @@
-//! The control-plane nodes of a farm: their lives, one by one.
+//! Starts, stops and signals the individual control-plane nodes of a farm.
 
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::PathBuf;

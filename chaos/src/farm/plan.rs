@@ -1,4 +1,4 @@
-//! What a farm starts with.
+//! The initial configuration of a farm.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use crate::network::Network;
 
 use super::LocalFarm;
 
-/// How many of what, where, and with which numbers.
+/// The farm's nodes and agents, their locations, and their settings.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub(super) slots: u32,
@@ -30,7 +30,7 @@ pub struct Lease {
     pub ttl_ms: u64,
     /// Between two renewals.
     pub renew_ms: u64,
-    /// Between the ladder's TERM and KILL.
+    /// Between TERM and KILL in the stop sequence.
     pub kill_grace_ms: u64,
     /// How long a `stop` runner lives without contact.
     pub hold_ms: u64,
@@ -90,7 +90,7 @@ impl Plan {
         self
     }
 
-    /// Fewer entries in the log than by default (at least 1000), so that a node can be away for longer than they last.
+    /// Keeps fewer log entries than the default (at least 1000), so that a node's absence can outlast them.
     #[must_use]
     pub fn kept_log_entries(mut self, entries: u64) -> Self {
         self.kept_log_entries = Some(entries);

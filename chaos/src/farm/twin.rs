@@ -1,4 +1,4 @@
-//! A copy of a cluster of one node, at another address: as the only voter each of the two leads.
+//! A clone of a single-node cluster at another address: each of the two is its own only voter, so both lead.
 
 use std::path::Path;
 

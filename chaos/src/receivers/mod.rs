@@ -1,4 +1,4 @@
-//! Servers on loopback that play the services to which notifications go. They keep what they get, and fail on request.
+//! Fake notification services on loopback. They record what they receive, and fail on request.
 
 mod mail;
 mod ntfy;

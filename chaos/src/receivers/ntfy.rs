@@ -105,7 +105,7 @@ impl Ntfy {
         self.topics.lock().cuts += 1;
     }
 
-    /// From where on each subscription has asked.
+    /// The position from which each subscription has asked to start.
     #[must_use]
     pub fn subscriptions(&self) -> Vec<String> {
         self.topics.lock().subscriptions.clone()

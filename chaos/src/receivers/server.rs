@@ -1,4 +1,4 @@
-//! The least of an HTTP/1.1 server: a thread and one request for each connection. It ends with the test's process.
+//! A minimal HTTP/1.1 server: one thread and one request per connection. It ends with the test's process.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -37,7 +37,7 @@ impl Request {
     }
 }
 
-/// Hands each connection to `serve`; the port.
+/// Passes each connection to `serve`; returns the port.
 pub(super) fn accept(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("listen on loopback");
     let (port, serve) = (listener.local_addr().expect("its address").port(), Arc::new(serve));

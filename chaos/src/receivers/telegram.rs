@@ -11,7 +11,7 @@ use crate::eventually::{SOON, eventually};
 #[derive(Debug, Default)]
 struct Bot {
     is_away: bool,
-    /// It passes over confirmations, and so repeats every update.
+    /// It ignores confirmations, and so repeats every update.
     repeats: bool,
     messages: Vec<Value>,
     updates: Vec<Value>,

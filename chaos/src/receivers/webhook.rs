@@ -11,7 +11,7 @@ use super::Shared;
 use super::server::{self, Request, respond};
 use crate::eventually::{SOON, eventually};
 
-/// What it does with a request, which it keeps in any case.
+/// How the receiver handles a request; it records the request in any case.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Behaviour {
     #[default]
@@ -71,7 +71,7 @@ impl Webhook {
         self.seen.lock().requests.iter().map(|(request, _)| request.clone()).collect()
     }
 
-    /// Those that it has treated so.
+    /// The requests that it handled in this way.
     #[must_use]
     pub fn treated(&self, how: &Behaviour) -> Vec<Request> {
         let seen = self.seen.lock();
@@ -95,7 +95,7 @@ impl Webhook {
         })
     }
 
-    /// The events of what it has accepted, as a receiver has them that drops a message whose id it knows.
+    /// The events of the accepted requests, as seen by a receiver that deduplicates by message id.
     #[must_use]
     pub fn events(&self) -> Vec<Value> {
         let mut known = std::collections::BTreeSet::new();

@@ -1,4 +1,4 @@
-//! The programs of the first release: what was written against them and stored by them has to work with today's.
+//! The programs of the first release: anything written against them or stored by them has to work with today's programs.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,10 @@
-//! What can be typed: commands, their aliases and arguments, options with values, defaults and variables. Read from `--help`,
+//! The command-line grammar: commands, their aliases and arguments, options with values, defaults and variables. Read from `--help`,
 //! which every program of every release prints.
 
 use std::collections::BTreeSet;
 
-/// One line for each thing that may be typed, from the help of a command and of everything below it. `help` is given the
-/// words behind the program's name and answers what `--help` prints then.
+/// One line for each element of the grammar, from the help of a command and of all its subcommands. `help` takes the words after the
+/// program's name and returns what `--help` prints for them.
 pub(super) fn typed(program: &str, help: impl Fn(&[String]) -> String) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     let mut open = vec![Vec::new()];
@@ -31,8 +31,8 @@ pub(super) fn typed(program: &str, help: impl Fn(&[String]) -> String) -> BTreeS
     lines
 }
 
-/// How many arguments without a name a command takes, a line for each number, so that one more is an addition and one that
-/// must be given is a change.
+/// How many positional arguments a command takes, one line per count, so that an extra optional one is an addition and a required one is
+/// a change.
 fn arguments(help: &str) -> impl Iterator<Item = String> {
     let usage = help.lines().find_map(|line| line.trim().strip_prefix("Usage: ")).unwrap_or_default();
     let (before, behind) = usage.split_once("[-- ").map_or((usage, ""), |(before, behind)| (before, behind));
@@ -119,7 +119,7 @@ struct Flag {
 
 impl Flag {
     fn of(entry: &Entry) -> Option<Self> {
-        // The text stands two blanks behind the names.
+        // The description follows the names after two spaces.
         let names = entry.head.split("  ").next().filter(|head| head.starts_with('-'))?;
         let takes_value = names.contains('<');
         let value_is_optional = names.contains("[<") || names.contains("[=<");
@@ -127,7 +127,7 @@ impl Flag {
         let mut names: Vec<String> = words.map(str::to_owned).collect();
         names.extend(entry.bracket("alias").into_iter().map(dashed));
         names.extend(entry.bracket("short alias").into_iter().map(dashed));
-        // Of a variable only the name stands behind the colon, or its present value as well.
+        // For a variable, the colon is followed by only its name, or by its current value as well.
         let variable = entry.bracket("env").into_iter();
         let variable = variable.map(|name| name.split('=').next().unwrap_or_default().to_owned()).collect();
         let (values, default) = (entry.bracket("possible value"), entry.bracket("default"));

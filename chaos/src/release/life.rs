@@ -1,5 +1,5 @@
-//! What users do with a cluster, each kind of it once: what is stored, said and printed then is what a release has promised.
-//! Only commands of the first release are used, so that the programs of every later one can live the same life.
+//! A scenario that does each kind of user action once: what is stored, sent and printed during it is what a release has promised. It
+//! uses only commands of the first release, so that every later release can run the same scenario.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,19 +19,19 @@ pub const LIKE_COMMANDS: [&str; 4] = ["sessions", "budget", "export", "config"];
 /// Runs until it is killed.
 const ENDLESS: [&str; 2] = ["sleep", "1000000"];
 
-/// Hosts of a life, by what becomes of them.
+/// The scenario's hosts, named after what happens to them.
 pub const HOSTS: [&str; 5] = ["stays", "drained", "silent", "leaves", "dead"];
 
-/// What was seen while living.
+/// What was observed during the scenario.
 #[derive(Debug, Default)]
 pub struct Seen {
     /// Fields of everything printed with `-o json`.
     pub shapes: Shapes,
-    /// Exit codes, each with what it was the answer to.
+    /// Exit codes, each with the case that produced it.
     pub codes: BTreeSet<String>,
 }
 
-/// Where the nodes of a life are: apart from all others, so that what they stored can be opened at the same addresses.
+/// The address of a scenario node: separate from all others, so that its stored data can be opened at the same address.
 fn address(node: u8) -> IpAddr {
     [127, 83, 0, node].into()
 }
@@ -70,7 +70,7 @@ pub fn found(programs: &Binaries, sections: &str) -> LocalFarm {
     farm
 }
 
-/// A cluster with [`HOSTS`], Postgres and RabbitMQ, lived through.
+/// A cluster with [`HOSTS`], Postgres and RabbitMQ that runs the scenario.
 #[derive(Debug)]
 pub struct Life<'a> {
     farm: &'a mut LocalFarm,
@@ -78,7 +78,7 @@ pub struct Life<'a> {
 }
 
 impl<'a> Life<'a> {
-    /// Does everything once; what is alive at the end stays so.
+    /// Does everything once; anything running at the end keeps running.
     ///
     /// # Panics
     /// When a command does not do what it is for.
@@ -244,7 +244,7 @@ impl<'a> Life<'a> {
         self.does("hosts", &["--all"]);
     }
 
-    /// A node comes, another one goes, the control plane is absent by plan, and a backup is made.
+    /// One node joins, another leaves, the control plane has a planned outage, and a backup is made.
     fn nodes(&mut self) {
         let leaving = self.farm.follower();
         let id = self.farm.node_id(leaving);

@@ -1,6 +1,6 @@
-//! Releases: what was written against one and what was stored by it works with every later version. Each release has a
-//! directory below `chaos/releases`, made by its own programs (`stratavore-chaos record`), and the tests open and compare all
-//! of them.
+//! Release compatibility: anything written against a release or stored by it works with every later version. Each release has a
+//! directory below `chaos/releases`, created by its own programs (`stratavore-chaos record`), and the tests open and compare all of
+//! them.
 
 pub mod first;
 pub mod life;

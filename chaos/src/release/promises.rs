@@ -1,4 +1,4 @@
-//! Everything that can be written against a release, as lines of text: each is a promise, and a later version has it too.
+//! A release's public interface as lines of text: each line is a promise that later versions must keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,7 +21,7 @@ pub struct Promises(pub BTreeMap<String, BTreeSet<String>>);
 const OUTPUT: &str = "output";
 
 impl Promises {
-    /// What a cluster shows that has lived: its programs, its answers, its metrics, its messages and its tables.
+    /// The promises of a cluster that has run the scenario: its programs, answers, metrics, messages and tables.
     ///
     /// # Panics
     /// When it does not answer.
@@ -141,7 +141,7 @@ fn of_metric(line: &str) -> Option<String> {
     Some(format!("{name} by {}", labels.join(", ")))
 }
 
-/// The routing key with what users name left open, the headers, and the fields of the body.
+/// The routing key with user-chosen names left open, the headers, and the fields of the body.
 fn of_message(message: &Message) -> Vec<String> {
     let mut body = Shapes::default();
     body.add("body", &message.body).expect("a body of JSON");

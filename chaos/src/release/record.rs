@@ -1,4 +1,4 @@
-//! Makes the directory of a release with its own programs: what it promised, and what a cluster of it has stored.
+//! Creates a release's directory using its own programs: what the release promised, and what one of its clusters stored.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ use super::stored;
 /// What no later version needs: locks, logs of the database's own, and the space that is kept free.
 const LEFT_OUT: [&str; 6] = ["reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.sock"];
 
-/// Lives with the programs of a release, and leaves in `into` what it promised and stored.
+/// Runs the scenario with a release's programs, and writes to `into` what they promised and stored.
 ///
 /// # Panics
 /// When the programs do not do what they are for.

@@ -1,5 +1,5 @@
-//! Methods, messages and their numbers, as a node tells them to whoever asks by gRPC reflection. Records of stored data and
-//! what nodes and agents say to each other are among them.
+//! Methods, messages and their numbers, as a node reports them by gRPC reflection. They include the records of stored data and the
+//! messages between nodes and agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

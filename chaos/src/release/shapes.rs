@@ -7,8 +7,7 @@ use serde_json::Value;
 /// Fields whose own fields are named by users.
 const NAMED_BY_USERS: [&str; 1] = ["labels"];
 
-/// Where in which output, and what stands there: `launch items[].exit.code` and `number`. What has only been seen empty is
-/// `null`.
+/// Maps a position in an output to its type: `launch items[].exit.code` to `number`. A field that has only been seen empty is `null`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shapes(BTreeMap<String, &'static str>);
 

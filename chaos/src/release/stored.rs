@@ -1,5 +1,4 @@
-//! What the programs of a release have stored, opened again: copies of its nodes' directories, of an agent's, of a backup and of
-//! the tables.
+//! Reopens the data that a release's programs stored: copies of its nodes' directories, an agent's directory, a backup and the tables.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -65,13 +64,13 @@ impl Stored {
         Self { farm, _alone: alone }
     }
 
-    /// Starts node `at`. Metrics are on an address that everybody uses, so their port is another one than it was.
+    /// Starts node `at`. Metrics use a shared address, so their port differs from the recorded one.
     pub fn spawn_node(&mut self, at: usize) {
         let metrics = self.farm.nodes[at].ports.metrics.to_string();
         self.farm.spawn_node_with(at, &["--metrics-port".to_owned(), metrics]);
     }
 
-    /// The whole state as it was stored, as the first node alone tells it: without the others it can add nothing.
+    /// The whole stored state, exported by the first node alone: without the others it can add nothing.
     ///
     /// # Panics
     /// When it does not open what is stored.

@@ -1,4 +1,5 @@
-//! A consumer of all messages, with acknowledgements by hand, on a durable queue: what automation behind the broker sees.
+//! A consumer of all messages, with manual acknowledgements, on a durable queue: it sees what automation that reads from the broker
+//! sees.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! A PgBouncer in transaction mode before a private Postgres.
+//! A PgBouncer in transaction mode in front of a private Postgres.
 
 use std::fs;
 use std::net::TcpStream;
@@ -17,8 +17,8 @@ pub struct Pgbouncer {
 }
 
 impl Pgbouncer {
-    /// With default settings, but for sessions that take turns: by default a quiet client keeps getting the same one, which hides
-    /// what it leaves there.
+    /// Default settings, except that sessions are used in rotation: by default a quiet client keeps getting the same session, which
+    /// hides any state it leaves there.
     ///
     /// # Panics
     /// When it is not installed or does not start.

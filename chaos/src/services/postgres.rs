@@ -1,4 +1,4 @@
-//! A Postgres of its own: `initdb` in a temporary directory, a free port, fsync as in production.
+//! A private Postgres: `initdb` in a temporary directory, a free port, fsync as in production.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +20,7 @@ pub const DATABASE: &str = "stratavore_state";
 /// A start after a crash replays its log, on a machine that may be busy.
 const READY_WITHIN: Duration = Duration::from_secs(300);
 
-/// What a child of a killed server needs to notice, tried again.
+/// Start attempts, to give the children of a killed server time to notice.
 const RESTARTS: u32 = 20;
 
 /// Sessions of [`Postgres::hold`] that have their lock.
@@ -273,7 +273,7 @@ impl Postgres {
     /// One number.
     ///
     /// # Panics
-    /// When the answer is none.
+    /// When the answer is not a number.
     #[track_caller]
     pub fn number(&self, sql: &str) -> u64 {
         let rows = self.sql(sql);

@@ -1,4 +1,4 @@
-//! A RabbitMQ of its own: node name, ports, cookie, home and name server (epmd) are private, and all of it ends with it.
+//! A private RabbitMQ: node name, ports, cookie, home and name server (epmd) are its own, and all of them end with it.
 
 use std::fs;
 use std::ops::Deref;
@@ -19,7 +19,8 @@ use crate::spawned::Spawned;
 /// The broker takes four seconds on an idle machine.
 const READY_WITHIN: Duration = Duration::from_secs(400);
 
-/// Four bytes, and the SHA-256 of them and [`PASSWORD`], in Base64: the form in which a broker takes a user with his vhosts.
+/// Four bytes, and the SHA-256 of them and [`PASSWORD`], in Base64: the form in which a broker accepts a user along with the user's
+/// vhosts.
 const PASSWORD_HASH: &str = "c3Z4MJdYuER3/2f9H5oWyu6EmKV795jk0AQN/mP1FKF2i3y4";
 
 /// A vhost that the nodes' user may read and not write.
@@ -187,8 +188,8 @@ impl Drop for Rabbitmq {
     }
 }
 
-/// A directory of plugins that has the broker and none of the forty others, all of which a start would look through: a
-/// quarter of the processor time that it takes.
+/// A plugin directory with only the broker and none of the forty others. Scanning those would take a quarter of a start's processor
+/// time.
 fn only_the_broker(all: &Path, into: &Path) {
     fs::create_dir(into).expect("make a directory of plugins");
     for installed in fs::read_dir(all).expect("read the broker's files").flatten() {

@@ -1,7 +1,7 @@
-//! One broker for all tests that only want one, each with a vhost of its own: a start takes seconds of a processor.
+//! One broker shared by all tests that just need a broker, each with its own vhost, since a start takes seconds of processor time.
 //!
-//! Tests are processes of their own, so the broker belongs to a further one, `stratavore-chaos share-broker`. Whoever comes first
-//! starts it, and it ends when it has not been used for a while. Whoever uses it holds a shared lock on the file `users`.
+//! Tests are separate processes, so the broker belongs to another one, `stratavore-chaos share-broker`. The first test starts it, and it
+//! exits when it has not been used for a while. Each test that uses it holds a shared lock on the file `users`.
 
 use std::fs::{self, File, OpenOptions};
 use std::ops::Deref;
@@ -16,19 +16,19 @@ use crate::binaries::Binaries;
 use crate::eventually::eventually;
 use crate::services::{Rabbitmq, Vhost};
 
-/// Begin of the name of the directory; each user has their own, since nobody may write another one's files.
+/// Name prefix of the directory; each user has their own, since users cannot write each other's files.
 const DIRECTORY: &str = "/tmp/stratavore-chaos-broker";
 
 /// More than there are tests that want one. An empty one costs the broker's start little.
 const VHOSTS: usize = 32;
 
-/// Longer than tests leave between each other.
+/// Longer than the gap between tests.
 const UNUSED_FOR: Duration = Duration::from_secs(30);
 
 /// A broker's start on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(420);
 
-/// A vhost that nobody else has, of a broker that others use, too. It cannot be stopped.
+/// An exclusive vhost on a shared broker. The broker cannot be stopped.
 #[derive(Debug)]
 pub struct SharedRabbitmq {
     vhost: Vhost,
@@ -75,7 +75,8 @@ fn lock(path: &Path, how: FlockOperation) -> Option<File> {
     flock(&file, how).ok().map(|()| file)
 }
 
-/// The port of the broker that runs. Whoever serves it holds the file: what a killed one has left may be another's port by now.
+/// The port of the running broker. The serving process holds the file, since a port left by a killed one may belong to another process
+/// by now.
 fn running(directory: &Path) -> Option<u16> {
     let file = directory.join("port");
     let port = fs::read_to_string(&file).ok()?.parse().ok()?;
@@ -91,7 +92,7 @@ fn started(directory: &Path) -> u16 {
     }
     let log = File::create(directory.join("log")).expect("write a log");
     let mut server = Command::new(Binaries::directory().join("stratavore-chaos"));
-    // In a group of its own: it outlives this test, and what ends this test.
+    // In its own group, so that it outlives this test and whatever kills this test.
     server
         .arg("share-broker")
         .current_dir("/")
@@ -126,7 +127,7 @@ pub fn serve() {
     let mut used = Instant::now();
     loop {
         std::thread::sleep(Duration::from_secs(1));
-        // Whoever comes while this is held finds no port, and starts another one.
+        // A test that arrives while this is held finds no port, and starts another broker.
         let nobody = lock(&directory.join("users"), FlockOperation::NonBlockingLockExclusive);
         if nobody.is_none() {
             used = Instant::now();

@@ -26,7 +26,7 @@ impl Vhost {
         )
     }
 
-    /// Binds a queue to every key that takes one message and refuses all others.
+    /// Binds to every key a queue that accepts one message and refuses all others.
     ///
     /// # Panics
     /// When the broker refuses.

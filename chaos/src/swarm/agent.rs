@@ -52,7 +52,7 @@ struct Known {
     runners: BTreeMap<(String, u64), v1::Observation>,
 }
 
-/// When an agent sends what. Here all of it goes with a renewal, which the default periods come to.
+/// When an agent sends each message. Here all are sent with a renewal, which is what the default periods amount to.
 #[derive(Debug)]
 struct Due {
     renewal: Instant,
@@ -65,7 +65,7 @@ struct Due {
 }
 
 impl Due {
-    /// Spread over `span`, as agents are that did not begin together.
+    /// Spread over `span`, like agents that did not start together.
     fn within(span: Duration, link: &Link) -> Self {
         let now = Instant::now();
         let resync = now + link.periods.resync;
@@ -180,7 +180,7 @@ impl Agent {
         Ok(())
     }
 
-    /// P17: a link to another node that has answered a renewal. The present one stays meanwhile.
+    /// P17: a link to another node that has answered a renewal. The current link stays meanwhile.
     async fn to_another(&self, node: usize, known: &Known) -> Link {
         let began = Instant::now();
         let (link, handshake) = loop {

@@ -1,6 +1,6 @@
-//! Hosts by the thousand: a token from the API and a call to the join port for each, as `stratavore-agent join` does it.
-//! A node lets 50 strangers a second in after a burst of 200, so 20,000 hosts take over two minutes through three nodes.
-//! Tokens are listed for a day, 40,000 at most: that bounds how many hosts a fresh cluster can be given at once.
+//! Joins thousands of hosts, each with a token from the API and a call to the join port, as `stratavore-agent join` does. A node admits
+//! 50 unauthenticated connections a second after a burst of 200, so 20,000 hosts take over two minutes through three nodes. Tokens are
+//! listed for a day, 40,000 at most, which limits how many hosts a fresh cluster can be given at once.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::api;
 const WORKERS_PER_NODE: usize = 6;
 /// After the node let nobody in.
 const PAUSE: Duration = Duration::from_millis(50);
-/// For one host, whatever its turn: the whole crowd may be before it.
+/// Timeout for one host, wherever it is in line: all the others may be ahead of it.
 const BOUND: Duration = Duration::from_secs(240);
 
 /// A host of the cluster, and its key.

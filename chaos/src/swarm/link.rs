@@ -21,7 +21,7 @@ use super::socket;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Of every host alike: they never reboot.
+/// The same for every host: they never reboot.
 const BOOT_ID: &str = "6f2a4f8e-9d1b-4c57-8a35-0c1d2e3f4a5b";
 
 /// A host as it introduces itself.
@@ -192,7 +192,7 @@ fn boottime_ns() -> u64 {
     u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
 }
 
-/// That an epoch runs, in its revision `rev`.
+/// A report that an epoch is running, at revision `rev`.
 #[must_use]
 pub fn running(line: &v1::DesiredRunner, rev: u64) -> v1::Observation {
     v1::Observation {
@@ -207,7 +207,7 @@ pub fn running(line: &v1::DesiredRunner, rev: u64) -> v1::Observation {
     }
 }
 
-/// That an epoch has run and ended well.
+/// A report that an epoch has run and ended successfully.
 #[must_use]
 pub fn ended(line: &v1::DesiredRunner) -> v1::Observation {
     v1::Observation {

@@ -50,7 +50,7 @@ pub struct Counters {
     pub welcomed: AtomicU64,
     /// Renewals sent.
     pub renewals: AtomicU64,
-    /// Frames received but grants.
+    /// Frames received, other than grants.
     pub told: AtomicU64,
     /// Grants received.
     pub grants: AtomicU64,
@@ -84,7 +84,7 @@ impl std::fmt::Debug for Counters {
 /// One move to another node.
 #[derive(Clone, Copy, Debug)]
 pub struct Moved {
-    /// From the wish to the answered renewal.
+    /// From the request to the answered renewal.
     pub whole: Duration,
     /// From the last dial to the QUIC connection.
     pub handshake: Duration,
@@ -125,7 +125,7 @@ impl Swarm {
     /// Starts an agent for every host and waits until all are welcomed and hold a grant.
     ///
     /// # Errors
-    /// No socket, or not all are there within `bound`.
+    /// No socket, or not all agents are ready within `bound`.
     pub async fn start(
         hosts: Vec<Joined>,
         nodes: &[SocketAddr],

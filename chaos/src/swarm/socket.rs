@@ -12,7 +12,7 @@ use quinn::{
 use rustix::net::sockopt;
 use stratavore_certs::{Credentials, tls};
 
-/// Many agents behind one socket: what each real one has for itself.
+/// Many agents share one socket, whereas each real agent has its own.
 const BUFFER_BYTES: usize = 8 << 20;
 
 /// As the real agent's, see `agent/src/link/dial.rs`.

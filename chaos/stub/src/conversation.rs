@@ -1,4 +1,4 @@
-//! What a request says about its conversation, in whichever of the three APIs.
+//! Extracts the conversation from a request in any of the three APIs.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! What a provider does wrong, or refuses, apart from any script.
+//! Provider faults and refusals, independent of any script.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -11,7 +11,7 @@ use crate::{Request, Shared};
 pub enum Fault {
     /// The next stream ends after its first event. Its input counts.
     Break,
-    /// Streams stand still after their first event while this is set. Their output counts if the client has waited.
+    /// Streams pause after their first event while this is set. Their output counts if the client has waited.
     Stall,
     /// 429 with `retry-after`.
     LimitUntil(SystemTime),

@@ -1,4 +1,4 @@
-//! As much of HTTP/1.1 as the programs need: one request a connection.
+//! The subset of HTTP/1.1 that the programs need: one request per connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};

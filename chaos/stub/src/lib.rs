@@ -129,7 +129,7 @@ impl Stub {
             ("OPENCODE_DISABLE_LSP_DOWNLOAD", "1"),
             ("OPENCODE_DISABLE_MODELS_FETCH", "1"),
             ("npm_config_offline", "true"),
-            // What has no switch, like Codex's list of plugins, ends at the stub, which refuses tunnels.
+            // Traffic that cannot be switched off, like Codex's list of plugins, goes to the stub, which refuses tunnels.
             ("HTTPS_PROXY", &url),
             ("NO_PROXY", "127.0.0.1,localhost"),
         ]

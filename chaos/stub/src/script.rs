@@ -1,4 +1,4 @@
-//! Scripts. The number of tool calls since the message tells where one stands, so the stub needs no state.
+//! The stub's scripts. The number of tool calls since the message gives the position in a script, so the stub needs no state.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! An answer in the words of each API.
+//! Encodes an answer in the format of each API.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! What an observer sees whose window is not the driver's, and what everybody is told at first.
+//! Tests what an observer sees when its window differs from the driver's, and the notice that every viewer gets at first.
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::LocalFarm;
@@ -37,7 +37,7 @@ fn an_observer_with_a_smaller_window_sees_the_part_around_the_cursor_and_nothing
     rows("the upper left part", &observer, &[(0, "first-left"), (1, ""), (9, "")]);
     driver.type_bytes(b"\r");
     rows("the lower left part", &observer, &[(9, "bottom"), (0, "")]);
-    // With room for all of it, all of it.
+    // A window that is large enough shows everything.
     observer.resize(30, 100);
     let right = format!("second-left{}rig", " ".repeat(86));
     rows("the whole screen", &observer, &[(0, &right), (29, "bottom")]);

@@ -141,7 +141,7 @@ fn vim(directory: &std::path::Path) -> Vec<String> {
         .collect();
     fs::write(&text, source).expect("write the text");
     let settings = "set nocompatible laststatus=2 number hlsearch background=dark noshowcmd noruler nomodeline shortmess+=FI ttimeoutlen=10 | syntax on";
-    // It asks its terminal nothing: half an answer, with the rest 10 ms late, is keys to it.
+    // vim sends no terminal queries: it would read half a reply, with the rest 10 ms late, as keys.
     let mute = "set t_RV= t_u7= t_RF= t_RB= t_RC= t_RS=";
     let words = ["vim", "-u", "NONE", "-i", "NONE", "-n", "--cmd", mute, "-c", settings];
     words.into_iter().map(str::to_owned).chain([text.to_string_lossy().into_owned()]).collect()
@@ -274,7 +274,7 @@ fn the_shell_around_an_attach_goes_on_as_if_nothing_had_been() {
     eventually_true("the shell's screen to be back", SOON, || {
         !outer.with_screen(vt100::Screen::alternate_screen)
     });
-    // Until the prompt is back `attach` still reads, and would take the keys along.
+    // Until the prompt is back, `attach` is still reading and would swallow the keys.
     eventually_true("the shell's prompt to be back", SOON, || {
         outer.grid().lines().iter().rfind(|line| !line.is_empty()).is_some_and(|line| line.trim() == "outer>")
     });
@@ -350,7 +350,7 @@ fn a_stopped_viewer_stalls_nobody() {
     assert_whole(&live.raw());
     let ended = farm.await_runner(&runner, "terminated");
     assert_eq!(ended["exit"]["code"], 0);
-    // On waking they see the present, not the whole past, and end with their runner.
+    // On waking they see the current screen, not all past output, and exit with their runner.
     stopped.signal(Signal::CONT);
     clogged.read_on(true);
     for (what, mut viewer) in [("whose terminal was clogged", clogged), ("that was stopped", stopped)] {

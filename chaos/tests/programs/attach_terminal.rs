@@ -1,5 +1,5 @@
-//! A runner's terminal is as good as the terminal itself: size, scrollback, rewrapping, queries, keys, and what is said when it
-//! cannot be.
+//! Tests that a runner's terminal behaves like a native one: size, scrollback, rewrapping, queries, keys, and the messages shown when it
+//! cannot.
 
 use std::fs;
 
@@ -166,7 +166,7 @@ fn the_drivers_terminal_answers_what_only_it_knows() {
         let answers = fs::read_to_string(&record).unwrap_or_default();
         if answers.contains('t') && answers.contains('n') { Ok(answers) } else { Err(answers) }
     });
-    // The shim keeps the order for two seconds, which a busy machine may use up.
+    // The shim preserves the order for two seconds, which a busy machine may use up.
     let late = asked.elapsed().as_secs() >= 2 && answers == "\x1b[0n\x1b[4;600;800t";
     assert!(answers == "\x1b[4;600;800t\x1b[0n" || late, "{answers:?}");
     observer.shows("asked");

@@ -1,5 +1,5 @@
-//! A removed node has the key of the cluster's CA for ever: it stands in its log. A moment after the removal whatever that key
-//! certifies is worth nothing, and whoever belongs to the cluster has noticed nothing.
+//! A removed node keeps the key of the cluster's CA forever, since it is in its log. Tests that shortly after the removal anything that
+//! key certifies is worthless, and the cluster's members have noticed nothing.
 
 use std::fs;
 use std::path::Path;
@@ -34,7 +34,7 @@ fn ca_kept_in(node: &Path) -> Ca {
     panic!("no CA's key in {}", node.display());
 }
 
-/// What somebody with the CA's key can make of it.
+/// Credentials forged with the CA's key.
 fn forged(ca: &Ca, identity: &str) -> Credentials {
     let identity: Identity = identity.parse().expect("an identity");
     let key = KeyPair::generate().expect("a key");
@@ -55,7 +55,7 @@ async fn is_refused_everywhere(farm: &LocalFarm, who: &Credentials) {
     assert!(fate.is_over(), "{} is served at the agents' port", who.identity());
 }
 
-/// Works until the context trusts another CA than this one; which.
+/// Runs commands until the context trusts a CA other than this one; returns that CA.
 #[track_caller]
 fn hears_of_another(farm: &LocalFarm, context: &Path, former: &Ca) -> Vec<u8> {
     eventually("the context to trust another CA", SOON, || {
@@ -65,10 +65,10 @@ fn hears_of_another(farm: &LocalFarm, context: &Path, former: &Ca) -> Vec<u8> {
     })
 }
 
-/// Somebody goes to a server that has this certificate.
+/// A client connects to a server that has this certificate.
 #[track_caller]
 fn is_believed_by_nobody(farm: &LocalFarm, context: &Path, fake: &Credentials) {
-    // It asks for no certificate, so whoever believes it gets through.
+    // The server asks for no certificate, so any client that trusts it gets through.
     let acceptor = TlsAcceptor::from(tls::join_server(fake).expect("TLS"));
     let runtime = api::runtime();
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
@@ -92,7 +92,7 @@ fn p18_what_a_removed_node_could_certify_is_worth_nothing() {
     farm.project("demo");
     let pid = farm.pid_of(&farm.running("demo", &[], &["sleep", "1000000"]));
     let removed = farm.add_node();
-    // Somebody who is away meanwhile.
+    // A user who is away meanwhile.
     let away = farm.path("away.yaml");
     fs::copy(farm.admin_context(), &away).expect("copy a context");
     let unused = farm.token("host", &[]);
@@ -115,7 +115,7 @@ fn p18_what_a_removed_node_could_certify_is_worth_nothing() {
     farm.try_join("late", &farm.path("late"), &unused, &[])
         .refused(4, &["another ca since the token was made"]);
 
-    // Whoever was away is let in, and hears of it.
+    // The user who was away is admitted, and learns of the new CA.
     let present = hears_of_another(&farm, &away, &ca);
     is_believed_by_nobody(&farm, &away, &fake);
 

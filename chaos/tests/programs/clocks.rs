@@ -46,7 +46,7 @@ fn p4_a_leader_whose_clock_is_an_hour_off_hands_leadership_over_and_moves_no_tim
             let alarm = format!("alarm: the clock of node {id} is");
             if off.is_some() && table.stdout.contains(&alarm) { Ok(()) } else { Err(table.stdout) }
         });
-        // It can be told to lead, and gives that back by itself.
+        // The node can be made leader, and hands leadership back automatically.
         farm.cli(&["cluster", "transfer-leader", &id]).ok();
         farm.project("while-it-may-lead");
         farm.await_another_leader(wrong);
@@ -89,7 +89,7 @@ fn p4_one_wrong_clock_is_noticed_and_the_time_lowered_again() {
     let told =
         events.iter().find(|event| event["reason"].as_str().is_some_and(|why| why.contains("was lowered")));
     assert_eq!(told.map(|event| text(event, "type")).as_deref(), Some("system.alert"), "{events:?}");
-    // Its promise was made in another time.
+    // The token was issued under the cluster's time before the reset.
     let mut login = farm.bare_command(&["login", "--server", &farm.nodes[0].join_server(), "--token-file"]);
     stratavore_chaos::ran::run(login.arg(&token)).refused(4, &["token"]);
 }

@@ -77,8 +77,8 @@ fn a_dead_first_endpoint_costs_no_time_worth_naming() {
         let asked = ["--cluster", &endpoints.join(","), "projects"];
         run(&mut farm.cli_command_as(&farm.admin_context(), &asked)).ok().took
     };
-    // An attempt's timeout is 4 s. Compared with the same without the dead one, and more than once: a busy machine may hold up
-    // any one of them.
+    // An attempt's timeout is 4 s. Compared with the same command without the dead node, and more than once, since a busy machine may
+    // delay any single run.
     let is_waited_for = |_| took(&endpoints) > took(&endpoints[1..]) + std::time::Duration::from_secs(3);
     assert!(!(0..5).all(is_waited_for), "the next endpoint is asked late");
 }

@@ -8,7 +8,7 @@ use stratavore_chaos::binaries::Binaries;
 
 /// Exposure that `systemd-analyze security` may find, in tenths. The node needs next to nothing (1.2 when written).
 const NODE_EXPOSURE_MAX: u32 = 15;
-/// What is closed for the agent is closed for every runner, so it stays more open (5.3 when written).
+/// Any restriction on the agent applies to every runner, so the agent stays more open (5.3 when written).
 const AGENT_EXPOSURE_MAX: u32 = 55;
 
 fn deploy() -> PathBuf {

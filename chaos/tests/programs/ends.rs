@@ -1,4 +1,4 @@
-//! What follows an end, with the real programs: restartable work that neither its command nor a person has ended goes on.
+//! Tests what follows a runner's end, with the real programs: restartable work that neither its command nor a person ended is resumed.
 
 use std::fs;
 use std::time::Duration;

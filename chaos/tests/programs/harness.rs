@@ -1,4 +1,4 @@
-//! The harness itself, against programs that are not ours: what it reports must be true before it may judge anything.
+//! Tests the harness itself against third-party programs: its reports must be correct before it can check anything else.
 
 use std::net::{IpAddr, TcpListener};
 use std::path::Path;
@@ -138,7 +138,7 @@ fn top_looks_the_same_on_our_terminal_and_in_tmux() {
     outcome.unwrap();
 }
 
-/// What a TCP connection from a member comes to, in the shell's words; empty when it stands.
+/// The result of a TCP connection from a member, as the shell reports it; empty on success.
 fn connecting(network: &Network, from: &str, to: (IpAddr, u16)) -> String {
     let mut shell = network.command(from, Path::new("timeout"));
     let output = shell

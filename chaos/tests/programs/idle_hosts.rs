@@ -1,4 +1,4 @@
-//! Hosts without runners renew seldom (P5), as those of a large cluster do, and are as good as any other.
+//! Hosts without runners renew rarely (P5), like those of a large cluster, and work as well as any other.
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};
@@ -34,7 +34,7 @@ fn p5_an_idle_host_pauses_takes_work_and_is_missed_when_it_dies() {
     let host = await_pause(&farm, "host-0");
     let first = farm.running("demo", &["--host", "host-0", "--on-disconnect", "stop"], &["sleep", "1000"]);
 
-    // The next runner goes to the empty host, which is dead and not yet known for it.
+    // The next runner goes to the empty host, which is dead but not yet known to be.
     await_lease(&farm, "host-1", "a renewal", |left| left > LEASE.ttl_ms * 2 / 3);
     farm.kill_agent(1);
     let second = farm.launch("demo", &[], &["sleep", "1000"]);

@@ -15,7 +15,8 @@ use stratavore_chaos::spawned::Spawned;
 
 use super::roles::{person, words};
 
-/// Two hosts whose programs every user can run, project `web`, and a colleague `bob`. None, and said, without root's rights.
+/// Two hosts whose programs every user can run, project `web`, and a colleague `bob`. Without root's rights, prints a notice and returns
+/// None.
 pub(super) fn farm() -> Option<SessionFarm> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: only an agent that is root offers --isolation user");
@@ -58,7 +59,8 @@ pub(super) fn bob_runs(farm: &SessionFarm, flags: &str, script: &str) -> String 
     farm.cli(&["logs", &id]).ok().stdout
 }
 
-/// Names the files and processes of its host that hold one of the test's made-up values, which it does not spell itself.
+/// Lists the files and processes of its host that contain one of the test's made-up values; the script itself does not spell out the
+/// value.
 fn search(farm: &SessionFarm, pattern: &str) -> String {
     let places = format!("{} /run /proc/[0-9]*/environ /proc/[0-9]*/cmdline", farm.root().display());
     format!("grep -rlsD skip --exclude-dir=bin '{pattern}' {places} || true")

@@ -165,7 +165,7 @@ fn a_host_with_runners_is_removed_only_by_force_and_then_cut_at_once() {
     assert!(!is_alive(agent_pid));
     let ended = farm
         .await_runner_that(&runner, "to be ended", |r| r["state"] == "terminated" || r["state"] == "failed");
-    // P18: what is kept ends by an audited close of its record.
+    // P18: a kept runner ends by an audited close of its record.
     assert_eq!(ended["reason"], "lost_with_host", "{ended}");
     let queued = farm.launch("demo", &[], &["true"]);
     assert_eq!(queued["state"], "pending", "nothing is placed on a removed host: {queued}");

@@ -12,8 +12,8 @@ fn unique() -> String {
     format!("tree-{}", uuid::Uuid::new_v4().simple())
 }
 
-/// A shell script that daemonises `probe hold WORD` twice, with an empty environment, in `/`, deaf to every polite
-/// signal, its streams closed, and then holds on itself, just as deaf.
+/// A shell script that daemonises `probe hold WORD` twice, with an empty environment, in `/`, ignoring every polite signal, with its
+/// streams closed. The script then keeps running, ignoring the same signals.
 fn escape_artist(probe: &Path, word: &str) -> String {
     let probe = probe.display();
     format!(
@@ -67,7 +67,7 @@ fn processes_that_restart_each_other_are_gone_too() {
     farm.project("demo");
     let word = unique();
     let probe = farm.binaries().probe();
-    // Two deaf loops, each in a session of its own, each starting a new holder as soon as one dies.
+    // Two loops that ignore signals, each in its own session, each starting a new holder as soon as one dies.
     let watcher = format!("trap \"\" TERM INT HUP; while :; do {} hold {word}; done", probe.display());
     let script = format!(
         "(setsid env -i sh -c '{watcher}' &); (setsid env -i sh -c '{watcher}' &); exec sleep 100000"

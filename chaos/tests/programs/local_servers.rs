@@ -1,4 +1,4 @@
-//! The Postgres and the RabbitMQ of a local cluster are nobody else's: each of their ports is on loopback.
+//! Tests that a local cluster's Postgres and RabbitMQ are private: each of their ports is on loopback.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;

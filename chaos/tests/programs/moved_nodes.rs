@@ -53,7 +53,7 @@ fn p21_two_nodes_at_new_addresses_are_found_by_the_third() {
     let mut farm = three();
     let stays = farm.leader();
     (0..3).filter(|at| *at != stays).for_each(|at| farm.kill_node_at(at));
-    // What it alone has now keeps the others from being elected, so it must find them.
+    // Entries that only this node has now keep the others from being elected, so it must find them.
     drop(farm.cli_through(stays, &["--timeout", "2s", "new", "late", "--path", "/tmp"]));
     let to = [0, 1, 2].map(|at| if at == stays { farm.nodes[at].ports } else { Ports::free() });
     move_to(&mut farm, to, &[]);

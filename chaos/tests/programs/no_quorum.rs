@@ -23,7 +23,7 @@ fn an_attached_terminal_works_on_without_a_quorum() {
     client.shows("with a quorum");
 
     others.iter().for_each(|node| farm.kill_node_at(*node));
-    // A report that cannot be committed. It is given up by nobody, and costs nobody the connection.
+    // A report that cannot be committed. It is never dropped, and breaks no connection.
     processes::signal(pid, Signal::KILL);
     let waits = || {
         let gateway = farm.nodes[gateway].process.as_ref().expect("a started node");

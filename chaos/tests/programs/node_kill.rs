@@ -13,9 +13,9 @@ use stratavore_chaos::processes::{is_alive, kill_family_of};
 
 /// How often the node dies under load.
 const ROUNDS: u32 = 3;
-/// Projects that are acknowledged before a kill, most with a runner; the next one is on its way when it comes.
+/// Projects that are acknowledged before a kill, most with a runner; the next one is in flight when the kill comes.
 const MADE_BEFORE: usize = 15;
-/// Between two looks at how many there are: no multiple of what one takes, so that the kill meets any step of it.
+/// Interval for polling the count: not a multiple of the time that one takes, so that the kill can hit any step.
 const LOOK_EVERY: Duration = Duration::from_millis(7);
 
 fn ids(items: &[Value]) -> BTreeSet<String> {

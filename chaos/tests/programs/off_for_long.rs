@@ -1,5 +1,5 @@
-//! A whole farm was off for longer than any certificate lives. Its nodes have a quorum again within seconds, its hosts are
-//! back with what they ran, and its people need no new login: the dates in a certificate keep nobody out.
+//! A whole farm was off for longer than any certificate is valid. Its nodes regain a quorum within seconds, its hosts come back with
+//! their runners, and its users need no new login: certificate dates lock nobody out.
 
 use std::path::Path;
 
@@ -56,7 +56,7 @@ fn nodes_hosts_and_people_meet_again_after_four_hundred_days() {
         if ends > before.0 + OFF_FOR_S / 2 { Ok(()) } else { Err(ends) }
     });
 
-    // A person whose certificate has ended as well; it is renewed behind the first command.
+    // A user whose certificate has expired as well; it is renewed after the first command.
     farm.cli(&["status"]).ok();
     assert!(person_ends(&farm) > before.1 + OFF_FOR_S / 2, "the person's certificate was not renewed");
     farm.running("demo", &[], &["sleep", "1000000"]);

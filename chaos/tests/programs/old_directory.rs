@@ -1,5 +1,4 @@
-//! The directory of a node is put back as it was some launches ago. Its hosts know better: the node says so, and what
-//! helps.
+//! A node's directory is rolled back by several launches. Its hosts have seen newer state, so the node reports the problem and the fix.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! P13: a planned stop of the last nodes switches maintenance on by itself, so that no runner with a finite hold ends while
-//! they are away, and the first quorum that stays ends it. Where nothing would end, the stop waits for nothing.
+//! P13: a planned stop of the last nodes switches maintenance on automatically, so that no runner with a finite hold ends while they are
+//! down, and the first stable quorum switches it off. If no runner would end, the stop does not wait.
 
 use std::time::{Duration, Instant};
 
@@ -92,7 +92,7 @@ fn p13_a_stop_that_ends_nothing_sets_no_maintenance_and_a_persons_stays() {
     stop(&mut farm, &[0]);
     assert!(logs(&farm, &[0]).contains("this stop leaves no quorum"));
     farm.start_node_at(0);
-    // The loop that would end a node's looks once a second.
+    // The loop that would end maintenance set by a node checks once a second.
     let back = Instant::now();
     while back.elapsed() < Duration::from_secs(4) {
         assert!(maintenance(&farm).is_none_or(|until| until.is_string()), "a person's was ended");

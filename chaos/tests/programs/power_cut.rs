@@ -1,6 +1,6 @@
-//! The power goes right after the first `up`: what it had written must be whole on the disk, whatever else is lost.
+//! Power is cut right after the first `up`: the files that it wrote must be intact on disk, whatever else is lost.
 //!
-//! The disk is a file. A copy of it has what a disk has when the power goes: what was synced, and little else.
+//! The disk is a file. A copy of it holds what a disk holds after a power cut: the synced data, and little else.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -49,7 +49,7 @@ fn memory_and_cpu_of_a_project_hold_and_say_what_to_raise() {
     all(&farm, &["launch web --name god --god=urgent --memory 400M -- cat", "wait god --for running"]);
     shows(&farm, "quotas", "web max-memory 700 MiB 300 MiB");
 
-    // What a lowered quota can never take lends its place.
+    // A runner that a lowered quota can never admit lends its quota slot.
     all(
         &farm,
         &["kill god", "launch web --name large --memory 200M -- cat", "quotas set web max-memory 150M"],

@@ -1,5 +1,5 @@
-//! `--restart`: a command that fails is started again up to the limit, one that ends is started again for good, and
-//! nobody is ever started twice at once, whoever dies in between.
+//! `--restart`: a failing command is restarted up to the limit, one that exits is restarted indefinitely, and no runner ever runs twice
+//! concurrently, whichever process dies in between.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use stratavore_chaos::farm::{LocalFarm, Plan, text};
 /// Restarts in a row that on-failure allows, as users know it.
 const LIMIT: usize = 3;
 
-/// A script that notes each start with its epoch, and anything that runs at the same time.
+/// A script that records each start with its epoch, and any concurrent run.
 fn script(notes: &Path, then: &str) -> String {
     let notes = notes.display();
     format!(
@@ -51,7 +51,7 @@ fn launch(farm: &LocalFarm, policy: &str, then: &str) -> String {
     text(&farm.launch("demo", &["--restart", policy], &["sh", "-c", &script]), "id")
 }
 
-/// Whatever was to be started again would have been: one that failed later has been, and after the same time.
+/// Any due restart would have happened by now: a runner that failed later has been restarted, after the same delay.
 fn later_failures_restart(farm: &LocalFarm) {
     let other = text(&farm.launch("demo", &["--restart", "on-failure"], &["sh", "-c", "exit 7"]), "id");
     farm.await_runner_that(&other, "to fail a second time", |r| r["restart_attempts"].as_u64() >= Some(2));
@@ -63,7 +63,7 @@ fn is_seen_waiting(farm: &LocalFarm, runner: &str) -> bool {
     let seen = |r: &Value| waits(r) || r["state"] == "failed";
     let waiting = farm.await_runner_that(runner, "to wait for its third restart", seen);
     let why = farm.cli(&["explain", runner]).stdout;
-    // What the last start wrote is to be had while the next one is waited for.
+    // The last start's output is readable while the next start is pending.
     let wrote = farm.cli(&["logs", runner]).stdout;
     if !waits(&farm.runner(runner)) {
         return false;
@@ -112,7 +112,7 @@ fn on_failure_restarts_up_to_the_limit_and_then_has_failed() {
     assert!(log(&[]).contains(&format!(".{}", epochs[3])), "{}", log(&[]));
     assert!(log(&["--previous"]).contains(&format!(".{}", epochs[2])), "{}", log(&["--previous"]));
 
-    // Asking for it begins anew.
+    // A requested restart starts from scratch.
     farm.cli(&["restart", &runner]).ok();
     farm.await_runner_that(&runner, "to be tried again", |r| r["restart_attempts"] == 1);
     farm.cli(&["kill", &runner]).ok();

@@ -1,5 +1,5 @@
-//! Whoever can reach the ports without a certificate: a bounded number of connections that say nothing, or half of a request,
-//! from this machine to nodes of the test's own.
+//! Tests unauthenticated clients that can reach the ports: a bounded number of connections that send nothing, or half a request, from
+//! this machine to the test's own nodes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -13,7 +13,7 @@ use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::http;
 
-/// At each port: as many as once kept a cluster without a leader.
+/// Connections at each port: the number that once left a cluster without a leader.
 const SILENT: usize = 300;
 /// Opened at one port: a few for each of these times, however long a turn takes, since a port closes them after five seconds.
 const SILENT_AT_ONCE: usize = 8;
@@ -22,7 +22,7 @@ const TURN: Duration = Duration::from_millis(100);
 /// The HTTP port has room for fewer.
 const HALF: usize = 1_000;
 
-/// The usual limit is for programs that connect to less.
+/// The usual limit suits programs with fewer connections.
 pub(super) fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).ok();
@@ -59,7 +59,7 @@ impl Silent {
         Self { ended, open, thread: Some(thread) }
     }
 
-    /// Some are always on their way.
+    /// Some connections are always in flight.
     fn await_most(&self) {
         eventually("silent connections at every port", SOON, || match self.open.load(Ordering::Relaxed) {
             enough if enough >= SILENT / 2 => Ok(()),

@@ -1,5 +1,5 @@
-//! Survival 10 of the cluster: rows of one node's state are altered on its disk. The comparison of digests finds it (P24), the
-//! node is quarantined and serves nothing while its log and vote go on, takes another node's state, and serves again.
+//! Survival 10 of the cluster: rows of one node's state are altered on its disk. The digest comparison detects it (P24); the node is
+//! quarantined and serves nothing while it keeps replicating the log and voting, copies another node's state, and serves again.
 
 use std::path::PathBuf;
 
@@ -20,8 +20,7 @@ fn alter(farm: &LocalFarm, at: usize, flags: &[&str]) -> Ran {
     run(command.args(flags))
 }
 
-/// Something lies where the next state database of node `at` has to be made, so that it stays quarantined until that is
-/// taken away.
+/// Blocks the path where node `at` has to create its next state database, so that it stays quarantined until the obstacle is removed.
 fn obstruct(farm: &LocalFarm, at: usize) -> PathBuf {
     let state = farm.nodes[at].data.join("state");
     let active = std::fs::read_to_string(state.join("ACTIVE")).expect("the pointer to the state database");
@@ -71,7 +70,7 @@ fn rows_that_fit_their_digest_are_altered() {
     let leader = farm.await_another_leader(bad);
 
     is_shown_and_serves_nothing(&farm, bad, leader);
-    // No gateway: an agent that was its own before finds another one, and its runner lives.
+    // It is no gateway: its former agent finds another node, and the runner keeps running.
     farm.kill_agent(0);
     farm.start_agent(0);
     eventually("the host to be connected elsewhere", SOON, || {
@@ -80,7 +79,7 @@ fn rows_that_fit_their_digest_are_altered() {
         if hosts.len() == 2 && hosts.iter().all(elsewhere) { Ok(()) } else { Err(format!("{hosts:?}")) }
     });
     assert!(is_alive(pid));
-    // No leadership, but its log and its vote go on: without it there would be no majority now.
+    // It cannot lead, but still replicates the log and votes: without it there would be no majority now.
     farm.cli(&["cluster", "transfer-leader", &bad_id]).refused(5, &["may not lead"]);
     let other = (0..3).find(|at| *at != bad && *at != leader).expect("a third node");
     farm.kill_node_at(other);
@@ -176,7 +175,7 @@ fn rows_are_altered() {
     is_sound_again(&mut farm, bad);
 }
 
-/// Its log is sound, and it is the only one that lives and has all that was accepted.
+/// Its log is intact, and it is the only running node that has every accepted entry.
 #[test]
 fn p24_a_quarantined_node_gives_what_it_alone_has_to_another_one() {
     survival::each_round(only_a_quarantined_node_has_it_all);

@@ -11,7 +11,7 @@ use stratavore_chaos::survival;
 
 const HOST: &str = "host-0";
 
-/// In the long form; less than a hold, which is what a runner that is not heard of has.
+/// In the long form; less than a hold, which is how long a runner may go without contact.
 const CUT_FOR: Duration = Duration::from_secs(60);
 
 /// Enough to see the gap if there were one.

@@ -1,7 +1,7 @@
-//! Survival 3 of the cluster: a host is cut off for longer than lease and hold. Its `stop` runners are dead by their deadline,
-//! with the agent killed and with a shim stopped; only then they are replaced, under higher epochs; its `keep` runner is
-//! shown lost and is back after healing. No instant with two incarnations: each holds a lock on one file for its life, and
-//! the processes are looked at every 50 ms.
+//! Survival 3 of the cluster: a host is cut off for longer than lease and hold. Its `stop` runners are dead by their deadline, even with
+//! the agent killed and a shim stopped; only then are they replaced, under higher epochs. Its `keep` runner is shown as lost and is back
+//! after healing. Two incarnations never run at the same instant: each holds a lock on one file while it runs, and the processes are
+//! scanned every 50 ms.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +23,7 @@ const CUT_FOR: Duration = Duration::from_secs(120);
 /// From one look at the processes to the next.
 const SCAN_EVERY: Duration = Duration::from_millis(50);
 
-/// Kept by one incarnation at a time, or it is written down.
+/// A lock held by one incarnation at a time; a violation is recorded.
 struct Single {
     name: &'static str,
     lock: PathBuf,
@@ -82,7 +82,7 @@ fn scan(words: &[String], enough: &AtomicBool) -> Vec<String> {
 }
 
 fn on_host(farm: &LocalFarm, at: usize, flags: &[&str], single: &Single) -> String {
-    // Not pinned to it: a runner that is could not be replaced elsewhere.
+    // Not pinned to the host: a pinned runner could not be replaced elsewhere.
     let other = format!("host-{}", 1 - at);
     farm.cli_until_ok(&["hosts", "cordon", &other]);
     let id = single.launch(farm, flags);

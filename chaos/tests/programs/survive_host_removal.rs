@@ -20,7 +20,7 @@ fn a_host_is_removed() {
     let runner = farm.running("demo", &["--host", "host-0"], &["sleep", "100000"]);
     let pid = farm.pid_of(&runner);
     farm.cli(&["hosts", "remove", "host-0"]).refused(5, &["--force"]);
-    // Through a node that is not its gateway: the word has to get there.
+    // Through a node that is not its gateway: the removal has to reach the gateway.
     let through = (farm.gateway("host-0") + 1) % 3;
     farm.cli_through(through, &["hosts", "remove", "host-0", "--force"]).ok();
     let agent = farm.agents[0].process.as_mut().expect("a started agent");

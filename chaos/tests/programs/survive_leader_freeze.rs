@@ -1,5 +1,5 @@
-//! Survival 5 of the cluster: the leader is frozen for 20 s and thawed. The others go on under a new term; when it is back it
-//! commits nothing of its old term, and its late grants move no deadline: what may be replaced runs on, once.
+//! Survival 5 of the cluster: the leader is frozen for 20 s and thawed. The others continue under a new term. When it is back it commits
+//! nothing from its old term, and its late grants move no deadline: each replaceable runner keeps running, as a single instance.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! A machine under a real systemd: its agent is started again beside live runners, it shuts down in order and comes back, and its
-//! node waits for an address that comes late. The machine is a container that shares this one's `/usr`.
+//! A machine under a real systemd: its agent restarts while runners are running, it shuts down cleanly and comes back, and its node
+//! waits for an address that comes late. The machine is a container that shares this machine's `/usr`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,7 +41,7 @@ struct Running {
 }
 
 impl Machine {
-    /// `None`, and said, where no container can be booted.
+    /// Prints a notice and returns `None` where no container can be booted.
     fn new() -> Option<Self> {
         let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
         let v2 = mounts.lines().find_map(|line| {
@@ -99,7 +99,7 @@ impl Machine {
         let bind = |name: &str, to: &str| format!("--bind={}:{to}", self.path(name).display());
         let node = Binaries::locate().node();
         let programs = node.parent().expect("a directory").display();
-        // One whose children were given controllers takes nobody in.
+        // A group whose children were given controllers accepts no processes.
         remove_groups(&self.group);
         fs::create_dir_all(&self.group).expect("a control group");
         let procs = self.group.join("cgroup.procs");
@@ -235,7 +235,7 @@ impl Drop for Machine {
     }
 }
 
-/// Whether it is number 1 in a namespace of its own: before that, nspawn has helpers.
+/// Whether the process is pid 1 in its own namespace: before that, nspawn has helpers.
 fn is_first(pid: i32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();

@@ -1,6 +1,6 @@
-//! Survival 9 of the cluster: every node is gone, an older backup is restored while agents run newer work. Nothing is
-//! killed, nothing is run twice, what the backup does not know is listed as orphaned, and what the backup has waiting is
-//! placed only when every host has said what it runs. And the other way out: one node of three goes on alone.
+//! Survival 9 of the cluster: every node is lost, and an older backup is restored while agents run newer work. Nothing is killed,
+//! nothing runs twice, runners that the backup does not know are listed as orphaned, and runners that are waiting in the backup are
+//! placed only when every host has listed its runners. Also tests the other recovery: one node of three continues alone.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -60,7 +60,7 @@ fn trust(agent: &Agent) -> Value {
     serde_json::from_str(&trust).unwrap_or_default()
 }
 
-/// `cluster snapshot`, and until every agent knows what it changed.
+/// Runs `cluster snapshot`, and waits until every agent knows what it changed.
 fn backup(farm: &LocalFarm, name: &str) -> PathBuf {
     let file = farm.path(name);
     farm.cli(&["cluster", "snapshot", &file.to_string_lossy()]).ok();
@@ -124,7 +124,7 @@ fn an_older_backup_is_restored() {
     farm.start_node();
     farm.await_host("host-0", "ready");
 
-    // One host has not said what it runs: one of its runners is what the backup has waiting.
+    // One host has not listed its runners: one of them is still waiting in the backup.
     farm.cli(&["hosts", "label", "host-0", "late=yes", "never=yes"]).ok();
     let fresh = starts.running(&farm, &["--label", "late=yes"]);
     for id in [&placed_later, &waiting] {
@@ -147,14 +147,14 @@ fn an_older_backup_is_restored() {
         let orphan = farm.await_runner(id, "running");
         assert_eq!((&orphan["project"], orphan["pid"].as_i64()), (&"orphaned".into(), Some((*pid).into())));
     }
-    // It was ended in the lost history, which its host still knows.
+    // It was ended after the restored state, which its host still knows.
     assert_eq!(farm.await_runner(&killed, "terminated")["reason"], "killed");
     assert_eq!(farm.await_runner(&before, "running")["pid"].as_i64(), Some(alive[0].into()));
     assert!(alive.iter().chain(&agents).all(|pid| is_alive(*pid)), "something was killed");
     starts.none_ran_twice();
     assert_eq!(starts.counted().len(), 7, "{:?}", starts.counted());
 
-    // An orphan is an operator's to adopt or to kill; a token of before admits nobody.
+    // An operator can adopt or kill an orphan; a token from before the restore admits nobody.
     let adopted =
         farm.cli(&["runners", "adopt", &newer[1], "--project", "demo", "--name", "found", "-o", "json"]);
     let adopted = adopted.ok().items("RunnerList").swap_remove(0);
@@ -375,7 +375,7 @@ fn one_node_goes_on_alone() {
     starts.running(&farm, &[]);
     starts.none_ran_twice();
 
-    // An old disk that turns up again is told, and new nodes make the cluster whole.
+    // An old disk that turns up again is told, and new nodes bring the cluster back to full size.
     let mut late = farm.command(&farm.binaries().node());
     let late = late.arg("run").arg("--data-dir").arg(farm.path("old"));
     run(late).exits(REMOVED).says(&["removed", "join again"]);

@@ -1,5 +1,5 @@
-//! P1: a second incarnation is founded beside a cluster that serves: by a node that was only cut off, or from a backup. The
-//! old members keep their quorum, their hosts and all that runs there; and a recovery that is not needed is refused.
+//! P1: a second incarnation is founded next to a serving cluster, by a node that was only cut off or from a backup. The old members keep
+//! their quorum, their hosts and all runners there; and an unnecessary recovery is refused.
 
 use std::fs;
 use std::path::PathBuf;
@@ -102,7 +102,7 @@ fn p1_a_node_that_was_only_cut_off_and_goes_on_alone_ends_nobody() {
     assert!(alive.iter().all(|pid| is_alive(*pid)), "a runner died");
 }
 
-/// `cluster snapshot`, and until every agent knows what it changed.
+/// Runs `cluster snapshot`, and waits until every agent knows what it changed.
 fn backup(farm: &LocalFarm) -> PathBuf {
     let file = farm.path("backup");
     farm.cli(&["cluster", "snapshot", &file.to_string_lossy()]).ok();
@@ -138,7 +138,7 @@ fn p30_a_backup_that_is_restored_while_a_quorum_serves_takes_no_host_away() {
     assert_eq!(started(), 2, "something was started twice");
     assert!(pids.iter().all(|pid| is_alive(*pid)), "a runner died");
 
-    // Without the old quorum the backup is what there is.
+    // Without the old quorum, the backup is all that is left.
     farm.kill_node_at(1);
     farm.kill_node_at(2);
     eventually_true("both hosts to follow the restored node", 2 * SOON, || {

@@ -7,10 +7,10 @@ use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::survival;
 
-/// Hosts that try, in either form.
+/// Hosts that try to join, in the short and the long form.
 const HOSTS: [usize; 2] = [50, 150];
 
-/// At work at once: all that want to, as far as two cores let them.
+/// All joins run concurrently, as far as two cores allow.
 fn start_join(farm: &LocalFarm, host: usize, token: &std::path::Path) -> Child {
     // Each begins at another node, and has the others to go on with.
     let servers: Vec<String> = (0..3).map(|at| farm.nodes[(host + at) % 3].join_server()).collect();

@@ -28,7 +28,7 @@ pub(crate) fn line(number: usize) -> String {
     format!("line {number} of what was typed")
 }
 
-/// Which of them a whole one is.
+/// The number of a complete line.
 pub(crate) fn number(text: &str) -> Option<usize> {
     text.strip_prefix("line ")?.strip_suffix(" of what was typed")?.parse().ok()
 }

@@ -1,6 +1,6 @@
-//! Survival 10 of the cluster: the first release's becomes today's, node by node and agent by agent, while people work with
-//! the old command line. No runner ends, no command fails, no line of output is lost, every node has the same state at every
-//! step, and until `cluster finalize` each step can be taken back.
+//! Survival 10 of the cluster: a cluster of the first release is upgraded to today's, node by node and agent by agent, while people work
+//! with the old command line. No runner ends, no command fails, no line of output is lost, every node has the same state at every step,
+//! and until `cluster finalize` each step can be rolled back.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ const LINES_PER_SECOND: u32 = 500;
 /// Between two days of work.
 const EVENING: Duration = Duration::from_millis(50);
 
-/// Somebody who works with one release's command line, whatever becomes of the farm meanwhile.
+/// A user who works with one release's command line, whatever happens to the farm meanwhile.
 struct Person {
     template: Command,
     /// A runner that takes what is typed.
@@ -83,7 +83,7 @@ impl Person {
     }
 }
 
-/// What has to live through all of it.
+/// The things that have to survive the whole upgrade.
 struct Lives {
     floods: Vec<Flood>,
     viewers: Vec<Viewer>,
@@ -113,7 +113,7 @@ impl Lives {
     }
 }
 
-/// Works beside the changes until they are made. Whoever holds the lock has the cluster for itself.
+/// Works concurrently with the changes until they are done. The lock's holder has exclusive use of the cluster.
 fn beside(person: &mut Person, changes: impl FnOnce(&Mutex<()>)) {
     let (enough, at_work) = (AtomicBool::new(false), Mutex::new(()));
     std::thread::scope(|scope| {
@@ -122,7 +122,7 @@ fn beside(person: &mut Person, changes: impl FnOnce(&Mutex<()>)) {
                 let working = at_work.lock().unwrap_or_else(PoisonError::into_inner);
                 person.works();
                 drop(working);
-                // Or whoever waits for the lock would never get it.
+                // Otherwise a thread waiting for the lock would never get it.
                 std::thread::sleep(EVENING);
             }
         });
@@ -216,7 +216,7 @@ fn version(farm: &LocalFarm) -> u64 {
     export["cluster_version"].as_u64().unwrap_or_else(|| panic!("no version: {export}"))
 }
 
-/// What is still of the first release while somebody types.
+/// Which part still runs the first release while a user types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Old {
     Shim,
@@ -252,12 +252,12 @@ fn loses_nothing_unsaid(old: &Binaries, part: Old) {
     typist.types_more();
     let (lines, mut client) = typist.stop();
     client.receives("what you typed last may be missing");
-    // From here on it arrives again, behind the end of a line that may have been cut.
+    // From here on input arrives again, after the end of a line that may have been cut.
     client.type_bytes(format!("\r{}\r\x04", line(lines)).as_bytes());
     assert!(client.wait().success(), "{}", client.grid());
     farm.await_runner(&runner, "terminated");
     let got = std::fs::read_to_string(&file).expect("read what arrived");
-    // Where some is missing, the halves of two lines stand in one, which is no line of ours.
+    // Where input is missing, halves of two lines form one line, which is none of ours.
     let numbers: Vec<usize> = got.lines().filter_map(number).collect();
     let wrong = numbers.windows(2).find(|pair| pair[0] >= pair[1]);
     let ends = (numbers.first(), numbers.last());

@@ -1,6 +1,6 @@
-//! Survival 7: the same tests under an ordinary user. When run as root, this test program is copied to where that user may
-//! read it, and tests are run there once more: those of what is done otherwise for want of root's rights, and in the long
-//! form whole modules. When run as an ordinary user there is nothing to add.
+//! Survival 7: the same tests under an ordinary user. When run as root, this test program is copied to a place that user can read, and
+//! tests are run again there: those of behaviour that differs without root's rights, and in the long form whole modules. When run as an
+//! ordinary user it has nothing to add.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -25,7 +25,7 @@ const DIFFERENT: [&str; 7] = [
     "node_kill::sigterm_ends_node_and_agent",
     "unprivileged::",
 ];
-/// All of what must be survived and nothing that mounts.
+/// All survival tests, and nothing that mounts.
 const MODULES: [&str; 7] = [
     "survive_agent_kill::",
     "kill_tree::",

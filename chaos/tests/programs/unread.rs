@@ -1,4 +1,4 @@
-//! What nobody reads holds up nobody else: output of runners, input that a program leaves alone, and logs.
+//! Tests that unread data blocks nothing else: runners' output, input that a program does not read, and logs.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -13,7 +13,7 @@ use stratavore_chaos::processes::signal;
 /// Pipes of Linux hold twice as much, or nearly: what does not fit into the rest of a page begins a new one.
 const MUCH_OF_A_PIPE: u64 = 32 * 1024;
 
-/// Of each kind. Together more than fill any window that their streams could share.
+/// Readers of each kind. Together they more than fill any window that their streams could share.
 const READERS: usize = 12;
 const TYPISTS: usize = 6;
 
@@ -32,7 +32,7 @@ impl Drop for Stuck {
     }
 }
 
-/// The client through one node after the other: who is connected elsewhere than to the host's gateway reads through both.
+/// A client of each node in turn: one that is not connected to the host's gateway reads through both nodes.
 fn client(farm: &LocalFarm, number: usize, arguments: &[&str]) -> Command {
     let endpoint = farm.nodes[number % farm.nodes.len()].endpoint();
     let mut command = farm.cli_command_as(&farm.admin_context(), &["--cluster", &endpoint]);
@@ -99,7 +99,7 @@ fn whoever_stops_reading_delays_himself_alone() {
             assert!(shown.stdout.contains("here I am"), "{shown}");
         }
     }
-    // On a machine that stands still for seconds there is an election, after which hosts move, too.
+    // On a machine that is paused for seconds there is an election, after which hosts move too.
     let kept = text(&host(&farm), "gateway") == gateway || term(&farm) > elected;
     assert!(kept, "the agent took its connection for dead");
 }
@@ -131,7 +131,7 @@ fn a_log_that_nobody_reads_stops_neither_node_nor_agent() {
         farm.cli(&["kill", &farm.running("demo", &[], &["sleep", "100000"]), "--force"]).ok();
     }
 
-    // Whoever reads again hears how much he has missed, and all that is said at the end.
+    // A reader that resumes is told how much it missed, and gets all of the final output.
     let log = BufReader::new(node.stderr.take().expect("its log"));
     let reading = std::thread::spawn(move || log.lines().map_while(Result::ok).collect::<Vec<_>>());
     for program in [&agent, &node] {

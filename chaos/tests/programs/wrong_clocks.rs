@@ -1,4 +1,4 @@
-//! P4: the wrong clock of one machine refuses nobody, whoever's it is, and a cluster that has got days ahead is cured.
+//! P4: a wrong clock on any one machine causes no refusals, and a cluster whose time is days ahead can be repaired.
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};
@@ -9,7 +9,7 @@ use crate::clocks::events_ahead_ms;
 
 const DAYS_3_S: i64 = 3 * 24 * 3600;
 
-/// What the command line says when it has asked anew by the cluster's time.
+/// The command line's note after it has retried with the cluster's time.
 const NOTE: &str = "note: this machine's clock is";
 
 /// Stops other nodes for a moment until the host has gone to `node`.
@@ -58,7 +58,7 @@ fn p4_a_cluster_days_ahead_takes_first_attempts_and_its_time_is_lowered() {
     farm.nodes[0].clock_ahead_s = 0;
     farm.start_node();
     farm.cli(&["new", "still-ahead", "--path", "/tmp"]).ok().says(&[NOTE]);
-    // Whether a request of one's own choice was done before nobody can tell.
+    // For a request id that the user chose, it is unknown whether the request was done before.
     let chosen = uuid::Uuid::now_v7().to_string();
     let request = ["new", "chosen", "--path", "/tmp", "--request-id", &chosen];
     farm.cli(&request).refused(5, &["this machine's clock", "cluster clock reset"]);

@@ -1,4 +1,4 @@
-//! The programs of Postgres, run as a user whom they accept.
+//! The Postgres programs, run as a user that they accept.
 
 use std::io;
 use std::os::unix::fs::chown;
@@ -12,13 +12,13 @@ use crate::{Missing, installed};
 #[derive(Debug)]
 pub struct Postgres {
     programs: PathBuf,
-    /// User and group of `postgres`, for root, whom Postgres refuses.
+    /// User and group of `postgres`, used when we are root, which Postgres refuses.
     owner: Option<(u32, u32)>,
 }
 
 impl Postgres {
     /// # Errors
-    /// When the programs are missing, or for root their user.
+    /// When the programs are missing or, for root, their user is.
     pub fn find() -> Result<Self, Missing> {
         let programs = installed(Path::new("/usr/lib/postgresql"), "bin", "initdb", "postgresql")?;
         Ok(Self { programs, owner: rustix::process::getuid().is_root().then(owner).transpose()? })
@@ -33,7 +33,7 @@ impl Postgres {
     /// Gives a file or directory to the user that it runs as.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// File system errors.
     pub fn give(&self, path: &Path) -> io::Result<()> {
         self.owner.map_or(Ok(()), |(uid, gid)| chown(path, Some(uid), Some(gid)))
     }

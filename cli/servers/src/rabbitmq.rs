@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::{Missing, installed};
 
-/// Erlang listens everywhere by itself, and its idle schedulers spin on processors that others need.
+/// By default Erlang listens on all interfaces, and its idle schedulers spin on processors that others need.
 const ERLANG_ARGUMENTS: &str =
     "-kernel inet_dist_use_interface {127,0,0,1} +sbwt none +sbwtdcpu none +sbwtdio none";
 
@@ -23,7 +23,7 @@ pub struct Rabbitmq {
 /// What Erlang needs beside the port of AMQP.
 #[derive(Debug)]
 pub struct ErlangNode {
-    /// The broker's stored data goes by it.
+    /// The broker's stored data is keyed by it.
     pub name: String,
     pub distribution_port: u16,
     pub epmd_port: u16,
@@ -57,7 +57,7 @@ impl Rabbitmq {
     /// Writes the files of a new broker; `settings` are further lines of its `rabbitmq.conf`.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// File system errors.
     pub fn prepare(directory: &Path, port: u16, settings: &str) -> io::Result<()> {
         replace_private(&directory.join(".erlang.cookie"), Uuid::new_v4().simple().to_string().as_bytes())?;
         let text = format!("listeners.tcp.1 = 127.0.0.1:{port}\n{settings}");
@@ -91,7 +91,7 @@ impl Rabbitmq {
             .env("RABBITMQ_NODENAME", format!("{}@localhost", node.name))
             .env("RABBITMQ_DIST_PORT", node.distribution_port.to_string())
             .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", ERLANG_ARGUMENTS)
-            // By itself it ties a thread to each core, and then starts no faster than the busiest core lets it.
+            // By default it binds a thread to each core, and then starts no faster than the busiest core lets it.
             .env("RABBITMQ_SCHEDULER_BIND_TYPE", "u")
             .env("RABBITMQ_MNESIA_BASE", directory.join("mnesia"))
             .env("RABBITMQ_LOG_BASE", directory.join("log"))

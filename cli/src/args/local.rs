@@ -1,4 +1,4 @@
-//! Arguments of the local cluster: of `up` and its hidden supervisor, which `local` carries out.
+//! Arguments of the local cluster: of `up` and its hidden supervisor, which `local` implements.
 
 use std::path::PathBuf;
 
@@ -37,7 +37,7 @@ pub(crate) struct UpArgs {
     pub(crate) listen: std::net::IpAddr,
 }
 
-// Ports of the first node; without a flag its default, moving on when that is taken.
+// Ports of the first node; without a flag, the default port, or a later one if that is taken.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
 pub(crate) struct PortArgs {
     /// gRPC (default 50051).

@@ -25,7 +25,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// An environment variable: `KEY=VALUE`, or `KEY` to hand on the present value.
+/// An environment variable: `KEY=VALUE`, or `KEY` to pass on the current value.
 pub(crate) fn env_var(text: &str) -> Result<(String, String), String> {
     if text.contains('=') {
         return pair(text);
@@ -84,7 +84,7 @@ pub(crate) fn unix_ms(at: Option<i64>) -> u64 {
 pub(crate) enum EventPosition {
     /// After exactly this event.
     Event { incarnation: u64, index: u64, ordinal: u32 },
-    /// After everything of this index, in the cluster's present incarnation.
+    /// After all events of this index, in the cluster's current incarnation.
     Index(u64),
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn agent() -> impl TypedValueParser<Value = Kind> {
         .map(|name| Kind::parse(&name).unwrap_or(Kind::Command))
 }
 
-/// The variable that an option may come from, unless it is empty: compose files and units hand unset ones on that way.
+/// The variable that an option may come from, unless it is empty: compose files and units pass unset variables as empty.
 pub(crate) fn variable(name: &'static str) -> Option<&'static str> {
     std::env::var_os(name).is_none_or(|value| !value.is_empty()).then_some(name)
 }

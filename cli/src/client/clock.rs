@@ -1,4 +1,4 @@
-//! A change that was refused for what this machine's clock says is asked for anew, by the cluster's time.
+//! Retries a change that was refused because of this machine's clock, using the cluster's time.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub(super) fn request_id_at(unix_ms: u64) -> Uuid {
     Uuid::new_v7(Timestamp::from_unix(NoContext, since.as_secs(), since.subsec_nanos()))
 }
 
-/// Tells the person, who is the only one to know which clock is right.
+/// Warns the user, who alone can know which clock is right.
 pub(super) fn tell(cluster_ms: u64) {
     let own = jiff::Timestamp::now().as_millisecond();
     let ahead = own.saturating_sub(i64::try_from(cluster_ms).unwrap_or(i64::MAX));

@@ -1,7 +1,7 @@
 //! One TLS connection to whichever node of the context answers first.
 //!
-//! Endpoints are tried in order, the next one as soon as the one before failed or has been silent for a moment, so
-//! that one dead node costs no time worth naming.
+//! Endpoints are tried in order, the next one as soon as the previous has failed or been unresponsive for a moment, so that one dead
+//! node costs almost no time.
 
 use std::fmt;
 use std::io;
@@ -18,19 +18,19 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Silence after which the next endpoint is tried beside this one.
+/// Delay after which the next endpoint is tried in parallel with this one.
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// TCP and TLS together; a round trip around the world takes a third of a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Read from the socket at once. TLS by itself asks for 4 KiB, a call for each quarter of a record.
+/// Bytes per socket read. TLS alone asks for 4 KiB, one call for each quarter of a record.
 const READ_BYTES: usize = 64 * 1024;
 
-/// A connection whose node has proven who it is.
+/// A connection to an authenticated node.
 pub(crate) type Connection = TlsStream<BufReader<TcpStream>>;
 
-/// Where the nodes are and how to prove who is who.
+/// The nodes' endpoints, and the TLS configuration for mutual authentication.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     endpoints: Vec<String>,
@@ -81,7 +81,7 @@ impl Dialer {
         &self.endpoints
     }
 
-    /// The first connection that stands; `first` is tried first, then the others in order.
+    /// The first connection that is established; `first` is tried first, then the others in order.
     ///
     /// # Errors
     /// When every endpoint failed.

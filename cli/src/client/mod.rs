@@ -1,4 +1,4 @@
-//! The connection to the cluster: made at the first call, once; every call retried as its kind allows.
+//! The connection to the cluster: made once, at the first call; every call is retried as its kind allows.
 
 mod clock;
 mod dial;
@@ -56,17 +56,17 @@ const WINDOW_BYTES: u32 = 1024 * 1024;
 /// Longest HTTP/2 frame: a full message of output goes in one, not in five.
 const FRAME_BYTES: u32 = 128 * 1024;
 
-/// With further endpoints to try, a silent node gets this long before the next one is asked.
+/// With further endpoints to try, an unresponsive node gets this long before the next one is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A stream is given up when a node stays silent for interval plus timeout.
+/// A stream is dropped when a node stays unresponsive for interval plus timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a call ended without an answer.
 enum Ended {
     Failed(Failure),
-    /// Refused at the first attempt, for the time in its request id.
+    /// Refused at the first attempt, because of the time in its request id.
     ClockSkew {
         cluster_ms: u64,
         refusal: Failure,
@@ -86,14 +86,14 @@ impl From<Ended> for Failure {
 pub(crate) struct Client {
     route: Route,
     channel: RefCell<Option<Channel>>,
-    /// Why the present connection was refused, if it was: with TLS 1.3 that is learnt after the handshake.
+    /// Why the current connection was refused, if it was: with TLS 1.3 that is known only after the handshake.
     verdict: RefCell<CloseReason>,
     /// Which endpoint the next dial begins with.
     first: Cell<usize>,
     timeout: Option<Duration>,
     debug: bool,
     unreached_next: &'static str,
-    /// As the last node that was connected showed it.
+    /// The CA that the last connected node presented.
     present_ca: RefCell<Option<CertificateDer<'static>>>,
 }
 
@@ -122,7 +122,7 @@ impl Client {
         Self { unreached_next: next, ..self }
     }
 
-    /// Asks something, `doing` in words. Retried while nodes reply "not now".
+    /// Makes a read call, which `doing` describes. Retried while nodes reply "not now".
     ///
     /// # Errors
     /// The refusal, or exit 7 or 8.
@@ -130,7 +130,7 @@ impl Client {
         self.run(Retry::new(Call::Read, doing, self.timeout), call).await
     }
 
-    /// Asks with a time limit of its own.
+    /// A read call with its own time limit.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -144,8 +144,8 @@ impl Client {
         self.run(Retry::new(Call::Read, doing, Some(limit)), call).await
     }
 
-    /// Changes something. `call` gets the same request id every time, so its repetition is harmless. Unless the caller chose
-    /// it, an id that was refused for its time alone gives way to one by the cluster's clock.
+    /// Makes a change. `call` gets the same request id every time, so a retry is harmless. Unless the caller chose it, an id that was
+    /// refused only for its time is replaced by one based on the cluster's clock.
     ///
     /// # Errors
     /// The refusal, or exit 7 or 8.
@@ -177,8 +177,8 @@ impl Client {
         self.attempts(retry, async |channel| call(channel, request_id.clone()).await).await
     }
 
-    /// Opens a stream of answers; `resumed` when it was open before, which buys it more patience. Once it is open,
-    /// its end is the caller's business.
+    /// Opens a response stream; `resumed` if it was open before, which gives it a longer timeout. Once it is open, the caller handles
+    /// its end.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -192,7 +192,7 @@ impl Client {
         self.run(Retry::new(call_kind, doing, self.timeout), call).await
     }
 
-    /// One attempt on the present connection, or a new one; nothing is retried.
+    /// One attempt on the current connection, or a new one; nothing is retried.
     ///
     /// # Errors
     /// See [`Once`].
@@ -212,10 +212,10 @@ impl Client {
         self.first.get()
     }
 
-    /// Judges the status a call or a stream ended with; a lost connection is let go.
+    /// Classifies the status that a call or a stream ended with; a lost connection is dropped.
     pub(crate) fn failed(&self, status: Status) -> Once {
         if is_reply(&status) {
-            // Another node may know better than one that cannot serve now.
+            // Another node may be able to serve when this one cannot.
             if self.route.has_choice() && status.code() == tonic::Code::Unavailable {
                 self.forget();
             }
@@ -228,7 +228,7 @@ impl Client {
         }
     }
 
-    /// Lets go of the connection; the next call dials again, beginning with the next endpoint.
+    /// Drops the connection; the next call dials again, beginning with the next endpoint.
     pub(crate) fn forget(&self) {
         if self.channel.borrow_mut().take().is_some() {
             self.first.set(self.first.get().wrapping_add(1));
@@ -302,7 +302,7 @@ impl Client {
         stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
     ) -> std::result::Result<Channel, Once> {
         let mut stream = Some(TokioIo::new(stream));
-        // The stream is there already; when it is lost, the next call dials anew by itself.
+        // The stream already exists; when it is lost, the next call dials again automatically.
         let connector = tower::service_fn(move |_| {
             let stream = stream.take().ok_or_else(|| std::io::Error::from(std::io::ErrorKind::NotConnected));
             async move { stream }
@@ -353,7 +353,7 @@ fn unconnected(error: DialError) -> Once {
     }
 }
 
-/// A node that does not know our key may only lag behind; everything else stays as it is.
+/// A node that does not know our key may only be lagging; every other refusal is permanent.
 fn is_final(refusal: &Refusal) -> bool {
     !matches!(refusal, Refusal::UnknownKey | Refusal::Other(_))
 }
@@ -364,19 +364,19 @@ fn untrusted(endpoint: &str, refusal: &Refusal) -> Failure {
         .next("stratavore context list; or ask for a token (stratavore token create --role user) and stratavore login")
 }
 
-/// The node ended a connection that stood, because of who we are.
+/// The node closed an established connection because of our identity.
 fn rejected(refusal: &Refusal) -> Failure {
     Failure::new(Exit::Permission, "the cluster does not accept this context's identity")
         .cause(refusal.to_string())
         .next("ask for a new token (stratavore token create --role user) and run stratavore login")
 }
 
-/// Whether the node itself said this: a status made here from a failed transport has a source.
+/// Whether the node itself sent this: a status created locally from a transport failure has a source.
 pub(crate) fn is_reply(status: &Status) -> bool {
     status.source().is_none()
 }
 
-/// The innermost cause, which says the most.
+/// The innermost cause, which is the most informative.
 pub(crate) fn cause_of(status: &Status) -> String {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = status.source();
     let mut text = status.message().to_owned();

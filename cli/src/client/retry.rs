@@ -1,7 +1,7 @@
 //! What to do after a call that did not succeed. Pure: an attempt and the time in, a decision out.
 //!
-//! Exit 7 means that no node replied; a node that replied "not now" is asked again until the time is over, and
-//! then it is exit 8, because the outcome of a change may be unknown.
+//! Exit 7 means that no node replied; a node that replied "not now" is retried until the timeout, and then it is exit 8, because the
+//! outcome of a change may be unknown.
 
 use std::time::Duration;
 
@@ -13,17 +13,16 @@ use crate::errors::{self, Exit, Failure};
 /// Changes: long enough for an election and a restart by the supervisor.
 const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Questions: long enough for an election; a person is waiting.
+/// Reads: long enough for an election; a user is waiting.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A stream that was open is opened again for this long; whoever watches it can stop at any time.
+/// How long to keep trying to reopen a stream that was open; the user watching it can stop at any time.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A question is put again for this long when no node replies: the restart of a one-node cluster takes less.
+/// A read is retried for this long when no node replies: the restart of a one-node cluster takes less.
 const READ_WAIT_LIMIT: Duration = Duration::from_secs(1);
 
-/// A change is offered this long to a cluster none of whose nodes replies: a one-node cluster whose node is being
-/// restarted looks like that.
+/// A change is retried for this long when no node replies: a one-node cluster whose node is being restarted looks like that.
 const UNREACHED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A host out of contact is usually back after its agent's restart. Time that went by for other reasons does not count:
@@ -55,7 +54,7 @@ pub(crate) enum Attempt {
     Refused(Status),
     /// The connection was lost after the request had been sent.
     Broken(String),
-    /// The request reached nobody.
+    /// The request reached no node.
     Unreached(String),
     /// Nothing came back in time.
     Overdue,
@@ -66,8 +65,7 @@ pub(crate) enum Attempt {
 pub(crate) enum Decision {
     Again(Duration),
     Fail(Failure),
-    /// Nothing has happened, and the only fault was this machine's clock: it is to be asked anew, under a request id of the
-    /// cluster's time.
+    /// Nothing has happened, and the only fault was this machine's clock: retry with a request id based on the cluster's time.
     Anew {
         cluster_ms: u64,
         refusal: Failure,
@@ -81,7 +79,7 @@ pub(crate) struct Retry {
     doing: String,
     timeout: Duration,
     pause: Duration,
-    /// A node got the request, or said something.
+    /// A node received the request, or replied.
     reached: bool,
     last: String,
     /// The end of the last attempt that failed for another reason than a host out of contact.
@@ -132,7 +130,7 @@ impl Retry {
             Attempt::Refused(status) => {
                 if !is_transient(&status) {
                     let refusal = Failure::from_status(&status, &self.doing);
-                    // Of a repetition nobody knows whether the attempt before it did what was asked for.
+                    // On a retry, it is unknown whether the previous attempt took effect.
                     return match clock::told_by(&status).filter(|_| !self.reached) {
                         Some(cluster_ms) => Decision::Anew { cluster_ms, refusal },
                         None => Decision::Fail(refusal),

@@ -1,4 +1,4 @@
-//! Where calls go: to the nodes with a certificate, or from inside a runner to the agent of its host, which vouches for it.
+//! Where calls go: to the nodes with a certificate, or from inside a runner to its host's agent, which attests the runner's identity.
 
 use std::io;
 
@@ -27,14 +27,14 @@ impl Route {
     }
 }
 
-/// Of the runner that this process is in, if it is in one.
+/// The access of the runner that this process is in, if any.
 pub(crate) fn runner_access() -> Option<Access> {
     Access::parse(&std::env::var(access::VARIABLE).ok()?)
 }
 
 pub(super) async fn to_agent(access: &Access) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(Access::address(&access.socket)).await?;
-    // Anybody can take the name while the agent is away.
+    // Any process can take the socket name while the agent is down.
     if ![0, rustix::process::geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
         return Err(io::Error::other("another user listens in its place"));
     }

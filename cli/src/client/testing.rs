@@ -24,7 +24,7 @@ use super::Dialer;
 
 const CLUSTER: &str = "0123456789abcdef";
 
-/// A CA and whoever it certifies.
+/// A CA and the identities that it certifies.
 pub(crate) struct Pki(Ca);
 
 impl Pki {
@@ -96,7 +96,7 @@ impl Cuttable {
         (Self { endpoint, connections: Arc::default() }, listener)
     }
 
-    /// Leads every connection of the wire to `node`.
+    /// Forwards every connection of the wire to `node`.
     pub(crate) fn lead(&self, listener: TcpListener, node: SocketAddr) {
         let connections = Arc::clone(&self.connections);
         tokio::spawn(async move {

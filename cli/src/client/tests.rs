@@ -18,9 +18,9 @@ use crate::errors::Exit;
 enum Script {
     Answer,
     Unavailable,
-    /// Does it, but its answer is lost.
+    /// Executes the request, but the reply is lost.
     Cut,
-    /// By its id it is three days late.
+    /// By its id the request is three days old.
     Late,
 }
 
@@ -131,7 +131,7 @@ async fn a_wrong_clock_is_learnt_from_the_refusal_and_a_first_attempt_made_anew(
         bench.seen.lock().unwrap().iter().map(|id| uuid::Uuid::parse_str(id).unwrap()).collect();
     assert_eq!(seen.len(), 2);
     assert_eq!(seen[1].as_u128() >> 80, 1_700_000_000_000);
-    // What may have happened is not asked for twice.
+    // A request that may have taken effect is not sent twice.
     assert_eq!(revoke(&client).await.unwrap_err().exit(), Exit::Conflict);
     let seen = bench.seen.lock().unwrap().clone();
     assert_eq!((seen.len(), &seen[2]), (4, &seen[3]));

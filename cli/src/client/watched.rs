@@ -1,5 +1,5 @@
-//! A TLS stream that remembers why the other end ended it. The HTTP/2 library keeps the words of an error but not
-//! the error, and whether a key was removed must not be read out of words.
+//! A TLS stream that records why the peer closed it. The HTTP/2 library keeps an error's text but not the error, and whether a key was
+//! removed must not be parsed from text.
 
 use std::io;
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use stratavore_certs::tls::Refusal;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Where the verdict is left.
+/// Where the close reason is stored.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CloseReason(Arc<Mutex<Option<Refusal>>>);
 
@@ -36,7 +36,7 @@ pub(crate) struct Watched<S> {
 }
 
 impl<S> Watched<S> {
-    /// Leaves the verdict on `stream` in `verdict`.
+    /// Stores the close reason of `stream` in `verdict`.
     pub(crate) fn new(stream: S, verdict: CloseReason) -> Self {
         Self { stream, verdict }
     }

@@ -211,7 +211,7 @@ async fn maintain(app: &App, length: Duration, request_id: Option<Uuid>) -> Resu
 }
 
 async fn reset_clock(app: &App, request_id: Option<Uuid>) -> Result<Changed> {
-    // An id without a time: no time can be trusted, and every release takes it.
+    // An id without a time: no time can be trusted, and every release accepts it.
     let request_id = Some(request_id.unwrap_or_else(Uuid::new_v4));
     let answer = app
         .client()?

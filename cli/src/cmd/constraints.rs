@@ -71,7 +71,7 @@ pub(super) async fn set_resources(
     request_id: Option<Uuid>,
     amounts: Vec<(String, u64)>,
 ) -> Result<SetResourcesResponse> {
-    // The request says the cluster by no name.
+    // In the request, an empty name means the cluster.
     if host == Some("") {
         return Err(crate::errors::Failure::usage("the host's name is empty").next("stratavore hosts"));
     }

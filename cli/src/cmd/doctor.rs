@@ -1,4 +1,4 @@
-//! `doctor`: looks at everything that could be wrong, from here, and says what to do about it.
+//! `doctor`: checks everything that could be wrong, from this machine, and says what to do about it.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -20,10 +20,10 @@ use crate::view::json::{self, List};
 use crate::view::style::{BAD, CAUTION, GOOD, QUIET};
 use crate::view::table::{Cell, Table, stdout_columns};
 
-/// One endpoint answers within this, or is called silent.
+/// An endpoint that does not answer within this is reported as unresponsive.
 const ENDPOINT_WITHIN: Duration = Duration::from_secs(3);
 
-/// A certificate that ends sooner is worth a word.
+/// A certificate that expires sooner gets a warning.
 const CERTIFICATE_DAYS_MIN: u64 = 14;
 
 /// Runs every check; exit 1 when one fails.
@@ -106,7 +106,7 @@ fn identity(target: &Target) -> Vec<Check> {
     }]
 }
 
-/// Every endpoint by itself, so that one dead node among living ones shows.
+/// Checks each endpoint separately, so that one dead node among running ones shows.
 async fn endpoints(app: &App, target: &Target) -> Vec<Check> {
     let mut checks = Vec::new();
     let Ok(credentials) = target.credentials() else { return checks };
@@ -175,7 +175,7 @@ fn control_plane(status: &GetStatusResponse) -> Check {
     Check::ok("control plane", text)
 }
 
-/// What a host cannot do is named, with what follows from it.
+/// Lists a host's missing features, with their consequences.
 fn host(host: &Host) -> Vec<Check> {
     let name = format!("host {}", host.name);
     match host.state() {

@@ -30,7 +30,7 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
             view::tell("the local cluster is down");
         }
         Ok(None) => view::tell("nothing of the local cluster runs"),
-        // An unreadable record must not keep anybody from getting rid of it.
+        // An unreadable record must not prevent its removal.
         Err(failure) if args.purge => view::tell(failure.render().trim_end()),
         Err(failure) => return Err(failure),
     }

@@ -31,7 +31,7 @@ struct RunnerJson {
     advice: Option<String>,
 }
 
-/// Says what would come of the launches. What the cluster would refuse fails as it would without the flag.
+/// Reports what the launches would do. A launch that the cluster would refuse fails as it would without the flag.
 pub(super) async fn run(app: &App, all: &[LaunchArgs]) -> Result<ExitCode> {
     let (mut launches, mut creates) = (Vec::new(), BTreeMap::new());
     for args in all {

@@ -1,4 +1,4 @@
-//! `events`: what happened, then what happens. A lost stream goes on after the last event printed.
+//! `events`: past events, then live ones. A lost stream resumes after the last event printed.
 
 use std::process::ExitCode;
 use std::time::Duration;

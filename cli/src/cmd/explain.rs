@@ -95,7 +95,7 @@ pub(super) fn text(answer: &ExplainRunnerResponse) -> String {
     filter::one_line(&text) + "\n" + &details(&answer.advice, &answer.hosts)
 }
 
-/// What stands below the sentence about a runner.
+/// The details shown below the sentence about a runner.
 pub(super) fn details(advice: &str, hosts: &[HostVerdict]) -> String {
     let mut text = match advice {
         "" => String::new(),

@@ -1,4 +1,4 @@
-//! `health` and `test`: how the API and the servers behind it do.
+//! `health` and `test`: the health of the API and the servers behind it.
 
 use std::process::ExitCode;
 use std::time::Duration;

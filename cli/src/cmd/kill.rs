@@ -16,10 +16,11 @@ use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// The ladder takes under ten seconds; the rest is for the way there and back.
+/// How long to wait for the runners to end, unless `--timeout` is given. The stop sequence (SIGINT, SIGTERM, then SIGKILL) takes under
+/// ten seconds; the rest allows for the request to reach the host and its report to come back.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The refusal of a kill of more runners than one request takes.
+/// The reason that the cluster gives when it refuses to kill so many runners in one request.
 const TOO_MANY: &str = "too_many";
 
 #[derive(Debug, Clone, Args)]
@@ -41,7 +42,7 @@ pub(crate) struct KillArgs {
     pub(crate) request_id: Option<Uuid>,
 }
 
-/// What is meant by the words of the command line.
+/// The runners that the command line selects.
 #[derive(Debug, PartialEq, Eq)]
 enum Targets {
     Named(Vec<String>),
@@ -88,11 +89,11 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     let timeout = app.globals.timeout.unwrap_or(TIMEOUT);
     let mut deadline = tokio::time::Instant::now() + timeout;
     let doing = format!("kill {}", targets.words());
-    let answer = match ask(app, &targets, args.force, args.request_id).await {
+    let answer = match request_kill(app, &targets, args.force, args.request_id).await {
         Err(refused) if refused.reason() == TOO_MANY && !matches!(targets, Targets::Named(_)) => {
             kill_pending(app, &targets).await?;
             deadline = tokio::time::Instant::now() + timeout;
-            ask(app, &targets, args.force, args.request_id).await?
+            request_kill(app, &targets, args.force, args.request_id).await?
         }
         answer => answer?,
     };
@@ -111,7 +112,13 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     OK
 }
 
-async fn ask(app: &App, targets: &Targets, force: bool, id: Option<Uuid>) -> Result<KillRunnersResponse> {
+/// Sends one kill request and returns the cluster's answer, without waiting for the runners to end.
+async fn request_kill(
+    app: &App,
+    targets: &Targets,
+    force: bool,
+    id: Option<Uuid>,
+) -> Result<KillRunnersResponse> {
     app.client()?
         .mutate(&format!("kill {}", targets.words()), id, async |channel, request_id| {
             let mut request = KillRunnersRequest { request_id, force, ..Default::default() };
@@ -125,7 +132,8 @@ async fn ask(app: &App, targets: &Targets, force: bool, id: Option<Uuid>) -> Res
         .await
 }
 
-/// Empties a queue that is too long for one request, a page at a time.
+/// Kills the pending runners (those that have no host yet) when there are too many runners for one request. It lists them a page at a
+/// time, and sends one request for each project on the page.
 async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
     view::tell("too many for one request: the runners that wait are killed first, in parts");
     let project = if let Targets::Project(project) = targets { project.clone() } else { String::new() };
@@ -139,13 +147,13 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
         }
         let mut again = false;
         for ids in projects.into_values() {
-            match ask(app, &Targets::Named(ids), false, None).await {
+            match request_kill(app, &Targets::Named(ids), false, None).await {
                 Ok(answer) => killed += answer.runners.len(),
-                // One of them has ended meanwhile, which refuses all.
+                // One of the runners has ended meanwhile, which fails the whole request. Read this page again.
                 Err(refused) if matches!(refused.reason(), "runner_ended" | "runner_not_found") => {
                     again = true
                 }
-                // `all` means the projects in which the caller may kill, and more may be visible.
+                // The caller may see this project but not kill in it. Skip it: `all` covers only the projects where they may.
                 Err(refused) if refused.exit() == Exit::Permission => {}
                 Err(refused) => return Err(refused),
             }
@@ -160,7 +168,7 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
     }
 }
 
-/// The first release let a runner be called `all`.
+/// Refuses `kill all` if a live runner is named `all`, which the first release allowed.
 async fn refuse_ambiguous_all(app: &App) -> Result<()> {
     let filter = RunnerFilter { runners: vec!["all".into()], ..Default::default() };
     let (named, _) = crate::read::runners(app, &filter, true).await.or_else(|failure| {
@@ -202,7 +210,7 @@ async fn wait(app: &App, waiting: &mut Waiting) -> Result<()> {
     Ok(())
 }
 
-/// The runners that were asked to stop, as they were last seen.
+/// The runners that were asked to stop, by id: each one's position in the cluster's answer, and its last seen record.
 #[derive(Debug)]
 struct Waiting(BTreeMap<String, (usize, Runner)>);
 
@@ -221,7 +229,7 @@ impl Waiting {
         }
     }
 
-    /// An ended record that left the state has been gone for long.
+    /// Marks a runner as terminated when the cluster has removed its record: only records of ended runners are removed.
     fn removed(&mut self, id: &str) {
         if let Some((_, runner)) = self.0.get_mut(id) {
             runner.set_state(RunnerState::Terminated);

@@ -1,4 +1,4 @@
-//! `launch`: starts runners, and attaches when a person is there to look.
+//! `launch`: starts runners, and attaches when a user is there to watch.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -202,7 +202,7 @@ pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunner
         spec.env.splice(..0, kind::variables(crate::session::variable));
     }
     let kind = Box::pin(session_args::complete(app, args, &mut spec)).await?;
-    // That there is no such project is for the launch to say.
+    // A missing project is left for the launch to report.
     if args.tuning.needs_agent() && crate::read::project_for_launch(app, &args.project).await?.is_some() {
         args.tuning.apply(kind, &mut spec)?;
     }
@@ -244,7 +244,7 @@ pub(crate) async fn send(
     };
     let answer = Box::pin(app.client()?.mutate(doing, id, call)).await?;
     tuning::tell(&answer.notes);
-    // A node of the first release passes over fields that it does not know.
+    // A node of the first release ignores fields that it does not know.
     let dropped = |runner: &v1::Runner| {
         let (asked, got) = (request.spec.as_ref()?, runner.spec.as_ref()?);
         let isolation = asked.isolation() == v1::Isolation::User && got.isolation() != v1::Isolation::User;

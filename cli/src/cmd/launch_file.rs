@@ -1,4 +1,4 @@
-//! `launch -f FILE`. An entry's keys are put behind the options that were typed, so one grammar reads both.
+//! `launch -f FILE`. An entry's keys are appended after the typed options, so one grammar parses both.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

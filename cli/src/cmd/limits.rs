@@ -1,4 +1,4 @@
-//! `limits`: what providers last said about each account.
+//! `limits`: the limits that providers last reported for each account.
 
 use std::process::ExitCode;
 

@@ -67,7 +67,7 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     let answer = match redeem(app, &args, &token, &key).await {
         Ok(answer) => answer,
         Err(failure) => {
-            // A refusal is final; only when the answer may have been lost is the key needed once more.
+            // A refusal is final; the key is needed again only when the reply may have been lost.
             if !matches!(failure.exit(), Exit::Unreachable | Exit::Timeout) {
                 std::fs::remove_file(&key_file).ok();
             }
@@ -137,7 +137,7 @@ async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -
     let client = Client::new(Dialer::new(args.server.clone(), tls), app.globals.timeout, app.globals.debug);
     let wanted = args.user.clone().unwrap_or_else(user_name);
     let ask = async |name: &str| {
-        // Redeeming twice with one key is redeeming once, so it is retried like a question.
+        // Redeeming twice with one key is the same as redeeming once, so it is retried like a read.
         client
             .read("log in", async |channel| {
                 let request = JoinRequest { name: name.to_owned(), ..request.clone() };

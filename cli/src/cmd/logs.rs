@@ -1,4 +1,4 @@
-//! `logs`: what a runner wrote, filtered so that it can do nothing to a terminal.
+//! `logs`: a runner's output, filtered so that it is harmless to a terminal.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -69,7 +69,7 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
     };
     if args.follow {
         let runner = describe::get(app, &name).await?.runner.unwrap_or_default();
-        // While it waits for its next start, the last one is what there is to read.
+        // While the runner waits for its next start, the last start's log is the one to read.
         let last = runner.last_start.as_ref().and_then(|last| last.epoch);
         epoch = if runner.state() == RunnerState::Pending { last } else { runner.epoch };
     }

@@ -81,7 +81,7 @@ use crate::errors::{Exit, Failure, Result};
 use crate::term;
 
 /// Every command.
-// Only the grammar of the one on the line is built: forty take longer than all else that a command does before it dials.
+// Only the grammar of the invoked command is built: building all forty takes longer than everything else a command does before it dials.
 #[derive(Debug, Clone, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Command {

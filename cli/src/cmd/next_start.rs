@@ -1,4 +1,4 @@
-//! What comes after a start that is over: the next one, by the runner's policy or by hand, or nothing.
+//! What follows a start that has ended: the next start, by the runner's policy or by hand, or nothing.
 
 use stratavore_proto::v1::{Epoch, Exit, RestartPolicy, Runner, RunnerFilter, RunnerState};
 
@@ -8,7 +8,7 @@ use crate::errors::{Exit as ExitWith, Failure, Result};
 use crate::filter;
 use crate::view;
 
-/// The reason of an end that a start follows, whatever the policy says.
+/// The end reason that is always followed by a start, whatever the policy says.
 const RESTARTED: &str = "restarted";
 
 /// See the module.
@@ -16,7 +16,7 @@ const RESTARTED: &str = "restarted";
 pub(crate) enum NextStart {
     /// It runs again, under a newer epoch.
     Started(Runner),
-    /// It has ended for good.
+    /// It has ended permanently.
     Over(Runner),
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn may_follow(runner: &Runner, exit: &Exit) -> bool {
         || !matches!(policy, RestartPolicy::Never | RestartPolicy::Unspecified)
 }
 
-/// Whether it is the runner of a session, which may go on at another host.
+/// Whether it is the runner of a session, which may continue on another host.
 pub(crate) fn has_session(runner: &Runner) -> bool {
     runner.spec.as_ref().is_some_and(|spec| spec.session.is_some())
 }
@@ -38,8 +38,8 @@ pub(crate) fn waits(runner: &Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.restarts > 0
 }
 
-/// Waits for what follows the start `shown` of the runner with this id; says once per wait how long it is. None shown:
-/// the first start counts.
+/// Waits for what follows the start `shown` of the runner with this id; reports each wait's length once. If none was shown, the first
+/// start counts.
 ///
 /// # Errors
 /// When no node replies any more, or its record is gone.

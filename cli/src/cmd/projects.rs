@@ -98,7 +98,7 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
             )?;
             return remove(app, project, *request_id).await;
         }
-        // A project may be called like these.
+        // A project may have one of these names.
         Some(ProjectsCommand::Set(_)) => "set",
         Some(ProjectsCommand::Remove { .. }) => "remove",
         None => args.name.as_deref().unwrap_or_default(),

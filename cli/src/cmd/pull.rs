@@ -1,4 +1,4 @@
-//! `pull`: a session's work comes to this machine, and no file that is here is touched.
+//! `pull`: fetches a session's work to this machine without touching any local file.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! `move`: a session goes on at another host, as a rule between two turns.
+//! `move`: continues a session on another host, normally between two turns.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ pub(super) async fn to(
         .iter()
         .find(|host| host.name == target)
         .or_else(|| hosts.iter().find(|host| host.id.starts_with(target)));
-    // What is no host is refused at once, below.
+    // A name that is not a host is refused immediately, below.
     if !at_once && host.is_some_and(|host| host.name != session.host) {
         let between_turns = async |now: &Session| {
             let has_no_program = session::summary(now).closed;

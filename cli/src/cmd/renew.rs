@@ -1,6 +1,6 @@
-//! What a command's connection shows to be due in its context: a certificate is renewed when two thirds of its life are over, and
-//! when the cluster has another CA, that one is trusted from now on (P18). Nobody waits for it, and nobody is told unless he asks
-//! with --debug.
+//! Updates a command's context when its connection shows that this is due: a certificate is renewed after two thirds of its lifetime,
+//! and when the cluster has another CA, that one is trusted from now on (P18). Nothing waits for it, and it is reported only with
+//! --debug.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -37,7 +37,7 @@ pub(crate) async fn if_due(app: &App) {
     }
 }
 
-/// Whether the certificate has lived long enough. One that has ended is as good: nodes ask the registry.
+/// Whether the certificate is old enough to renew. An expired one works as well: nodes check the registry.
 fn is_old(present: &Credentials) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     present.validity().is_ok_and(|validity| validity.renewal_due(now))
@@ -53,7 +53,7 @@ async fn renewed(client: &Client, present: &Credentials) -> Result<Credentials, 
         .await
         .map_err(|failure| failure.render().trim_end().to_owned())?;
     let renewed = present.renewed(&answer.ca_der, &answer.certificate_der);
-    // Who answers could only be the cluster; what it sent must be for us all the same.
+    // Only the cluster could have answered; still check that what it sent is for us.
     renewed.map_err(|error| chain(&error)).and_then(|renewed| {
         if renewed.identity() == present.identity() {
             Ok(renewed)
@@ -63,7 +63,7 @@ async fn renewed(client: &Client, present: &Credentials) -> Result<Credentials, 
     })
 }
 
-/// Into the context that was read, unless somebody has changed it since.
+/// Stores into the context that was read, unless it has been changed since.
 fn store(target: &Target, renewed: &Credentials) -> Result<(), String> {
     Contexts::edit(&target.file, |contexts| {
         let context = contexts.contexts.get_mut(&target.name);

@@ -176,7 +176,7 @@ async fn request(
     if let Some(window) = raw::window_size().filter(|_| attaches(app, how)) {
         (spec.rows, spec.cols) = (window.rows, window.cols);
     }
-    // Whoever goes on with it need not be an operator.
+    // The user who resumes it need not be an operator.
     spec.priority = spec.priority.min(0);
     spec.god = launch::god(app)?;
     if how.isolation.is_some() {

@@ -64,7 +64,7 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
         let mut terminal = client::terminal(channel);
         let request = SendInputRequest { request_id, ..request.clone() };
         if before.get() != EarlierAttempts::Nothing {
-            // Without data it types nothing, and says whether this way knows request ids: the first release does not.
+            // Without data it types nothing, and shows whether this path supports request ids: the first release does not.
             let question = SendInputRequest { data: Default::default(), ..request.clone() };
             let counted = terminal.send_input(question).await?.into_inner().taken.is_some();
             if !counted && before.get() == EarlierAttempts::Unknown {

@@ -1,4 +1,4 @@
-//! What makes a launch a session: its adapter, and what travels with it from this machine.
+//! The arguments that make a launch a session: its adapter, and what is sent with it from this machine.
 
 use std::path::{Path, PathBuf};
 
@@ -56,7 +56,7 @@ pub(crate) async fn complete(app: &App, launch: &LaunchArgs, spec: &mut RunnerSp
     if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
         new::ensure(app, project, from, count, args.agent).await?;
     }
-    // Whether there is such a project is for the launch to say.
+    // A missing project is left for the launch to report.
     let would_be_made = || from.as_ref().map(|_| v1::Project::default());
     let Some(defaults) = read::project_for_launch(app, project).await?.or_else(would_be_made) else {
         return Ok(Kind::Command);

@@ -88,7 +88,7 @@ async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
             Err(failure) if failure.reason() == "project_not_found" => Vec::new(),
             live => live?,
         };
-        // What ran when its host rebooted is listed until that is certain, and there is nothing to attach to.
+        // A runner that ran when its host rebooted is listed until its end is certain, and there is nothing to attach to.
         live.retain(|r| r.state() != v1::RunnerState::Lost || r.reason != "host_rebooted");
         match live.as_slice() {
             [] => {

@@ -1,4 +1,4 @@
-//! `cluster snapshot FILE`: a backup, made by a node and written here, for its owner only, whole or not at all.
+//! `cluster snapshot FILE`: a backup, made by a node and written here atomically, accessible only to its owner.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -65,7 +65,7 @@ async fn receive(stream: &mut Streaming<SaveSnapshotResponse>, part: &Part) -> R
     }
 }
 
-/// The file while it is not whole; gone when dropped.
+/// The file while it is incomplete; removed when dropped.
 struct Part {
     path: PathBuf,
     file: File,
@@ -93,7 +93,7 @@ impl Part {
 
 impl Drop for Part {
     fn drop(&mut self) {
-        // Renamed when it is whole.
+        // It has been renamed if it is complete.
         std::fs::remove_file(&self.path).ok();
     }
 }

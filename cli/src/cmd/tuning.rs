@@ -1,4 +1,4 @@
-//! What a launch says about the agent's model and tokens, and what `.stratavore.yaml` in a tree on this machine does.
+//! The settings for the agent's model and tokens, from a launch and from `.stratavore.yaml` in a tree on this machine.
 
 use std::collections::BTreeSet;
 use std::path::Path;

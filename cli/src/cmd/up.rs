@@ -1,4 +1,4 @@
-//! `up`: a cluster on this machine, new or again.
+//! `up`: starts a cluster on this machine, a new one or the existing one.
 
 use std::process::ExitCode;
 use std::time::Duration;

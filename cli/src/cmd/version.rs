@@ -27,7 +27,7 @@ struct VersionJson {
 /// Prints the versions.
 ///
 /// # Errors
-/// When stdout is closed; an unreachable node is none.
+/// When stdout is closed; an unreachable node is not an error.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let client = env!("CARGO_PKG_VERSION");
     let node = ask(app).await.ok();

@@ -1,4 +1,4 @@
-//! A wrong command line in the three lines of every other error, and the third fix of the smart launch: a mistyped
+//! Reports a wrong command line in the same three lines as every other error, and has the third fix of the smart launch: a mistyped
 //! command is never taken for a project.
 
 use std::error::Error as _;
@@ -29,8 +29,8 @@ const ELSEWHERE: [(&str, &str); 10] = [
 /// Never the next step after a guess.
 const DESTRUCTIVE: [&str; 4] = ["down", "kill", "restart", "rewind"];
 
-/// Commands of the first release, with their aliases: no project has such a name. The list stays as it is. Whoever calls a
-/// project like a command that came later goes on with it, and with the script that makes it.
+/// Commands of the first release, with their aliases: no project has such a name. The list is frozen. A project named like a later
+/// command keeps working, and so does the script that creates it.
 const RESERVED: [&str; 36] = [
     "up",
     "down",
@@ -83,7 +83,7 @@ const HINTS: [(ContextKind, &str); 6] = [
     (ContextKind::Suggested, "tip"),
 ];
 
-/// clap's error about `line` as ours. `None` for help and version, which clap prints.
+/// Converts clap's error about `line` into ours. `None` for help and version, which clap prints.
 pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure> {
     let part = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let (argument, value) = (part(ContextKind::InvalidArg), part(ContextKind::InvalidValue));

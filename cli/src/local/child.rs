@@ -27,7 +27,7 @@ pub(crate) fn member_command(programs: &Programs, member: &Member) -> Command {
     let mut command = Command::new(program);
     command.arg("run").arg("--data-dir").arg(&member.data_dir);
     if let Some(ports) = member.ports {
-        // The ports that were taken stand, whatever a configuration file of this user says.
+        // The chosen ports take precedence over any configuration file of this user.
         command.args(ports.flags());
     }
     command

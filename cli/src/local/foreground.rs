@@ -1,7 +1,6 @@
 //! `up --foreground`: every log in one terminal, each line with the name of its process in front.
 //!
-//! The processes log to their files as ever, and the files are shown: a process must not stumble over a terminal
-//! that is gone.
+//! The processes log to their files as usual, and the files are shown: a process must not fail because a terminal is gone.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -12,10 +11,10 @@ use super::record::Record;
 use crate::filter;
 use crate::view;
 
-/// Between two looks at the logs.
+/// Poll interval for the logs.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Read at one look; more waits for the next.
+/// Bytes read per poll; more waits for the next.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
 /// The logs of a local cluster, from now on.
@@ -32,7 +31,7 @@ struct Tail {
 }
 
 impl Tails {
-    /// Begins at the present end of each log.
+    /// Begins at the current end of each log.
     pub(crate) fn new(record: &Record) -> Self {
         let tail = |name: &str, path: &PathBuf| Tail {
             name: name.to_owned(),

@@ -1,4 +1,4 @@
-//! How further nodes and the agents get into the local cluster: as strangers would, each with a token of its own.
+//! Joins further nodes and the agents to the local cluster as any outside machine would, each with its own token.
 
 use tokio::process::Command;
 
@@ -11,10 +11,10 @@ use crate::errors::Result;
 use crate::token::{self, TokenRole, TokenSpec};
 use crate::view;
 
-/// Lets everybody join who has not, nodes first, one after the other: each is a handful of milliseconds.
+/// Joins every member that has not joined yet, nodes first, one at a time: each takes a few milliseconds.
 ///
 /// # Errors
-/// What the joining program says.
+/// The joining program's error.
 pub(crate) async fn all(app: &App, layout: &Layout, programs: &Programs, record: &Record) -> Result<()> {
     let servers = servers(layout, record);
     for node in record.nodes.iter().filter(|node| !layout.is_initialised(&node.name)) {
@@ -22,7 +22,7 @@ pub(crate) async fn all(app: &App, layout: &Layout, programs: &Programs, record:
         command.arg("join").arg("--advertise").arg(record.listen.to_string());
         command.args(node.ports.map(ports::Ports::flags).unwrap_or_default());
         join(app, layout, command, TokenRole::Node, node, &servers).await?;
-        // A registered node that does not run is in everybody's way.
+        // A registered node that is not running holds up the others.
         nudge_supervisor(layout)?;
     }
     for agent in record.agents.iter().filter(|agent| !layout.has_joined(&agent.name)) {

@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
-/// A log longer than this begins anew at the next start; the old one is kept beside it once.
+/// A log longer than this is rotated at the next start; one old log is kept beside it.
 const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Opens a log to append to, setting a long one aside first.

@@ -1,4 +1,4 @@
-//! What this machine can do for an agent, as far as it shows without trying: for `doctor`.
+//! Checks, for `doctor`, what this machine can do for an agent, as far as that is visible without trying it.
 
 use std::path::Path;
 
@@ -66,7 +66,7 @@ fn cgroup2_mount(mounts: &str) -> Option<&str> {
     })
 }
 
-/// Whether a controller is mounted the old way, and ours to use.
+/// Whether a controller is mounted as cgroup v1, and we may use it.
 fn v1_controller(mounts: &str, controller: &str) -> bool {
     mounts.lines().any(|line| {
         let fields: Vec<&str> = line.split(' ').collect();

@@ -25,7 +25,7 @@ use stratavore_settings::dirs;
 
 use crate::errors::{Exit, Failure, Result};
 
-/// Where everything of the local cluster is.
+/// The paths of the local cluster's files.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     root: PathBuf,
@@ -75,8 +75,8 @@ impl Layout {
         self.root.join("processes.json")
     }
 
-    /// Left by a `down` that could tell no node what it ended. Until one has been told, no agent is started: a restart
-    /// policy would bring back what `down` has ended.
+    /// Left by a `down` that could not report to any node which runners it ended. Until that is reported, no agent is started: a restart
+    /// policy would bring those runners back.
     pub(crate) fn unreported(&self) -> PathBuf {
         self.root.join("ended-untold")
     }
@@ -86,7 +86,7 @@ impl Layout {
         self.data(agent).join("agent.json").exists()
     }
 
-    /// Whether a node has been made: its identity is the last file of `init`.
+    /// Whether a node has been initialised: its identity is the last file of `init`.
     pub(crate) fn is_initialised(&self, node: &str) -> bool {
         self.data(node).join("node.json").exists()
     }
@@ -94,7 +94,7 @@ impl Layout {
     /// Makes the directories, for this user only.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// File system errors.
     pub(crate) fn create(&self) -> Result<()> {
         use std::os::unix::fs::DirBuilderExt;
         let make = |path: &Path| std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -108,7 +108,7 @@ impl Layout {
     /// One `up` or `down` at a time; released when dropped.
     ///
     /// # Errors
-    /// Exit 5 when another one is at work.
+    /// Exit 5 when another one is running.
     pub(crate) fn lock(&self) -> Result<File> {
         let failed = |error: std::io::Error| {
             Failure::new(Exit::Generic, format!("cannot lock {}", self.root.display()))
@@ -116,7 +116,7 @@ impl Layout {
         };
         let path = self.root.join("LOCK");
         let file = match File::create(&path) {
-            // Nothing can be written any more, which must not keep anybody from stopping what runs.
+            // The file system is read-only, which must not prevent stopping the running processes.
             Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => File::open(&path),
             file => file,
         };

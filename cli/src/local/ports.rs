@@ -1,4 +1,4 @@
-//! Which ports the local nodes take: the wanted ones, or for those nobody named the defaults, moving on when taken.
+//! Chooses the local nodes' ports: the requested ones, or else the defaults, moving on to others if those are taken.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -17,13 +17,13 @@ pub(crate) struct Ports {
     pub(crate) metrics: u16,
 }
 
-/// The first node's ports when nobody named others.
+/// The first node's ports when none are specified.
 const DEFAULT: Ports = Ports { grpc: 50051, quic: 50052, raft: 50053, join: 50054, metrics: 9091 };
 
 /// From one node's ports to the next one's, and from a block that is taken to the next.
 const STEP: u16 = 10;
 
-/// Blocks that are tried: a machine with more local clusters has other troubles.
+/// Blocks that are tried: a machine with more local clusters has other problems.
 const BLOCKS_MAX: u16 = 100;
 
 /// Kinds of port that can be taken.
@@ -98,7 +98,7 @@ impl Ports {
     }
 }
 
-/// The wanted ports of a later node are those of the first, a step on.
+/// The requested ports of a later node are those of the first, shifted by a step.
 fn shifted(wanted: PortArgs, node: u16) -> PortArgs {
     let shift = |port: Option<u16>, step: u16| port.map(|port| port.saturating_add(node * step));
     PortArgs {
@@ -121,7 +121,7 @@ fn candidate(wanted: PortArgs, block: u16) -> Ports {
     }
 }
 
-/// A port that was asked for is taken or refused, never silently replaced.
+/// A requested port is used or refused, never silently replaced.
 fn refuse_taken(wanted: PortArgs, free: impl Fn(Kind, u16) -> bool) -> Result<()> {
     let named = [
         ("--grpc-port", Kind::Tcp, wanted.grpc_port),

@@ -1,4 +1,4 @@
-//! Processes by number, without mistaking a new one for an old one that had the same number.
+//! Identifies processes by pid, without mistaking a new process for an old one with the same pid.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::readable::Readable;
 
-/// A process, named so that it cannot be confused.
+/// A process, identified unambiguously.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Process {
     pub(crate) pid: u32,
@@ -18,7 +18,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// The living process of a number.
+    /// The running process with this pid.
     pub(crate) fn find(pid: u32) -> Option<Self> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         parse_stat(&stat).map(|started_ticks| Self { pid, started_ticks })
@@ -29,37 +29,37 @@ impl Process {
         Self::find(std::process::id())
     }
 
-    /// Whether it still lives; a zombie does not.
+    /// Whether it is still running; a zombie is not.
     pub(crate) fn is_alive(self) -> bool {
         Self::find(self.pid) == Some(self)
     }
 
-    /// Waits until the number of a dead process is free, or the time is up.
+    /// Waits until a dead process's pid is free, or the time is up.
     pub(crate) async fn wait_until_reaped(self, limit: Duration) {
         const LOOK_INTERVAL: Duration = Duration::from_millis(50);
         let entry = std::path::PathBuf::from(format!("/proc/{}", self.pid));
         let buried = async {
-            // Another process of that number is none of ours.
+            // Another process with that pid is not ours.
             while Self::find(self.pid).is_none() && entry.exists() {
                 tokio::time::sleep(LOOK_INTERVAL).await;
             }
         };
-        // What follows says what is wrong.
+        // The next step reports any problem.
         tokio::time::timeout(limit, buried).await.ok();
     }
 
-    /// A handle on it, if it lives.
+    /// A handle on it, if it is running.
     fn handle(self) -> Option<OwnedFd> {
         let pid = Pid::from_raw(i32::try_from(self.pid).ok()?)?;
         let handle = pidfd_open(pid, PidfdFlags::empty()).ok()?;
-        // The number may have been given away before the handle was made.
+        // The pid may have been reused before the handle was opened.
         self.is_alive().then_some(handle)
     }
 
-    /// Sends a signal; to nobody when it has ended.
+    /// Sends a signal; does nothing if the process has ended.
     ///
     /// # Errors
-    /// When it belongs to somebody else.
+    /// When it belongs to another user.
     pub(crate) fn signal(self, signal: Signal) -> io::Result<()> {
         match self.handle().map(|handle| pidfd_send_signal(handle, signal)) {
             None | Some(Ok(()) | Err(rustix::io::Errno::SRCH)) => Ok(()),

@@ -1,5 +1,5 @@
-//! `processes.json`: what the local cluster consists of, which ports it took, and which process is which.
-//! Written by `up` before there is a supervisor, afterwards by the supervisor only; always whole or not at all.
+//! `processes.json`: the members of the local cluster, its ports, and which process is which. Written by `up` before there is a
+//! supervisor, afterwards only by the supervisor; always atomically.
 
 use std::io;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use super::ports::Ports;
 use super::process::Process;
 use crate::errors::{Exit, Failure, Result};
 
-/// Shape of the file; another number is another release's.
+/// The file's format version; another number means another release.
 const VERSION: u32 = 1;
 
 /// The whole file.
@@ -53,17 +53,17 @@ impl Member {
         }
     }
 
-    /// There when the cluster has removed it. A node writes it itself, the supervisor does for an agent.
+    /// Exists when the cluster has removed the member. A node writes it itself; for an agent the supervisor does.
     pub(crate) fn removed_mark(&self) -> PathBuf {
         self.data_dir.join("removed")
     }
 
-    /// Then it is neither started nor waited for.
+    /// A removed member is neither started nor waited for.
     pub(crate) fn is_removed(&self) -> bool {
         self.removed_mark().exists()
     }
 
-    /// Its process, if that lives.
+    /// Its process, if that is running.
     pub(crate) fn alive(&self) -> Option<Process> {
         self.process.filter(|process| process.is_alive())
     }
@@ -112,7 +112,7 @@ impl Record {
     /// Replaces the file.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// File system errors.
     pub(crate) fn save(&self, layout: &Layout) -> io::Result<()> {
         let mut text = serde_json::to_string_pretty(self).map_err(io::Error::other)?;
         text.push('\n');
@@ -129,7 +129,7 @@ impl Record {
         self.nodes.iter_mut().chain(&mut self.agents).find(|member| member.name == name)
     }
 
-    /// The supervisor, if it lives.
+    /// The supervisor, if it is running.
     pub(crate) fn live_supervisor(&self) -> Option<Process> {
         self.supervisor.filter(|process| process.is_alive())
     }

@@ -1,5 +1,5 @@
-//! A Postgres and a RabbitMQ of the local cluster's own, for `up --with-postgres --with-rabbitmq`: from the installed packages,
-//! on loopback, in directories and with passwords of their own. Nothing of the system's own services is touched.
+//! The local cluster's own Postgres and RabbitMQ, for `up --with-postgres --with-rabbitmq`: from the installed packages, on loopback,
+//! with their own directories and passwords. The system's own services are not touched.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -22,7 +22,7 @@ use crate::args::UpArgs;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// The nodes' user of both.
+/// The nodes' user name on both servers.
 const USER: &str = "stratavore";
 
 const DATABASE: &str = "stratavore_state";
@@ -35,7 +35,7 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 
 const RABBITMQ_STARTS_MAX: u16 = 3;
 
-/// The init of some containers looks for dead children every few seconds only.
+/// The init of some containers reaps dead children only every few seconds.
 const BURIED_WITHIN: Duration = Duration::from_secs(30);
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -43,10 +43,10 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// A database writes what it has in memory.
 const STOP_GRACE: Duration = Duration::from_secs(30);
 
-/// A root-owned place that the unprivileged user of Postgres can get to; the state directory of root is closed to him.
+/// A root-owned directory that the unprivileged Postgres user can reach; root's state directory is closed to that user.
 const SHARED: &str = "/var/lib/stratavore-local";
 
-/// What there is; a file of its own, since the supervisor writes the record.
+/// The servers that exist; a separate file, since the supervisor writes the record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Servers {
     pub(crate) postgres: Option<Server>,
@@ -88,7 +88,7 @@ impl Servers {
             .map_err(|error| failed("cannot write servers.json", &error))
     }
 
-    /// What makes the nodes use them.
+    /// The environment variables that make the nodes use them.
     pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
         let mut set = Vec::new();
         if let Some(server) = &self.postgres {
@@ -120,10 +120,10 @@ fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
     Failure::new(Exit::Generic, what).cause(error.to_string())
 }
 
-/// Starts what is wanted, or was before, and waits until it takes connections.
+/// Starts the servers that are requested now or were before, and waits until they accept connections.
 ///
 /// # Errors
-/// Missing packages, a cluster that runs without them, or what a server says.
+/// Missing packages, a cluster that runs without them, or a server's error.
 pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record>) -> Result<()> {
     let mut servers = Servers::load(layout)?;
     let lacks = (args.with_postgres && servers.postgres.is_none())
@@ -144,7 +144,7 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
         servers.save(layout)?;
     }
     if let Some(server) = servers.postgres.as_mut().filter(|server| server.alive().is_none()) {
-        // Its number stands in the lock file, and Postgres takes a zombie for a server that lives.
+        // Its pid is in the lock file, and Postgres mistakes a zombie for a running server.
         if let Some(killed) = server.process {
             killed.wait_until_reaped(BURIED_WITHIN).await;
         }
@@ -183,7 +183,7 @@ async fn start_rabbitmq(layout: &Layout, servers: &mut Servers) -> Result<()> {
     Ok(())
 }
 
-/// How a person reaches them. Passwords stay in files, off the screen.
+/// Prints how to reach them. Passwords stay in files, off the screen.
 fn say_where(layout: &Layout, servers: &Servers) -> Result<()> {
     if let Some(Server { port, password, .. }) = &servers.postgres {
         let file = layout.root().join("pgpass");
@@ -224,7 +224,7 @@ pub(crate) async fn stop(layout: &Layout) -> Result<()> {
 pub(crate) fn purge(layout: &Layout) {
     let Ok(servers) = Servers::load(layout) else { return };
     if let Some(server) = servers.postgres.filter(|server| server.directory.starts_with(SHARED)) {
-        // What is left of it would only take room; the parent goes with the last one in it.
+        // Leftovers would only take space; the parent directory is removed with its last entry.
         std::fs::remove_dir_all(server.directory).ok();
         std::fs::remove_dir(SHARED).ok();
     }
@@ -306,7 +306,7 @@ async fn fed(command: Command, input: &str, name: &str) -> Result<()> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| failed(&what, &error))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // One that ends before it has read says why by itself.
+        // A program that exits before reading reports the reason itself.
         stdin.write_all(input.as_bytes()).await.ok();
     }
     let output = child.wait_with_output().await.map_err(|error| failed(&what, &error))?;
@@ -345,7 +345,7 @@ fn run_rabbitmq(layout: &Layout, server: &mut Server, earlier_starts: u16) -> Re
     Ok(())
 }
 
-/// Starts a program that stays, its log in a file.
+/// Starts a long-running program, with its log in a file.
 fn detached(layout: &Layout, name: &str, command: Command) -> Result<Process> {
     let mut command = tokio::process::Command::from(command);
     let what = format!("cannot start {name}");

@@ -24,25 +24,25 @@ use crate::view;
 /// From nothing to ready; a cold start under load takes a few seconds.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// And this for every node and agent: they start at once, but on the same cores.
+/// Extra time for every node and agent: they start concurrently, but on the same cores.
 const READY_WITHIN_EACH: Duration = Duration::from_secs(10);
 
-/// One look; a node that takes longer is asked again.
+/// Timeout of one poll; a node that takes longer is asked again.
 const LOOK_WITHIN: Duration = Duration::from_secs(1);
 
-/// Between two looks at something that is starting.
+/// Poll interval for something that is starting.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The supervisor writes its number within this.
+/// The supervisor writes its pid within this.
 const SUPERVISOR_WITHIN: Duration = Duration::from_secs(10);
 
 /// A member that died this often while we wait will not come up by itself.
 const DEATHS_MAX: u32 = 3;
 
-/// How many nodes and agents are meant: what was asked for, else what is there, else one of each.
+/// The number of nodes and agents: as requested, else as they exist, else one of each.
 ///
 /// # Errors
-/// Exit 2 for a count that cannot be, 5 for one that is not this cluster's.
+/// Exit 2 for an invalid count, 5 for one that differs from this cluster's.
 pub(crate) fn counts(args: &UpArgs, present: Option<&Record>) -> Result<(u32, u32)> {
     if let Some(nodes) = args.nodes.filter(|nodes| nodes.is_multiple_of(2) && !args.allow_even) {
         return Err(Failure::usage(format!("{nodes} nodes are refused"))
@@ -61,10 +61,10 @@ pub(crate) fn counts(args: &UpArgs, present: Option<&Record>) -> Result<(u32, u3
     Ok((nodes, agents))
 }
 
-/// Makes the record, the first node and the context, whatever of them is missing.
+/// Creates the record, the first node and the context, whichever of them is missing.
 ///
 /// # Errors
-/// Taken ports, a full disk, or what `stratavored init` says.
+/// Taken ports, a full disk, or the error of `stratavored init`.
 pub(crate) async fn prepare(
     globals: &Globals,
     layout: &Layout,
@@ -116,7 +116,7 @@ fn write_context(globals: &Globals, layout: &Layout, record: &Record) -> Result<
     let Some(first) = record.nodes.first() else { return Ok(()) };
     let admin = match read_single(&layout.data(&first.name).join("admin.yaml")) {
         Ok(admin) => admin,
-        // The first node's directory was lost: what was taken over from it is still good.
+        // The first node's directory was lost: the context copied from it is still valid.
         Err(_) if has_context(globals)? => return Ok(()),
         Err(failure) => return Err(failure),
     };
@@ -137,7 +137,7 @@ fn has_context(globals: &Globals) -> Result<bool> {
     Ok(contexts.is_ok_and(|contexts| contexts.contexts.contains_key(LOCAL)))
 }
 
-/// Starts a supervisor unless one lives; one that lives is told to look again.
+/// Starts a supervisor unless one is running; a running one is told to check again.
 ///
 /// # Errors
 /// When it does not come up.
@@ -176,7 +176,7 @@ pub(crate) async fn ensure_supervisor(layout: &Layout, record: &Record) -> Resul
 /// Waits for the first node, lets the others and the agents join, and waits until all of them are there.
 ///
 /// # Errors
-/// Exit 8 when it takes too long; the words of what died otherwise.
+/// Exit 8 when it takes too long; otherwise the error of the process that died.
 pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs) -> Result<()> {
     let Some(record) = Record::load(layout)? else { return Ok(()) };
     let members = u32::try_from(record.members().count()).unwrap_or(u32::MAX);
@@ -216,7 +216,7 @@ fn is_connected(host: &Host) -> bool {
     host.state() == HostState::Ready && !host.gateway.is_empty()
 }
 
-/// One bound over everything that is waited for.
+/// One timeout for all the waits.
 struct Wait<'a> {
     begin: Instant,
     within: Duration,
@@ -267,7 +267,7 @@ impl Deaths {
     }
 }
 
-/// Says what stands, and the next commands.
+/// Prints what is running, and the next commands.
 pub(crate) fn say_ready(record: &Record) {
     for member in record.members().filter(|member| member.is_removed()) {
         let (name, dir) = (&member.name, member.data_dir.display());

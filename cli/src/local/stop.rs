@@ -35,10 +35,10 @@ const AGENT_GRACE: Duration = Duration::from_secs(5);
 /// Nodes of this machine answer at once.
 const ASK_WITHIN: Duration = Duration::from_secs(3);
 
-/// Every runner goes through its stop ladder, all at once.
+/// Every runner goes through its stop sequence, all concurrently.
 const RUNNERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Stops everything, in order; goes on past failures and returns the first.
+/// Stops everything, in order; continues past failures and returns the first.
 ///
 /// # Errors
 /// What could not be stopped.
@@ -79,7 +79,7 @@ pub(crate) async fn stop_all(
     failures.into_iter().next().map_or(Ok(()), Err)
 }
 
-/// On a read-only file system everything can be stopped, and nothing be noted of it.
+/// On a read-only file system everything can be stopped, but nothing can be recorded.
 fn noted(written: std::io::Result<()>) -> std::io::Result<()> {
     match written {
         Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
@@ -90,15 +90,15 @@ fn noted(written: std::io::Result<()>) -> std::io::Result<()> {
     }
 }
 
-/// What its restart policy would start again some time later is on no host that could be stopped, and must not come back
-/// with the next `up`. Whether a node has taken that.
+/// A runner that its restart policy would start again later is on no host that could be stopped, and must not come back with the next
+/// `up`. Returns whether a node has accepted that.
 async fn tell_waiting(globals: &Globals) -> bool {
     let app = App::new(Globals { timeout: Some(ASK_WITHIN), ..globals.with_context(LOCAL) });
     end(&app, backs_off).await.is_ok()
 }
 
-/// Tells the nodes what an earlier `down` has ended without them: what waits for its next start, and what was on the hosts
-/// of this machine, whatever they report of its end.
+/// Reports to the nodes the runners that an earlier `down` ended without them: those waiting for their next start, and those that were
+/// on this machine's hosts, whatever the hosts report about their end.
 ///
 /// # Errors
 /// The cluster's refusal.
@@ -151,7 +151,7 @@ async fn stop_agent(globals: &Globals, layout: &Layout, agent: &Member) -> Resul
     stopped
 }
 
-/// The agent's own program does it, whether the agent lives or not: it finds the shims where they registered.
+/// The agent's own program does it, whether or not the agent is running: it finds the shims where they registered.
 async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
     let within = globals.timeout.unwrap_or(RUNNERS_WITHIN);
     let output = Command::new(Programs::find()?.agent)
@@ -210,7 +210,7 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     .map_err(|error| failed(format!("the context {LOCAL}"), chain(&error)))
 }
 
-/// Each agent has noted where its sockets are, outside of the state directory. Anything else that lies there stays.
+/// Each agent has recorded where its sockets are, outside the state directory. Other files there are kept.
 fn remove_sockets(layout: &Layout) {
     for member in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
         let Ok(dir) = std::fs::read_to_string(member.path().join("sockets")) else { continue };

@@ -1,7 +1,7 @@
 //! Restarts nodes and agents that died. A hidden subcommand that `up` leaves behind; `down` ends it first.
 //!
-//! It holds nothing that the next one cannot find again: what lives is in `processes.json`, and a supervisor that
-//! was killed is replaced by the next `up`, which adopts what still runs. Its own end stops nobody.
+//! It holds no state that the next supervisor cannot recover: the running processes are in `processes.json`, and a supervisor that was
+//! killed is replaced by the next `up`, which adopts them. Its own exit stops no process.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -29,7 +29,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A program that dies again and again is not tried more often than this.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Who ran this long has started well; its next death counts as the first.
+/// A program that ran this long has started successfully; its next death counts as the first.
 const GOOD_RUN: Duration = Duration::from_secs(20);
 
 /// The exit code of an agent whose host was removed.
@@ -47,7 +47,7 @@ pub(crate) async fn run(state: &std::path::Path) -> Result<ExitCode> {
     supervisor.supervise().await
 }
 
-/// How a program's deaths are answered. Pure.
+/// The restart backoff for a program that dies. Pure.
 #[derive(Debug, Default)]
 struct Backoff {
     deaths: u32,
@@ -125,7 +125,7 @@ impl Supervisor {
                 Some(name) = self.ends.next(), if !self.ends.is_empty() => self.died(&name),
                 () = sleep_until(next.unwrap_or_else(TokioInstant::now)), if next.is_some() => self.start_due(),
                 _ = look_again.recv() => {
-                    // Somebody waits: what is to be started is started now, and old deaths are forgiven.
+                    // A user is waiting: pending starts happen now, and earlier deaths are forgotten.
                     self.begin();
                     self.start_due();
                 }
@@ -134,7 +134,7 @@ impl Supervisor {
         }
     }
 
-    /// Adopts what lives; the rest is due now, if it has joined.
+    /// Adopts the running members; the others are due to start now, if they have joined.
     fn begin(&mut self) {
         let members: Vec<Member> = self.record.members().cloned().collect();
         let unreported = self.layout.unreported().exists();
@@ -224,10 +224,10 @@ async fn ended(member: Member, mut child: Child) -> String {
     name
 }
 
-/// Tells the supervisor, if one lives, to look who may be started now.
+/// Tells the supervisor, if one is running, to check which members may be started now.
 ///
 /// # Errors
-/// When it is somebody else's.
+/// When it belongs to another user.
 pub(super) fn nudge_supervisor(layout: &Layout) -> Result<()> {
     let supervisor = Record::load(layout)?.and_then(|record| record.live_supervisor());
     supervisor.map_or(Ok(()), nudge)

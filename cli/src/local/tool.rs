@@ -11,14 +11,14 @@ use crate::errors::{Exit, Failure, Result};
 /// Runs a program, with `input` on its stdin; its three lines become ours when it fails.
 ///
 /// # Errors
-/// What it said, or that it could not be run.
+/// The program's error, or that it could not be run.
 pub(crate) async fn run(mut command: Command, input: Option<&str>, log: &Path, doing: &str) -> Result<()> {
     let stdin = if input.is_some() { Stdio::piped() } else { Stdio::null() };
     command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let failed = |why: String| Failure::new(Exit::Generic, format!("cannot {doing}")).cause(why);
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     if let (Some(input), Some(mut stdin)) = (input, child.stdin.take()) {
-        // One that ends before it has read says why by itself.
+        // A program that exits before reading reports the reason itself.
         stdin.write_all(input.as_bytes()).await.ok();
     }
     let output = child.wait_with_output().await.map_err(|error| failed(error.to_string()))?;

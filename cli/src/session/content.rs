@@ -1,4 +1,4 @@
-//! What the store has of a session.
+//! A session's content in the store.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(crate) struct TranscriptMessage {
 pub(crate) struct Content {
     pub(crate) end: Point,
     pub(crate) said: Vec<TranscriptMessage>,
-    /// Each with the place behind it.
+    /// Each with the position after it.
     pub(crate) marks: Vec<(Point, Mark)>,
     /// The program's own transcripts, if they were asked for.
     pub(crate) files: BTreeMap<String, String>,
@@ -59,7 +59,7 @@ pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -
     Ok(content)
 }
 
-/// S2: what hosts have written behind the joints.
+/// S2: the content that hosts have written after the resume points.
 pub(crate) async fn late(app: &App, session: &Session) -> Result<Vec<Content>> {
     let store = Store::new(app, "read the session");
     let ends = conversation::ends(&store, &session.id).await?;
@@ -73,7 +73,7 @@ pub(crate) async fn late(app: &App, session: &Session) -> Result<Vec<Content>> {
     Ok(all)
 }
 
-/// The conversation as it was at a place, which may be a late one.
+/// The conversation as it was at a position, which may be a late one.
 pub(crate) async fn until(app: &App, session: &Session, end: Point) -> Result<Content> {
     let store = Store::new(app, "read the session");
     gather(&store, Records::until(&store, &session.id, Some(end)).await?, end, false).await

@@ -1,4 +1,4 @@
-//! What the commands about sessions share: rows, the store, trees on this machine, and the way to a session's host.
+//! Code shared by the session commands: rows, the store, trees on this machine, and the connection to a session's host.
 
 pub(crate) mod content;
 pub(crate) mod store;
@@ -39,7 +39,7 @@ pub(crate) async fn adopted(app: &App, name: &str) -> Result<Session> {
         .unwrap_or_default())
 }
 
-/// All pages, the session that was active last in front; and how many found ones are left out.
+/// All pages, the most recently active session first; and how many found ones are left out.
 pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<(Vec<Session>, u32)> {
     let mut all: Vec<Session> = Vec::new();
     loop {

@@ -32,7 +32,7 @@ impl<'a> Store<'a> {
 impl Remote for Store<'_> {
     type Error = Failure;
 
-    /// With the patience of a change, since every call may be repeated: an election must not end a long transfer.
+    /// Uses the timeout of a change, since every call may be retried: an election must not end a long transfer.
     async fn call(&self, request: StoreRequest) -> Result<StoreResponse> {
         let call = async |channel, _| client::sessions(channel).use_store(request.clone()).await;
         self.app.client()?.mutate(self.doing, None, call).await
@@ -54,7 +54,7 @@ impl From<RemoteError> for Failure {
 
 /// Sends the person's own settings for this kind of agent, unless the project has them; the name of their object.
 pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &Path) -> Result<String> {
-    // What a runner starts gets that runner's settings from the node.
+    // A launch from a runner gets that runner's settings from the node.
     if app.runner_access().is_some() {
         return Ok(String::new());
     }

@@ -1,4 +1,4 @@
-//! Work trees between this machine and the store, through a vault that lasts for one command.
+//! Transfers work trees between this machine and the store, through a vault that lasts for one command.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ impl Scratch {
         Ok(Self { vault: Vault::open(dir.path()).map_err(cannot("keep checkpoints on this machine"))?, dir })
     }
 
-    /// Fetches what it lacks of a checkpoint.
+    /// Fetches the missing parts of a checkpoint.
     pub(crate) async fn fetch(&self, app: &App, session: &Session, checkpoint: &Checkpoint) -> Result<()> {
         let trees = Trees { scope: &session.id, project: &session.project };
         trees.fetch(&Store::new(app, "fetch the files"), &self.vault, &self.vault.missing(checkpoint)).await

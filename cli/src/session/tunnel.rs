@@ -1,4 +1,4 @@
-//! A stream to the host of a session. It is not opened again when it breaks: what it does may have been done.
+//! A stream to the host of a session. It is not reopened when it breaks: its operation may already have happened.
 
 use stratavore_proto::v1::attach_request::Message as Typed;
 use stratavore_proto::v1::tunnel_open::Purpose;
@@ -18,7 +18,7 @@ use crate::errors::{Failure, Result};
 const QUEUED: usize = 8;
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Towards the host. Dropping it tells the host that the person has gone.
+/// The sending half. Dropping it tells the host that the user has disconnected.
 #[derive(Debug)]
 pub(crate) struct TunnelSender(mpsc::Sender<TunnelRequest>);
 
@@ -27,7 +27,7 @@ pub(crate) struct TunnelSender(mpsc::Sender<TunnelRequest>);
 pub(crate) struct TunnelReceiver {
     stream: Box<Streaming<AttachResponse>>,
     doing: String,
-    /// Known when [`Self::next`] has given none.
+    /// Known once [`Self::next`] has returned none.
     pub(crate) exit: v1::Exit,
 }
 

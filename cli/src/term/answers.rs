@@ -1,11 +1,11 @@
-//! Finds out when the terminal has answered a query that the runner's shim has relayed. A terminal ignores what it does not know,
-//! so each query is followed by one that all of them answer, for the device attributes. That answer is taken out of the input.
+//! Detects when the terminal has answered a query that the runner's shim has relayed. A terminal ignores queries that it does not know,
+//! so each query is followed by one that all terminals answer, for the device attributes. That answer is removed from the input.
 
 use std::collections::VecDeque;
 
 const DEVICE_ATTRIBUTES: &[u8] = b"\x1b[c";
 
-/// A terminal that has answered none of so many is asked no more.
+/// A terminal that leaves this many queries unanswered is sent no more.
 const OPEN_MAX: usize = 1024;
 
 /// Longer than any terminal's attributes.

@@ -26,17 +26,17 @@ pub(crate) struct DetachParser {
     keys: Vec<u8>,
     /// How many of them have been typed.
     matched: usize,
-    /// What was typed for those, in case they do not end in a detach.
+    /// The bytes typed for those keys, in case they do not end in a detach.
     held: Vec<u8>,
-    /// The last bytes, since a read may end inside of a paste's mark.
+    /// The last bytes, since a read may end inside a paste marker.
     recent: [u8; 6],
     pasting: bool,
-    /// So many digits from 1 on mean something after the first key.
+    /// How many digits, from 1 up, have a meaning after the first key.
     digits: u8,
     digit: Option<u8>,
 }
 
-/// What came of typed bytes.
+/// The result of parsing typed bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Typed {
     /// To send to the runner.
@@ -80,7 +80,7 @@ impl DetachParser {
                 forward.extend_from_slice(bytes);
             } else if self.key(bytes, key, &mut forward) {
                 let held = self.pause();
-                // Fingers do not get text into the same read behind the keys: that is a paste without marks.
+                // A human cannot type text into the same read after the keys: that is a paste without markers.
                 let text_follows = rest.first().is_some_and(|next| ![0x1b, self.keys[0]].contains(next));
                 if !text_follows || forward.len() + rest.len() == 1 {
                     return Typed { forward, detach: true };
@@ -110,7 +110,7 @@ impl DetachParser {
         self.matched > 0 || self.pasting
     }
 
-    /// Nothing has come for a moment: what was held back is meant for the runner, and a paste is over.
+    /// No input for a moment: the held bytes are meant for the runner, and a paste is over.
     pub(crate) fn pause(&mut self) -> Vec<u8> {
         (self.matched, self.pasting) = (0, false);
         std::mem::take(&mut self.held)

@@ -1,7 +1,7 @@
 //! Stdin as a stream of chunks, without a thread where the kernel can wait for us.
 //!
-//! Stdin stays in blocking mode: the flag would be shared with the shell that started us. Reading only when poll
-//! says so never blocks all the same.
+//! Stdin stays in blocking mode: the flag would be shared with the shell that started us. Reads still never block, since we read only
+//! when poll reports readiness.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -32,7 +32,7 @@ pub(crate) enum Input {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Terminal,
-    /// A pipe, socket or file: bytes somebody means to send.
+    /// A pipe, socket or file: bytes that the user means to send.
     Stream,
     /// /dev/null, or closed.
     Nothing,

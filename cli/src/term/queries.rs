@@ -151,13 +151,13 @@ impl QueryFilter {
 fn is_csi_query(body: &[u8]) -> bool {
     let Some((last, parameters)) = body.split_last() else { return false };
     match last {
-        // DA1, DA2, DA3: who are you.
+        // DA1, DA2, DA3: device attributes.
         b'c' => true,
-        // DSR: where is the cursor, are you well, which colour scheme.
+        // DSR: cursor position, device status, colour scheme.
         b'n' => !parameters.starts_with(b">"),
         // XTVERSION; without the mark it sets the LEDs or the cursor's shape.
         b'q' => parameters.starts_with(b">"),
-        // DECRQM: how is this mode.
+        // DECRQM: the state of a mode.
         b'p' => parameters.ends_with(b"$"),
         // Kitty keyboard: which flags; without the question mark it restores the cursor or sets flags.
         b'u' => parameters == b"?",

@@ -1,4 +1,4 @@
-//! The outer terminal while it is lent to a runner: raw mode, its size, and giving it back.
+//! The outer terminal while it is lent to a runner: raw mode, its size, and restoring it.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -32,7 +32,7 @@ const KEYBOARD_RESET: &[u8] = b"\x1b[<99u\x1b[=0u";
 /// The modes of stdin before it was first lent.
 static FOUND: OnceLock<Termios> = OnceLock::new();
 
-/// For an end without drops, when nothing can be written any more.
+/// For an exit without destructors, when nothing can be written any more.
 pub(crate) fn restore_line_mode() {
     if let Some(cooked) = FOUND.get() {
         tcsetattr(rustix::stdio::stdin(), OptionalActions::Now, cooked).ok();
@@ -46,7 +46,7 @@ pub(crate) struct TerminalState {
     pub(crate) alternate: bool,
     /// The cursor is counted from the scroll region's top.
     pub(crate) origin: bool,
-    /// Takes back what must not be reset blindly, such as colours.
+    /// Undoes settings that must not be reset blindly, such as colours.
     pub(crate) undo: Vec<u8>,
 }
 
@@ -76,7 +76,7 @@ impl LentTerminal {
         Ok(terminal)
     }
 
-    /// Raw mode, also again after the program was stopped and went on.
+    /// Sets raw mode, also again after the program was stopped and resumed.
     ///
     /// # Errors
     /// When the terminal refuses.
@@ -108,9 +108,8 @@ impl Drop for LentTerminal {
     }
 }
 
-/// What is written so that the outer terminal is sane again. With the alternate screen on, leaving it brings back
-/// what stood there before and the cursor with it; without, what follows begins on the line below the cursor, and
-/// what a full-screen program drew below that is erased.
+/// The bytes that make the outer terminal sane again. With the alternate screen on, leaving it restores the previous content and the
+/// cursor; without, later output begins on the line below the cursor, and anything a full-screen program drew below that is erased.
 fn reset_trailer(left: &TerminalState) -> Vec<u8> {
     let mut trailer = Vec::new();
     let mut write = |bytes: &[u8]| trailer.extend_from_slice(bytes);
@@ -137,7 +136,7 @@ fn reset_trailer(left: &TerminalState) -> Vec<u8> {
     trailer
 }
 
-/// What puts every mode back that a program may have switched on, while the terminal stays lent.
+/// The bytes that reset every mode a program may have switched on, while the terminal stays lent.
 pub(crate) fn reset_modes() -> Vec<u8> {
     [b"\x1b[?6l".as_slice(), RESET, b"\x1b[?1049l", KEYBOARD_RESET, PLAIN].concat()
 }

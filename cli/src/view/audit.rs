@@ -1,4 +1,4 @@
-//! Who did what, and what the check of it found.
+//! Prints audit entries, and the results of verifying them.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -76,7 +76,7 @@ fn arguments(entry: &v1::AuditEntry) -> String {
     if entry.abandoned { format!("{ABANDONED} {}", entry.arguments) } else { entry.arguments.clone() }
 }
 
-/// The JSON shape of what was found in one place.
+/// The JSON shape of the result for one source.
 #[derive(Debug, Serialize)]
 struct CheckJson {
     source: String,
@@ -124,7 +124,7 @@ impl From<&v1::VerifyAuditResponse> for CheckJson {
     }
 }
 
-/// Prints what the check found, a line for each place and for each lost stretch.
+/// Prints the check's results, a line for each source and for each lost range.
 ///
 /// # Errors
 /// When stdout is closed.
@@ -160,7 +160,7 @@ fn table(checks: &[v1::VerifyAuditResponse]) -> Table {
     table
 }
 
-/// What people call a place.
+/// The user-facing name of a source.
 pub(crate) fn place(source: &str) -> &str {
     match source {
         "event_log" => "the event log",

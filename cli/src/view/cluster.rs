@@ -27,7 +27,7 @@ pub(crate) struct NodeJson {
     voter: bool,
     /// P24: why it serves nothing; null while it does.
     quarantined: Option<String>,
-    /// P4: how far its clock is ahead of the voters' median; null while nobody can say.
+    /// P4: how far its clock is ahead of the voters' median; null while unknown.
     clock_ahead_ms: Option<i64>,
 }
 
@@ -220,7 +220,7 @@ pub(crate) fn print_node_list(output: Output, nodes: &[v1::Node]) -> Result<()> 
     super::list(output, "NodeList", nodes.iter().map(NodeJson::from).collect(), || node_table(nodes))
 }
 
-/// What the nodes are good for, and until when their absence is.
+/// Describes how available the nodes are, and until when their absence is tolerated.
 fn availability(status: &GetStatusResponse) -> String {
     let voters = status.nodes.iter().filter(|node| node.voter).count();
     let present = status.nodes.iter().filter(|node| node.voter && node.reachable).count();

@@ -15,7 +15,7 @@ use crate::filter;
 /// From this width on a terminal has room for every field.
 pub(super) const WIDE: usize = 180;
 
-/// Marks what happened on a branch of the history that a restore has left.
+/// Marks events on a branch of the history that a restore has abandoned.
 pub(super) const ABANDONED: &str = "[abandoned]";
 
 /// The JSON shape of an event.
@@ -84,7 +84,7 @@ pub(crate) fn print(output: Output, event: &v1::Event) -> Result<()> {
     super::print(&format!("{when}  {id:<10}  {kind}  {}\n", filter::one_line(&subject(event))))
 }
 
-/// Time, a title and text for an ordinary terminal; what does not fit goes on below the title.
+/// Time, a title and text for an ordinary terminal; text that does not fit continues below the title.
 pub(super) fn narrow(unix_ms: i64, style: anstyle::Style, title: &str, text: &str, columns: usize) -> String {
     let when = jiff::Timestamp::from_millisecond(unix_ms).unwrap_or_default().strftime("%F %TZ").to_string();
     let title = format!("{:<16}", filter::one_line(title));

@@ -1,4 +1,4 @@
-//! Text that must be read whole, folded at the terminal's edge.
+//! Folds text that must be read in full at the terminal's edge.
 
 use super::table::width;
 use crate::filter;

@@ -30,7 +30,7 @@ pub(crate) struct HostJson {
     /// P13: unbounded, bounding or bounded.
     lease: Option<String>,
     draining: bool,
-    /// P30: it joined in history that a recovery has lost.
+    /// P30: it joined after the state that a recovery restored.
     forgotten: bool,
     /// Of the control group that its agent lives in.
     memory_bytes: u64,
@@ -166,7 +166,7 @@ pub(crate) fn state_text(host: &v1::Host) -> String {
         (false, true) => ",cordoned",
         (false, false) => "",
     };
-    // Nobody can tell how it is: it is not let in.
+    // Its state is unknown: it is not admitted.
     let state = if host.forgotten { "forgotten" } else { state_word(host.state()) };
     let pressure = if host.memory_pressure && host.state() == HostState::Ready { ",low-memory" } else { "" };
     format!("{state}{cordoned}{pressure}")

@@ -69,7 +69,7 @@ impl From<Question> for QuestionJson {
 }
 
 /// Follows the session's name.
-pub(crate) fn wish(question: &Question) -> String {
+pub(crate) fn what_it_wants(question: &Question) -> String {
     match question.kind.as_str() {
         "tool" => one_line(&format!("wants to use {}", question.tool)),
         "plan" => "has a plan".into(),
@@ -78,7 +78,7 @@ pub(crate) fn wish(question: &Question) -> String {
     }
 }
 
-/// What has become of a question that is not open.
+/// The outcome of a question that is not open.
 pub(crate) fn outcome(question: &Question) -> String {
     let who = match question.answered_through.as_str() {
         "terminal" => "at the terminal".into(),
@@ -93,13 +93,13 @@ pub(crate) fn outcome(question: &Question) -> String {
     })
 }
 
-/// Every line of the agent's stands behind a bar, so that none can pass for ours.
+/// Every line from the agent is prefixed with a bar, so that none can pass for ours.
 fn block(question: &Question, lines_max: usize) -> String {
     let Question { id, session_name, project, .. } = question;
     let style = if question.state == "open" { CAUTION } else { QUIET };
     let age = time::age(question.asked_at_unix_ms);
     let mut text =
-        format!("{}  {session_name} ({project}) {}, {age} ago\n", paint(style, id), wish(question));
+        format!("{}  {session_name} ({project}) {}, {age} ago\n", paint(style, id), what_it_wants(question));
     for line in question.text.lines().take(lines_max) {
         text += &format!("  | {}\n", one_line(line));
     }

@@ -1,4 +1,4 @@
-//! All printing of results. Stdout is data: tables for people, versioned JSON for programs; stderr is talk.
+//! All printing of results. Stdout is data: tables for people, versioned JSON for programs; stderr is for messages.
 
 pub(crate) mod audit;
 pub(crate) mod channel;
@@ -46,7 +46,7 @@ pub(crate) fn print(text: &str) -> Result<()> {
 
 /// Tells a person something on stderr, one line.
 pub(crate) fn tell(text: &str) {
-    // Talk that nobody can read is no reason to fail.
+    // A message that cannot be written is no reason to fail.
     let mut stderr = anstream::stderr().lock();
     drop(writeln!(stderr, "{}", program::hinted(text)));
 }

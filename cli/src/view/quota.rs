@@ -11,7 +11,7 @@ use super::table::{self, Cell, Table};
 use crate::args::Output;
 use crate::errors::Result;
 
-/// A list, and beside it what belongs to no item.
+/// A list, plus fields that belong to no item.
 #[derive(Serialize)]
 struct ListWithExtra<T> {
     #[serde(flatten)]

@@ -31,19 +31,19 @@ pub(crate) struct RunnerJson {
     /// How long it may live without contact; null for one that is kept.
     hold_ms: Option<u64>,
     restart: &'static str,
-    /// All of them, by a person, a fence or the policy.
+    /// All restarts: by a user, a fence or the policy.
     restarts: u32,
-    /// In a row by the policy.
+    /// Consecutive restarts by the policy.
     restart_attempts: u32,
-    /// So many in a row at most; null = without limit, or no policy.
+    /// The most consecutive restarts; null = without limit, or no policy.
     restart_limit: Option<u32>,
-    /// When the next start comes that is waited for.
+    /// When the pending next start is due.
     not_before: Option<String>,
     created_at: Option<String>,
     started_at: Option<String>,
     ended_at: Option<String>,
     reason: Option<String>,
-    /// How the start ended that the policy last followed.
+    /// The exit of the last start after which the policy restarted it.
     last_exit: Option<ExitJson>,
     exit: Option<ExitJson>,
     /// Only for the runner of a session: its id, and what it does.
@@ -166,8 +166,7 @@ fn dash(text: &str) -> Cell {
     if text.is_empty() { Cell::styled(QUIET, "-") } else { text.into() }
 }
 
-/// The exit for people when there is one, else the reason for the state; of one that its policy has started again, how
-/// often.
+/// The exit in readable form when there is one, else the reason for the state; for a runner that its policy has restarted, how often.
 fn why(runner: &v1::Runner) -> String {
     let again = runner.restart_attempts > 0;
     match &runner.exit {
@@ -190,7 +189,7 @@ fn why(runner: &v1::Runner) -> String {
     }
 }
 
-/// Whether it has given up its host, and goes on by itself.
+/// Whether it has released its host, and will resume automatically.
 pub(crate) fn is_parked(runner: &v1::Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.activity == "parked"
 }

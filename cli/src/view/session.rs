@@ -1,4 +1,4 @@
-//! Sessions, as table and as JSON. What an agent has said is text of a stranger.
+//! Sessions, as table and as JSON. Text from an agent is untrusted.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -81,7 +81,7 @@ pub(crate) fn short(session: &Session) -> &str {
     session.id.get(..SHORT_ID).unwrap_or(&session.id)
 }
 
-/// The one thing to read about it.
+/// The most important line to show about it.
 pub(crate) fn last(session: &Session) -> String {
     let told = summary(session);
     [session.excerpt.clone(), detail(session), told.problem, told.last_sentence, told.title]
@@ -182,7 +182,7 @@ pub(crate) fn transcript(said: &[TranscriptMessage], with_turns: bool) -> String
     text
 }
 
-/// Without what a terminal would act on.
+/// The text without terminal control sequences.
 pub(crate) fn sanitized(text: &[u8]) -> String {
     let (mut filter, mut out) = (LogFilter::new(false), Vec::new());
     filter.push(text, &mut out);

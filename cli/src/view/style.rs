@@ -7,11 +7,11 @@ use stratavore_proto::v1::RunnerState;
 pub(crate) const HEAD: Style = Style::new().dimmed();
 /// All is well.
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
-/// On its way, or in need of a look.
+/// In progress, or needs attention.
 pub(crate) const CAUTION: Style = AnsiColor::Yellow.on_default();
 /// Broken.
 pub(crate) const BAD: Style = AnsiColor::Red.on_default();
-/// Over, or beside the point.
+/// Finished, or unimportant.
 pub(crate) const QUIET: Style = Style::new().dimmed();
 /// No colour.
 pub(crate) const PLAIN: Style = Style::new();

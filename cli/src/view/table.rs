@@ -50,7 +50,7 @@ impl Table {
         Self { heads: heads.to_vec(), ..Self::default() }
     }
 
-    /// Columns that a narrow terminal goes without, in this order.
+    /// Columns that a narrow terminal drops, in this order.
     pub(crate) fn optional_columns(self, optional_columns: &'static [&'static str]) -> Self {
         Self { optional_columns, ..self }
     }
@@ -64,7 +64,7 @@ impl Table {
         format::is_wide() || !self.wide.contains(&head)
     }
 
-    /// The last column goes on in further lines instead of being cut.
+    /// The last column wraps onto further lines instead of being cut.
     pub(crate) fn wrapping(self) -> Self {
         Self { wraps: true, ..self }
     }

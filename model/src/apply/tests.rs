@@ -21,7 +21,7 @@ fn panicking(
     counters: &mut Counters,
 ) -> Outcome {
     let mut tx = Tx::begin(state, at, stamped, *counters);
-    // Half of a command's work, over every index, and then the defect.
+    // Half of a command's work, touching every index, and then the bug.
     let kill = Kill { selector: Selector::All, force: true };
     assert!(Command::Kill(kill).apply(&mut tx).is_ok());
     quota("web", 99).apply(&mut tx).ok();
@@ -206,7 +206,7 @@ fn the_changes_written_are_the_state() {
     assert_eq!(State::from_rows(written(&lab.changes)), lab.state);
 }
 
-/// One part of a batch, made by a clock that is `ahead_ms` ahead of the one that stamps the whole.
+/// One part of a batch, stamped by a clock that is `ahead_ms` ahead of the one that stamps the batch.
 fn batch_with_wrong_part(lab: &mut Lab, ahead_ms: u64) {
     let part = Entry { at: lab.now.plus(ahead_ms), ..entry(lab, quota("web", 7)) };
     let batch = Entry { actor: Actor::System, ..entry(lab, Command::Batch(vec![part])) };

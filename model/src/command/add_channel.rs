@@ -14,7 +14,7 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Gives the caller a channel, which hears of what happens from now on. The API has checked forms and lengths.
+/// Creates a channel for the caller, which receives events from now on. The API has checked formats and lengths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddChannel {
     /// The same for each attempt of one request.
@@ -23,7 +23,7 @@ pub struct AddChannel {
     pub destination: Destination,
     pub preferences: Preferences,
     pub secret_key: SecretBytes,
-    /// One of that name keeps its id and what it has not delivered yet: that is how a refused key is mended.
+    /// An existing channel of that name keeps its id and its undelivered events: that is how a refused key is fixed.
     pub replace: bool,
 }
 

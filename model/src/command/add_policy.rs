@@ -14,7 +14,7 @@ use crate::tx::Tx;
 const TOOL_BYTES_MAX: usize = 200;
 const PATTERN_BYTES_MAX: usize = 512;
 
-/// It answers questions that are asked from now on.
+/// The policy answers questions that are asked from now on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AddPolicy {
     /// The same for each attempt of one request.
@@ -29,7 +29,7 @@ impl Body for AddPolicy {
     const NAME: &'static str = "add_policy";
     const WHO: Who = Who::People;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

@@ -13,7 +13,7 @@ use crate::reply::{Code, Rejected};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Uses up a link and registers the device's own secret, in the name of the link's person.
+/// Consumes a link and registers the device's own secret, on behalf of the link's owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AdmitDevice {
     pub link: SpkiHash,

@@ -1,4 +1,4 @@
-//! `stratavore runners adopt`: what a host had and the cluster did not know gets a project and a name (P14).
+//! `stratavore runners adopt`: gives a project and a name to a runner that a host had and the cluster did not know (P14).
 
 use serde::Serialize;
 
@@ -26,7 +26,7 @@ pub struct AdoptRunner {
 impl Body for AdoptRunner {
     const NAME: &'static str = "adopt_runner";
     const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

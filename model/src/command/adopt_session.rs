@@ -1,4 +1,4 @@
-//! Gives a row to a session that only the store knows: imported, long at rest, or newer than a backup (S3).
+//! Creates a row for a session that only the store knows: imported, resting for long, or newer than a backup (S3).
 
 use crate::audit::Arguments;
 use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who};
@@ -19,7 +19,7 @@ impl Body for AdoptSession {
     const NAME: &'static str = "adopt_session";
     const WHO: Who = Who::People;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn tell(&self, audit: &mut Arguments) {
         audit.add("session", self.session.id);
@@ -31,7 +31,7 @@ impl Body for AdoptSession {
         let epoch = |session: &SessionRecord| session.joint.map(|joint| joint.epoch);
         let session = match tx.state().session(found.id) {
             None => SessionRecord { active_at: tx.now(), ..found },
-            // The row is from a backup. S1: an owner that it knows stays.
+            // The row is from a backup. S1: if it has an owner, keep that owner.
             Some(row) if !row.deleted && epoch(row) < epoch(&found) => {
                 let runner = row.owner(tx.state()).map(|owner| owner.id).or(found.runner);
                 SessionRecord { runner, joint: found.joint, summary: found.summary, ..row.clone() }

@@ -13,7 +13,7 @@ use crate::tx::Tx;
 
 const WAYS: [&str; 6] = ["api", "cli", "web", "message", "mcp", "acp"];
 
-/// The first one wins (S7).
+/// The first answer wins (S7).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AnswerQuestion {
     pub id: String,

@@ -1,4 +1,9 @@
-//! The planner's placements, checked again against the newest state.
+//! The `Assign` command: places runners on the hosts that the planner chose, after checking each placement again against the newest
+//! state. Rule numbers (P2, P30) refer to docs/protocol.md.
+//!
+//! A project may have only so many runners at once. A runner that counts towards that limit is `admitted`, and is said to hold a *quota
+//! place*; the others wait for one. `REVISED_SINCE` is cluster version 6: what depends on it stays off in older clusters, so that nodes
+//! of both releases apply entries identically.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +22,7 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Placements of one entry.
+/// Maximum placements per entry.
 pub const PLACEMENTS_MAX: usize = 1024;
 
 /// One runner on one host.
@@ -36,7 +41,7 @@ pub struct Assign {
 impl Body for Assign {
     const NAME: &'static str = "assign";
     const WHO: Who = Who::Cluster;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if self.placements.len() > PLACEMENTS_MAX {
@@ -47,14 +52,16 @@ impl Body for Assign {
         let mut batches = BTreeMap::new();
         for (at, placement) in self.placements.iter().enumerate() {
             let Placement { runner, host } = *placement;
-            let is_whole = tx.state().runner(runner).is_none_or(|runner| {
+            // A batch is a set of runners that must start together. It is checked once, at its first placement, and `batches` keeps the
+            // result. A runner in no batch passes; so does an unknown one, which `place` refuses.
+            let batch_ok = tx.state().runner(runner).is_none_or(|runner| {
                 runner.batch().is_none_or(|batch| {
                     *batches
                         .entry(batch)
-                        .or_insert_with(|| starts_whole(tx.state(), runner, &self.placements[at..]))
+                        .or_insert_with(|| whole_batch_fits(tx.state(), runner, &self.placements[at..]))
                 })
             });
-            match if is_whole { place(tx, placement) } else { Err("its batch does not start whole".into()) } {
+            match if batch_ok { place(tx, placement) } else { Err("its batch does not start whole".into()) } {
                 Ok(epoch) => placed.push((runner, epoch)),
                 Err(reason) => refused.push(RefusedPlacement { runner, host, reason }),
             }
@@ -63,12 +70,14 @@ impl Body for Assign {
     }
 }
 
-/// Whether `placements` begin with one for each runner of the batch, and all of those fit.
-fn starts_whole(state: &State, first: &RunnerRecord, placements: &[Placement]) -> bool {
+/// Whether all runners in the batch of `first` can start together: quotas and shared resources allow them all, `placements` begins with
+/// one placement for each in the batch's order, and each is admitted and fits on its host.
+fn whole_batch_fits(state: &State, first: &RunnerRecord, placements: &[Placement]) -> bool {
     let (need, mut loads, mut placements) = (Need::of(first), BTreeMap::new(), placements.iter());
     if Usage::of(state).excess(&first.project, &first.spec, state.batch_of(first).count()).is_some() {
         return false;
     }
+    // `shared_room`: how many more such runners the cluster-wide resources, which belong to no single host, allow.
     state.batch_of(first).count() <= state.shared_room(need.constraints)
         && state.batch_of(first).all(|runner| {
             let placement =
@@ -82,8 +91,9 @@ fn starts_whole(state: &State, first: &RunnerRecord, placements: &[Placement]) -
         })
 }
 
-/// To the minute, so that most placements write no row for it.
-fn note_served(tx: &mut Tx<'_>, project: &ProjectName) {
+/// Records in `served_at` when a runner of the project was last placed; the scheduler counts the project's waiting time from it. The
+/// time is rounded down to the minute, so that most placements need not rewrite the project's record.
+fn record_served_at(tx: &mut Tx<'_>, project: &ProjectName) {
     let served_at = Millis(tx.now().0 - tx.now().0 % 60_000);
     if let Some(project) = tx
         .state()
@@ -94,7 +104,8 @@ fn note_served(tx: &mut Tx<'_>, project: &ProjectName) {
     }
 }
 
-/// The plan was made from an older state: everything is asked again.
+/// Places one runner and returns its new epoch, or the reason for refusing. The plan was made from an older state, so everything is
+/// checked again.
 fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     let state = tx.state();
     let runner = state.runner(placement.runner).ok_or("there is no such runner")?;
@@ -102,11 +113,13 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if runner.state != RunnerState::Pending {
         return Err(format!("it is {}, not pending", runner.state.as_str()));
     }
+    // A runner without a quota place can start only by taking that of another runner, the lender.
     let lender = match runner.admitted {
         true => None,
         false => Some(lender(state, &runner.project).ok_or(QUOTA_REACHED)?),
     };
-    // P2: nobody can have planned it, and it would get the epoch of the placement that ended in this very entry.
+    // P2: the runner became pending in this same log entry, so no plan can have seen that yet. Placing it now could also reuse the
+    // epoch of its previous start, since an epoch is the entry's index.
     if runner.queued.index == tx.position.index {
         return Err("it became pending in this entry".into());
     }
@@ -116,6 +129,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     if parking::waits_for_budget(state, runner) {
         return Err("it is parked for a budget".into());
     }
+    // P30: after a restore, the runner may still be running on a host that has not yet sent its list of runners.
     if state.may_live_unlisted(runner) {
         return Err("hosts that may have it have not reported since the recovery".into());
     }
@@ -153,13 +167,13 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         tx.put_runner(RunnerRecord { admitted: false, reason: QUOTA_REACHED.into(), ..lender });
     }
     tx.runner_event(EventKind::RunnerPlaced, &runner, "");
-    note_served(tx, &runner.project);
+    record_served_at(tx, &runner.project);
     tx.put_runner(runner);
     Ok(epoch)
 }
 
-/// Whose quota place somebody else of the project may have: a runner that no host or quota would take. It stays in front of those who
-/// wait, so it has the next place that gets free.
+/// Finds a pending runner of the project that can lend its quota place to another, because it cannot start anyway: it fits no host, or
+/// needs more than an entire quota. The lender stays ahead of the other waiting runners, so it gets the next free quota place.
 fn lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     if !state.is_at(REVISED_SINCE) {
         return None;
@@ -168,6 +182,7 @@ fn lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
     let mut queued = state.runners_of(project).filter(queued);
     queued
         .find(|runner| {
+            // `god` is an operator's reason for exempting the runner from quotas and budgets. An exempt runner never lends.
             runner.spec.god.is_empty()
                 && (quota::never_fits(state, runner) || fits_nowhere(state.hosts(), &Need::of(runner)))
         })

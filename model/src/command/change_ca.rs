@@ -1,5 +1,4 @@
-//! The cluster gets another CA (P18): a node that was removed keeps the key of the present one, and could certify whom it
-//! likes.
+//! Rotates the cluster's CA (P18): a removed node keeps the current CA's key, and could issue any certificate.
 
 use std::sync::Arc;
 
@@ -11,12 +10,12 @@ use crate::reply::{Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Former CAs that still certify nodes, for whoever was away since. The first one stays, since programs of the first release
-/// know no other; beyond the bound the oldest of the rest goes.
+/// Limit on former CAs that still certify nodes, for peers that have been offline since. The first CA always stays, since programs of
+/// the first release know no other; over the limit, the oldest of the rest is dropped.
 pub const FORMER_CAS_MAX: usize = 16;
 
-/// Proposed by the leader when the removed node is sent nothing any more, so that it never sees this key. Unused tokens are
-/// void: they pin the CA of before, so whoever joins with one could be taken in by that node, which would have the secret.
+/// Proposed by the leader once nothing more is sent to the removed node, so that it never sees this key. Unused tokens are revoked: they
+/// pin the previous CA, so that node could deceive a joiner and obtain the secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeCa {
     /// [`ClusterRecord::ca_lost_at`] as the leader saw it: a node that was removed later may still be a member.
@@ -60,7 +59,7 @@ impl Body for ChangeCa {
     }
 }
 
-/// Notes that somebody outside has the key of the present CA.
+/// Records that the current CA's key is known outside the cluster.
 pub(super) fn mark_ca_exposed(tx: &mut Tx<'_>) {
     let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.version >= REVISED_SINCE) else {
         return;
@@ -158,7 +157,7 @@ mod tests {
         change(&mut lab, lost, 9).unwrap();
     }
 
-    /// P1: those that a recovery or a restore gives up may be alive, and people have to reach both.
+    /// P1: nodes dropped by a recovery or a restore may still be running, and people have to reach both sides.
     #[test]
     fn p1_a_recovery_changes_no_ca_unless_a_person_had_removed_a_node() {
         let mut lab = Lab::new();

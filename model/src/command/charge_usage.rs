@@ -1,4 +1,4 @@
-//! What a host's sessions have spent and want to spend, many in one entry (S9, S10).
+//! Usage that a host's sessions have spent and want to spend, batched in one entry (S9, S10).
 
 use crate::command::{Body, CommandResult, Kill, REVISED_SINCE, Selector, Success, Who};
 use crate::event::EventKind;
@@ -10,7 +10,7 @@ use crate::runner::Want;
 use crate::spending::{Budget, UsageReport, settle};
 use crate::tx::Tx;
 
-/// May be applied twice, and after later ones.
+/// May be applied twice, and out of order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChargeUsage {
     pub host: HostId,
@@ -40,7 +40,7 @@ impl Body for ChargeUsage {
                 Kill { selector: Selector::Runners(vec![id.to_string()]), force: false }.apply(tx)?;
             } else if let Some((id, reason, request)) = effects.park.filter(|_| !report.closed)
                 && let Some(runner) = tx.state().runner(id).filter(|runner| runner.want == Want::Run).cloned()
-                // A task is over with its turn.
+                // A task ends when its turn ends.
                 && tx.state().session(report.session).is_some_and(|session| !session.summary.task)
             {
                 tx.runner_event(EventKind::BudgetEnforced, &runner, &reason);

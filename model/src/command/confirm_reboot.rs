@@ -1,4 +1,4 @@
-//! The leader has waited as long as the holds for renewals of a host's earlier boot, and none came (P8).
+//! The leader has waited out the holds and received no renewal from a host's earlier boot (P8).
 
 use super::fence_host::check_named;
 use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
@@ -12,7 +12,7 @@ use crate::reply::{Code, Covered, RefusedCoverage, Rejected, Reply};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
-/// A new boot id alone may be a copy of the machine beside the running original; with this silence it is a reboot.
+/// A new boot id alone may come from a clone of a machine that is still running; this silence confirms a reboot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfirmReboot {
     pub host: HostId,

@@ -9,7 +9,7 @@ use crate::host::HostRecord;
 use crate::query::resolve_host;
 use crate::tx::Tx;
 
-/// A cordoned host gets no new runners; those it has go on.
+/// A cordoned host gets no new runners; existing ones keep running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CordonHost {
     /// Name or id.
@@ -33,7 +33,7 @@ impl Body for CordonHost {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
-        // Uncordoning also ends a drain, and says that a copy of the machine is gone.
+        // Uncordoning also ends a drain, and declares that any clone of the machine is gone.
         let (draining, cloned) = (host.draining && self.cordoned, host.cloned && self.cordoned);
         if host.cordoned != self.cordoned {
             let kind = if self.cordoned { EventKind::HostCordoned } else { EventKind::HostUncordoned };

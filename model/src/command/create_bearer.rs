@@ -17,13 +17,13 @@ use crate::role::Roles;
 use crate::row::{Row, RowKey};
 use crate::tx::Tx;
 
-/// With roles an API token, which acts as the new user `api-ID`; without, a link that admits a device of the caller.
+/// With roles, creates an API token that acts as the new user `api-ID`; without, a link that admits a device of the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateBearer {
     /// See [`crate::bearer::key_of`].
     pub key: SpkiHash,
     pub roles: Option<Arc<Roles>>,
-    /// Of a token; 0 = the default.
+    /// A token's lifetime; 0 = the default.
     pub ttl_ms: u64,
     /// Of a device.
     pub name: String,
@@ -33,7 +33,7 @@ impl Body for CreateBearer {
     const NAME: &'static str = "create_bearer";
     const WHO: Who = Who::ByContent;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn may(&self, actor: &Actor) -> bool {
         matches!(actor, Actor::User(_))

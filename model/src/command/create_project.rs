@@ -22,10 +22,10 @@ pub struct CreateProject {
     pub command: Vec<String>,
     /// 0 = [`crate::project::MAX_RUNNERS_DEFAULT`].
     pub max_runners: u32,
-    /// The adapter of its sessions; empty = by the command.
+    /// The adapter of its sessions; empty = inferred from the command.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
-    /// 0 = no quota. Like the next, refused by the API before cluster version 6.
+    /// 0 = no quota. Like the next field, refused by the API before cluster version 6.
     #[serde(skip_serializing_if = "crate::canonical::is_zero")]
     pub max_memory_bytes: u64,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -35,7 +35,7 @@ pub struct CreateProject {
 impl Body for CreateProject {
     const NAME: &'static str = "create_project";
     const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

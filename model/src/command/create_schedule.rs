@@ -11,7 +11,7 @@ use crate::schedule::{SCHEDULES_MAX, ScheduleRecord};
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Keeps a launch for later.
+/// Stores a launch for later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateSchedule {
     /// The same for each attempt of one request.
@@ -27,7 +27,7 @@ impl Body for CreateSchedule {
     const NAME: &'static str = "create_schedule";
     const WHO: Who = Who::People;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     /// Without the instant, which a later attempt computes anew.
     fn payload_hash(&self) -> Option<[u8; 32]> {

@@ -18,7 +18,7 @@ use crate::row::Row;
 use crate::token::{TTL_MS_DEFAULT, TTL_MS_MAX, TokenRecord, TokenState};
 use crate::tx::Tx;
 
-/// Creates a join token. The secret was made by the caller; only its hash comes here.
+/// Creates a join token. The caller generated the secret; the command carries only its hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CreateToken {
     pub id: TokenId,
@@ -28,7 +28,7 @@ pub struct CreateToken {
     /// Given to the host that joins with it; only with the role host.
     pub labels: Labels,
     pub secret_sha256: [u8; 32],
-    /// Of the person who joins with it; none = admin.
+    /// The roles of the person who joins with it; none = admin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
 }
@@ -36,7 +36,7 @@ pub struct CreateToken {
 impl Body for CreateToken {
     const NAME: &'static str = "create_token";
     const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

@@ -11,11 +11,10 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Keys of one entry: some 60 bytes each.
+/// Maximum keys per entry, at about 60 bytes each.
 pub const CUT_KEYS_MAX: usize = 8192;
 
-/// Keys that were removed in history that a backup does not have: they stay removed. A host that has no other is
-/// removed with them, as it was.
+/// Keys that were removed after the backup was taken: they stay removed. A host with no other key is removed too, as it was then.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CutKeys {
     pub keys: Vec<(SpkiHash, Actor)>,
@@ -52,8 +51,9 @@ impl Body for CutKeys {
     }
 }
 
-/// A key that came and went after the backup, kept so that it is never taken again. Of a host also when that is not known here:
-/// it is told that it was removed, and not waited for (P30). Anybody else's admits nobody without an identity.
+/// A key that was added and removed after the backup, recorded so that it is never accepted again. A host's key is recorded even if the
+/// host is unknown here: the host is told that it was removed, and is not waited for (P30). Any other key of an unknown identity admits
+/// no one anyway.
 fn unknown(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<KeyRecord> {
     let state = tx.state();
     let known = match identity {
@@ -74,7 +74,7 @@ const fn host_of(identity: &Actor) -> Option<HostId> {
     }
 }
 
-/// P18: whoever removed all its keys had removed the host.
+/// P18: if all of a host's keys were removed, the host had been removed.
 fn remove_if_keyless(tx: &mut Tx<'_>, host: HostId) -> Result<(), Rejected> {
     let present = tx.state().host(host).is_some_and(|host| host.state != HostState::Removed);
     if present && tx.state().keys_of(&Actor::Host(host)).all(|key| key.removed) {

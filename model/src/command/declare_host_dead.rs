@@ -1,4 +1,4 @@
-//! `stratavore hosts declare-dead`: an operator vouches that nothing on a host lives (P30).
+//! `stratavore hosts declare-dead`: an operator attests that nothing is running on a host (P30).
 
 use serde::Serialize;
 
@@ -14,13 +14,13 @@ use crate::query::resolve_host;
 use crate::reply::{Code, Covered, Rejected};
 use crate::tx::Tx;
 
-/// Covers everything on a silent host on an operator's word; its event says whose.
+/// Covers all runners of an unresponsive host on an operator's attestation; the event names the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DeclareHostDead {
     /// Name or id.
     pub host: String,
-    /// The state that whoever vouches has looked at; none = whatever is there when the word arrives.
-    /// Somebody who repeats a request by hand has looked again, and it is the same request (P25).
+    /// The state that the operator saw; none = the state when the command arrives. An operator who repeats a request by hand has checked
+    /// again, and it counts as the same request (P25).
     #[serde(skip)]
     pub seen: Option<Epoch>,
 }

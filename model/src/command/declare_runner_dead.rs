@@ -1,4 +1,4 @@
-//! `stratavore runners declare-dead`: an operator vouches that nothing of a runner lives (P15).
+//! `stratavore runners declare-dead`: an operator attests that no process of a runner is left (P15).
 
 use serde::Serialize;
 
@@ -12,13 +12,13 @@ use crate::reply::{Code, Rejected};
 use crate::runner::RunnerRecord;
 use crate::tx::Tx;
 
-/// Ends an epoch on an operator's word; its event says whose.
+/// Ends an epoch on an operator's attestation; the event names the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct DeclareRunnerDead {
     /// Id, unique id prefix or name.
     pub runner: String,
-    /// The state that whoever vouches has looked at; none = whatever is there when the word arrives.
-    /// Somebody who repeats a request by hand has looked again, and it is the same request (P25).
+    /// The state that the operator saw; none = the state when the command arrives. An operator who repeats a request by hand has checked
+    /// again, and it counts as the same request (P25).
     #[serde(skip)]
     pub seen: Option<Epoch>,
 }
@@ -46,7 +46,7 @@ impl Body for DeclareRunnerDead {
     }
 }
 
-/// Only what nobody can report on any more is for an operator to end.
+/// An operator may only end a runner that no host can report on any more.
 fn check_open(runner: &RunnerRecord) -> Result<(), Rejected> {
     let refuse = |code, what: &str, next: String| {
         let message = format!("runner {} ({}) {what}", runner.name, runner.id);
@@ -65,8 +65,8 @@ fn check_open(runner: &RunnerRecord) -> Result<(), Rejected> {
     }
 }
 
-/// P2: a word may arrive late, as one that is repeated through an election does, and says nothing about an epoch that
-/// began after its author had looked.
+/// P2: an attestation may arrive late, e.g. when retried across an election, and does not apply to an epoch that began after the
+/// operator checked.
 pub(super) fn check_seen<'a>(
     seen: Option<Epoch>,
     runners: impl IntoIterator<Item = &'a RunnerRecord>,

@@ -10,7 +10,7 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::session::{SessionRecord, Summary, known};
 use crate::tx::Tx;
 
-/// Commits the deletion of a resting session; the leader carries it to the store.
+/// Commits the deletion of a resting session; the leader then applies it to the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DeleteSession {
     pub session: Uuid,

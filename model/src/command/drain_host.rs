@@ -1,4 +1,4 @@
-//! `stratavore hosts drain`: cordon, and move what can move.
+//! `stratavore hosts drain`: cordons a host and moves the runners that can move.
 
 use serde::Serialize;
 
@@ -11,8 +11,8 @@ use crate::query::resolve_host;
 use crate::runner::{OnDisconnect, RunnerRecord, Want};
 use crate::tx::Tx;
 
-/// `stop` runners are stopped with grace and started again elsewhere; `keep` runners stay until they end by themselves.
-/// Taken back by uncordoning; what has been asked to move moves.
+/// `stop` runners are stopped gracefully and restarted elsewhere; `keep` runners stay until they exit. Uncordoning cancels the drain,
+/// but moves already requested still happen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DrainHost {
     /// Name or id.
@@ -47,7 +47,7 @@ impl Body for DrainHost {
     }
 }
 
-/// What was asked for counts here, not what it was placed under: a graceful stop needs no fence.
+/// The requested mode counts here, not the one the runner was placed with: a graceful stop needs no fence.
 fn may_move(runner: &RunnerRecord) -> bool {
     runner.state.is_placed()
         && runner.want == Want::Run

@@ -1,4 +1,4 @@
-//! `stratavore history drop`: the only way to lose events that are wanted elsewhere (P26).
+//! `stratavore history drop`: the only way to lose events that are still due in Postgres or RabbitMQ (P26).
 
 use serde::Serialize;
 
@@ -10,11 +10,11 @@ use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::tx::Tx;
 
-/// Gives up the oldest events that have not got to where they are wanted, until they fill less than half of the log.
+/// Discards the oldest events that have not reached Postgres or RabbitMQ, until the backlog fills less than half of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DropHistory {
-    /// Nothing asks for them any more (no Postgres, no broker): the log goes back to forgetting by itself, and nothing
-    /// is cut now.
+    /// The events have no destination any more (no Postgres, no broker): the log returns to automatic trimming, and nothing is trimmed
+    /// now.
     pub end: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Takes rows of sessions out of the state (P26). Their objects are not touched (S3).
+//! Removes session rows from the state (P26). Their objects are not touched (S3).
 
 use uuid::Uuid;
 
@@ -15,14 +15,14 @@ const REST_MS: u64 = 30 * DAY_MS;
 /// Proposed by the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropSessions {
-    /// The store has taken their deletion.
+    /// Sessions whose deletion the store has accepted.
     pub deleted: Vec<Uuid>,
     /// See [`Self::has_rested`].
     pub rested: Vec<Uuid>,
 }
 
 impl DropSessions {
-    /// Whether it has rested for thirty days, and the store alone can tell what it is.
+    /// Whether the session has rested for thirty days, and the store is enough to describe it.
     #[must_use]
     pub fn has_rested(session: &SessionRecord, state: &State) -> bool {
         !session.deleted

@@ -11,8 +11,8 @@ use crate::limits::COVERED_MAX;
 use crate::reply::{Code, Covered, RefusedCoverage, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Ends a host epoch and covers runners of it: nothing of a covered epoch lives any more, so it may be placed again.
-/// Runners with longer holds are covered by further entries, which name the same, ended host epoch.
+/// Ends a host epoch and covers its runners: no process of a covered epoch is left, so the runner may be placed again. Runners with
+/// longer holds are covered by later entries, which name the same, ended host epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceHost {
     pub host: HostId,
@@ -46,9 +46,9 @@ impl Body for FenceHost {
 }
 
 impl FenceHost {
-    /// The host, if this host epoch is its present one or ended last, and its shims are known to hold deadlines.
+    /// The host, if this host epoch is its current or most recently ended one, and its shims are known to enforce deadlines.
     fn fenceable(&self, tx: &Tx<'_>) -> Result<HostRecord, Rejected> {
-        // A removed one, too: its `stop` runners end by fence (P18).
+        // Also a removed host: its `stop` runners end by fence (P18).
         let Some(host) = tx.state().host(self.host).cloned() else {
             return Err(Rejected::new(Code::HostNotFound, format!("there is no host {}", self.host), ""));
         };
@@ -95,7 +95,7 @@ impl FenceHost {
     }
 }
 
-/// Remembers what is covered until the host has shown it dead (P3). The first entry also ends the host epoch.
+/// Remembers the covered runners until the host has shown them to be dead (P3). The first entry also ends the host epoch.
 pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[Covered]) {
     let id = host.id;
     host.covered.extend(covered.iter().map(|one| (one.runner, one.epoch)));
@@ -111,7 +111,7 @@ pub(super) fn end_host_epoch(tx: &mut Tx<'_>, mut host: HostRecord, covered: &[C
     }
 }
 
-/// The count of epochs that one entry names.
+/// Checks the number of epochs that one entry names.
 pub(super) fn check_named(runners: &[Covered]) -> Result<(), Rejected> {
     if runners.is_empty() || runners.len() > COVERED_MAX {
         let message = format!("{} runners is not between 1 and {COVERED_MAX}", runners.len());

@@ -61,8 +61,7 @@ impl Body for Finalize {
 }
 
 impl Finalize {
-    /// All members, learners too: each of them applies every entry. That this program is among those that can, says
-    /// its own row.
+    /// Checks all members, including learners: each applies every entry. This node too is checked by its own row.
     fn check_members(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let lacking = tx.state().nodes().filter(|node| !node.removed && node.max_version < self.version);
         let lacking: Vec<_> =
@@ -77,8 +76,8 @@ impl Finalize {
     }
 }
 
-/// A member that cannot apply what the cluster does would stop at the next entry. Compares rows only: what this program
-/// knows must not decide, since another one's apply would decide otherwise.
+/// A member that cannot apply the cluster version would stop at the next entry. Compares rows only: this program's own version must not
+/// matter, since another program would then decide differently.
 pub(super) fn check_new_enough(version: u32, max_version: u32) -> Result<(), Rejected> {
     if max_version >= version {
         return Ok(());

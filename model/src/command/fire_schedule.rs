@@ -12,12 +12,12 @@ use crate::schedule::ScheduleRecord;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Launches and moves the schedule on in one step, so each time fires once, however many leaders propose it.
+/// Launches and advances the schedule in one step, so each occurrence fires once, however many leaders propose it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FireSchedule {
     pub id: String,
     pub due_at: Millis,
-    /// None = this was its last time.
+    /// None = this was the last occurrence.
     pub next_at: Option<Millis>,
     pub runners: Vec<RunnerId>,
     /// The project's file as the leader has just read it; none = as when the schedule was made.
@@ -65,7 +65,7 @@ impl Body for FireSchedule {
 }
 
 impl FireSchedule {
-    /// A refusal by its code: its words may differ between versions, and the state must not (P22).
+    /// Records a refusal by its code: messages may differ between versions, and the state must not (P22).
     fn launch(&self, tx: &mut Tx<'_>, schedule: &ScheduleRecord) -> Result<Success, &'static str> {
         if schedule.runners.iter().filter_map(|id| tx.state().runner(*id)).any(RunnerRecord::is_live) {
             return Err("still_running");

@@ -1,4 +1,4 @@
-//! A host has not listed since a recovery, and whatever it ran is past the longest hold (P30).
+//! A host has not listed its runners since a recovery, and the longest hold of anything it ran has expired (P30).
 
 use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
@@ -11,7 +11,7 @@ use crate::tx::Tx;
 
 use super::report::known_host;
 
-/// Placement of what the recovered state holds waits for this host no longer.
+/// Placement of the recovered state's runners stops waiting for this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForgoList {
     pub host: HostId,
@@ -54,14 +54,14 @@ fn only_its_list_counts(tx: &Tx<'_>, host: &HostRecord) -> Option<&'static str> 
         return Some("maintenance widened its lease");
     }
     if !host.fence.is_strong() {
-        // P11: in the history that is lost, too.
+        // P11: this also held after the restored state.
         return Some("it keeps whatever it runs");
     }
     let keeps = |on_disconnect| on_disconnect == OnDisconnect::Keep;
     if tx.state().runners_on(host.id).any(|runner| keeps(runner.on_disconnect)) {
         return Some("it had runners that are kept");
     }
-    // In the history that is lost it may have been given what waits, or waits to be restarted, here.
+    // After the restored state, the host may have been given runners that are pending or awaiting a restart here.
     let raised_at = tx.state().cluster().map_or(0, |cluster| cluster.raised_at_index);
     let elsewhere = tx.state().runners().any(|runner| {
         keeps(runner.spec.on_disconnect) && runner.queued.index <= raised_at && runner.occupies().is_none()
@@ -128,7 +128,7 @@ mod tests {
         lab.user(Command::DeclareHostDead(crate::command::DeclareHostDead { host: "a".into(), seen: None }))
             .unwrap();
         assert_eq!(lab.state.unlisted_hosts().collect::<Vec<_>>(), [b]);
-        // What ended there may have been started again on the other, in the history that is lost.
+        // A runner that ended there may have been restarted on the other host, after the restored state.
         assert_eq!(forgo(&mut lab, b, u64::MAX).unwrap_err().code, Code::NotCoverable);
     }
 

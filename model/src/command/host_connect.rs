@@ -1,4 +1,4 @@
-//! An agent connected: its facts and the full list of what is on the host.
+//! An agent connected: the host's facts and the full list of its runners.
 
 mod before;
 mod boots;
@@ -30,11 +30,11 @@ pub struct HostConnect {
     pub facts: HostFacts,
     pub agent_version: String,
     pub gateway: NodeId,
-    /// Counted up by the agent, kept on its disk.
+    /// Incremented by the agent, and stored on its disk.
     pub connection: u64,
     /// Highest state index the agent has seen (P14); none = nothing yet.
     pub seen: Option<Epoch>,
-    /// Everything on the host: live ones, and ended ones that were not acknowledged yet.
+    /// All runners on the host: live ones, and ended ones that were not acknowledged yet.
     pub observations: Vec<Observation>,
 }
 
@@ -54,13 +54,13 @@ impl Body for HostConnect {
         let same_boot = host.boot_id == self.boot_id;
         let rebooted = !same_boot && !host.boot_id.is_empty();
         let returns = rebooted && host.previous_boot_id == self.boot_id;
-        // A hello of the boot before that comes late shows no second machine. One that lives tries again with a higher number.
+        // A late hello from the previous boot does not prove a second machine. A running machine retries with a higher number.
         if (same_boot || (revised && returns)) && self.connection < host.connection {
-            // Agents go on from the number that this ends with.
+            // Agents continue from the number at the end of this message.
             let message = format!("connection {} is not the newest, {}", self.connection, host.connection);
             return Err(Rejected::new(Code::StaleConnection, message, "close it"));
         }
-        // Of two machines the one that is there keeps the identity, until it has fallen silent.
+        // Of two machines, the connected one keeps the identity until it becomes unresponsive.
         if returns && (!revised || host.state == HostState::Ready) {
             return Ok(Success::done(refuse_clone(tx, host)));
         }
@@ -94,12 +94,12 @@ impl Body for HostConnect {
 }
 
 impl HostConnect {
-    /// Of a host that has joined again (P30): nobody here knows whether these hold a deadline (P13).
+    /// For a host that has rejoined (P30): the cluster does not know whether these runners have a deadline (P13).
     fn brings_runners(&self, host: &HostRecord) -> bool {
         host.boot_id.is_empty() && self.observations.iter().any(|observation| !observation.state.is_ended())
     }
 
-    /// A list takes one entry, whose size bounds it as well.
+    /// A list must fit one entry, so the entry size limits it too.
     fn check_length(&self, revised: bool) -> Result<(), Rejected> {
         if !revised {
             return check_count(self.observations.len());
@@ -111,8 +111,7 @@ impl HostConnect {
         Err(Rejected::new(Code::TooMany, message, "report those that have ended behind the hello"))
     }
 
-    /// P3: after a fence nothing that it covered may be left. The host has to end it first; its own deadlines did, or are
-    /// broken.
+    /// P3: after a fence, no covered runner may be left. The host must end them first; its own deadlines have done so, or are broken.
     fn check_covered(&self, host: &HostRecord) -> Result<(), Rejected> {
         let alive = |o: &&Observation| !o.state.is_ended() && host.covered.get(&o.runner) == Some(&o.epoch);
         let alive: Vec<_> = self.observations.iter().filter(alive).collect();
@@ -143,7 +142,7 @@ impl HostConnect {
     }
 
     fn updated(&self, tx: &Tx<'_>, host: HostRecord, rebooted: bool, revised: bool) -> HostRecord {
-        // A hello of a boot that is over can come behind that of the next one, which then is no earlier boot that comes back.
+        // A hello from an ended boot can arrive after that of the next boot, which must then not be taken for a returning earlier boot.
         let late = revised && self.connection < host.connection;
         let since = if host.state == HostState::Ready { host.since } else { tx.now() };
         HostRecord {
@@ -182,28 +181,27 @@ impl HostConnect {
     }
 }
 
-/// P14: only a report of its own brings it back, and not the end of a silence that had hidden it before.
+/// P14: only a report about the runner itself brings it back, not the host becoming reachable again.
 fn miss(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let lost = runner.lost.filter(|lost| *lost != Lost::HostUnreachable);
     lose(tx, RunnerRecord { lost, ..runner }, Lost::NotListed);
 }
 
-/// Runners that one hello lists: more than a host holds, and about as many as an entry does.
+/// Maximum runners in one hello: more than a host can run, and about as many as fit in an entry.
 pub const LISTED_MAX: usize = 65_536;
 
-/// Runners that a host may bring and the cluster does not know (P14), for each incarnation: so many as it may have been given
-/// in the history that a recovery has lost. What it has beyond them is not shown, and runs on.
+/// Limit, per incarnation, on runners that a host reports and the cluster does not know (P14): as many as it may have been given after
+/// the restored state. Further ones are not shown, and keep running.
 const STRANGERS_MAX: u32 = 8192;
 
-/// Feature words of a host.
+/// Maximum features per host.
 const FEATURES_MAX: usize = 64;
 
 /// Project in which runners show up that a host has and the cluster does not know.
 pub(super) const ORPHANED: &str = "orphaned";
 
-/// P3: the host is ready from this entry on. What a lease starts with is P13: the only host's is unbounded; one that
-/// comes back after a fence kept its deadlines; of one that was forgotten in a recovery nothing is known; a fresh boot
-/// has nothing that could lack a deadline.
+/// P3: the host is ready from this entry on. P13 sets the initial lease: the only host's is unbounded; a host that returns after a fence
+/// kept its deadlines; nothing is known about a host forgotten in a recovery; a fresh boot has no runner that could lack a deadline.
 fn new_host_epoch(tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
     let cluster = tx.state().cluster();
     let fresh = rebooted || host.boot_id.is_empty();
@@ -237,7 +235,7 @@ fn forget_settled_reboot(tx: &mut Tx<'_>, host: HostId) {
     }
 }
 
-/// P8: two machines take turns under one identity; neither may get anything more.
+/// P8: two machines alternate under one identity; neither may get any more runners.
 fn cloned(tx: &mut Tx<'_>, host: HostRecord) -> HostRecord {
     tx.host_event(EventKind::SystemAlert, &host, &clone_message(&host));
     if !host.cordoned {
@@ -263,15 +261,15 @@ fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     let state = tx.state();
     let (Some(runner), Some(host)) = (state.runner(observation.runner), state.host(host)) else { return };
     let newer = Some(observation.epoch) > runner.epoch;
-    // What has ended here was started again in the history that is lost.
+    // A runner that has ended here was restarted after the restored state.
     let over = !runner.is_live() && observation.state.is_ended();
-    // Told once more, of a runner that has been placed since.
+    // A repeated report about a runner that has been placed since.
     let told = Some(observation.epoch.incarnation) < runner.launched_in;
     if !newer || observation.epoch.incarnation >= tx.epoch().incarnation || over || told {
         return;
     }
     let revised = state.is_at(REVISED_SINCE);
-    // Whoever has listed it since shows it alive: another host's word does not take it away from there.
+    // A host that has listed the runner since shows that it is alive: another host's report does not take it away from that host.
     let elsewhere = runner.host != Some(host.id) && runner.state.is_placed() && runner.lost.is_none();
     if revised && elsewhere {
         return;
@@ -303,8 +301,7 @@ fn adopt_newer(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     tx.put_runner(runner);
 }
 
-/// P14: a live runner that the cluster knows nothing about is shown, kept, and can be killed by an operator. Whether there is
-/// one more since.
+/// P14: a live runner unknown to the cluster is shown, kept, and can be killed by an operator. Returns whether a runner was added.
 fn quarantine(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool {
     let (Ok(project), Ok(name)) =
         (ORPHANED.parse::<ProjectName>(), format!("{ORPHANED}-{}", observation.runner).parse())
@@ -372,7 +369,7 @@ fn quarantine(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool 
     };
     tx.runner_event(EventKind::SystemAlert, &runner, "a host has a runner that the cluster does not know");
     tx.put_runner(runner);
-    // Nobody counted them before (P22).
+    // Earlier versions did not count them (P22).
     tx.state().is_at(REVISED_SINCE)
 }
 

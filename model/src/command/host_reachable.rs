@@ -38,8 +38,8 @@ impl Body for HostReachable {
     }
 }
 
-/// P13: what a host that is heard again may be granted from here on, if maintenance is on. While it was silent nobody granted
-/// it anything, so maintenance that began meanwhile has not kept its fence waiting.
+/// P13: the lease that a host may be granted once it is reachable again, if maintenance is active. It received no grants while
+/// unresponsive, so maintenance that began meanwhile has not delayed its fence.
 pub(super) fn widened(tx: &Tx<'_>, lease: HostLease) -> HostLease {
     if !tx.state().is_at(REVISED_SINCE) {
         return lease;

@@ -10,7 +10,7 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::runner::Lost;
 use crate::tx::Tx;
 
-/// Shows the host as unreachable and its runners as lost; its host epoch lives on.
+/// Marks the host as unreachable and its runners as lost; its host epoch continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostUnreachable {
     pub host: HostId,
@@ -30,7 +30,7 @@ impl Body for HostUnreachable {
     }
 }
 
-/// The host, if it holds this host epoch still.
+/// The host, if it still holds this host epoch.
 pub(super) fn holder(tx: &Tx<'_>, id: HostId, host_epoch: Epoch) -> Result<HostRecord, Rejected> {
     let host = known_host(tx, id)?;
     if host.host_epoch != Some(host_epoch) {
@@ -40,7 +40,7 @@ pub(super) fn holder(tx: &Tx<'_>, id: HostId, host_epoch: Epoch) -> Result<HostR
     Ok(host)
 }
 
-/// Shows the host as unreachable and what it runs as lost.
+/// Marks the host as unreachable and its runners as lost.
 pub(super) fn show_unreachable(tx: &mut Tx<'_>, host: HostRecord) {
     let id = host.id;
     tx.host_event(EventKind::HostUnreachable, &host, "");

@@ -26,7 +26,7 @@ pub struct InitCluster {
     pub node_addresses: NodeAddresses,
     pub node_spki: SpkiHash,
     pub node_version: String,
-    /// P22: of the founding program: what its entries mean, and the newest that it could apply.
+    /// P22: from the founding program: the cluster version of its entries, and the newest that it could apply.
     pub version: u32,
     pub node_max_version: u32,
     pub admin: UserName,
@@ -92,7 +92,7 @@ impl Body for InitCluster {
     }
 }
 
-/// Registers a key that nobody has.
+/// Registers a key that is not yet in use.
 pub(crate) fn register(
     tx: &mut Tx<'_>,
     spki: SpkiHash,

@@ -1,4 +1,4 @@
-//! S2: fixes where an epoch takes up the conversation, before its program starts.
+//! S2: fixes the point at which an epoch resumes the conversation, before its program starts.
 
 use uuid::Uuid;
 

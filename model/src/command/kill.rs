@@ -1,4 +1,4 @@
-//! `stratavore kill`: a wish; the end is what the host reports (P15).
+//! `stratavore kill`: only requests a stop; a runner ends when its host reports so (P15).
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub enum Selector {
     All,
 }
 
-/// Asks for the end of runners.
+/// Requests that runners stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Kill {
     pub selector: Selector,
@@ -109,7 +109,7 @@ impl Kill {
             return before::kill(tx, runner, self.force);
         }
         let ended = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
-        // P30: a host that has not listed yet may have it, and is to end it then.
+        // P30: a host that has not listed yet may have the runner, and must then stop it.
         let unlisted = tx.state().unlisted_hosts().len() > 0;
         let killed_in = unlisted.then(|| tx.state().incarnation()).or(runner.marks.killed_in);
         let asked = RunnerRecord {
@@ -120,12 +120,12 @@ impl Kill {
             ..runner.clone()
         };
         if !runner.is_live() {
-            // It waited for the end of what its last start had left behind, and is not started again now.
+            // The runner was waiting for its last start's leftover processes to exit, and is now not restarted.
             tx.put_runner(RunnerRecord { retry: asked.retry.clone().map(Retry::by_hand), ..asked });
         } else if runner.state == RunnerState::Pending {
             conclude(tx, asked, ended(RunnerState::Terminated, KILLED, true));
         } else if runner.lost.is_some() && self.force {
-            // P15: the record closes; whatever lives is told to go when its host returns.
+            // P15: the record closes; any remaining processes are told to stop when the host returns.
             conclude(tx, asked, ended(RunnerState::Failed, CLOSED_WHILE_LOST, false));
         } else {
             let runner = RunnerRecord { marks: asked.marks, ..runner };
@@ -153,7 +153,7 @@ fn those_that_go_on<'a>(
     Ok(some.into_iter().cloned().collect())
 }
 
-/// It has not ended, or only until nothing of its last start is left.
+/// The runner has not ended, or only waits for its last start's processes to exit before it restarts.
 const fn goes_on(runner: &RunnerRecord) -> bool {
     runner.is_live() || runner.restart_wanted
 }

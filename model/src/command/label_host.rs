@@ -22,7 +22,7 @@ pub struct LabelHost {
 impl Body for LabelHost {
     const NAME: &'static str = "label_host";
     const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -35,7 +35,7 @@ impl Body for LabelHost {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        // The only copy: this is the command of farms that label their hosts by what they measure.
+        // The only clone of the record: farms that label their hosts by measurements send this command a lot.
         let mut host = resolve_host(tx.state(), &self.host)?.clone();
         let id = host.id;
         let mut changed = false;
@@ -59,7 +59,7 @@ impl Body for LabelHost {
     }
 }
 
-/// `key=value`, apart by commas.
+/// Comma-separated `key=value` pairs.
 fn in_words(labels: &Labels) -> String {
     let mut text = String::with_capacity(labels.iter().map(|(key, value)| key.len() + value.len() + 2).sum());
     for (key, value) in labels {
@@ -93,7 +93,7 @@ mod tests {
         let labels = &lab.state.host(host).unwrap().labels;
         assert_eq!(*labels, Labels::from([("zone".into(), "y".into())]));
         assert!(lab.user(label(&[("bad key", "y")], &[])).is_err());
-        // What is set stays, also when it is removed in the same breath; nothing changes, so no event says so.
+        // A label that is both set and removed in one command stays; nothing changes, so there is no event.
         let labelled = |lab: &Lab| {
             lab.changes.events().iter().filter(|event| event.kind == EventKind::HostLabeled).count()
         };

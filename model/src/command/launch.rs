@@ -23,7 +23,7 @@ use crate::runner::{Marks, OnDisconnect, QUOTA_REACHED, RunnerRecord, RunnerSpec
 use crate::session::{self, SessionSpec, owner};
 use crate::tx::Tx;
 
-/// Runners of one launch: the rows of one entry stay within one comfortable write batch.
+/// Maximum runners per launch: the rows of one entry stay within one comfortable write batch.
 pub const LAUNCH_COUNT_MAX: usize = 1000;
 
 /// Creates runners; placing them is the planner's work.
@@ -50,7 +50,7 @@ pub(super) struct WithoutIds<'a> {
 
 impl Launch {
     pub(super) fn without_ids(&self) -> WithoutIds<'_> {
-        // Each attempt has other ids, and may have sent its files anew.
+        // Each attempt has different ids, and may have uploaded its files again.
         let session = self.spec.session.clone().map(|session| {
             let id = if session.resumes { session.id } else { uuid::Uuid::nil() };
             Box::new(SessionSpec { id, home: String::new(), origin: None, ..*session })
@@ -172,7 +172,7 @@ impl Launch {
         Ok((spec, pinned))
     }
 
-    /// One free name per runner; counts the project's names on.
+    /// One free name per runner; advances the project's name counter.
     fn names(&self, tx: &mut Tx<'_>, mut project: ProjectRecord) -> Result<Vec<RunnerName>, Rejected> {
         let free = |tx: &Tx<'_>, name: &RunnerName| tx.state().live_runner_named(name).is_none();
         // A session keeps its name while that is free.
@@ -319,7 +319,7 @@ impl Launch {
     }
 }
 
-/// What is not to wait needs a place for each, of every resource.
+/// A launch that must not queue needs enough of every resource for each runner.
 fn check_places(tx: &Tx<'_>, need: &Need<'_>, wanted: usize) -> Result<(), Rejected> {
     if !tx.state().is_at(REVISED_SINCE) {
         return Ok(());
@@ -332,7 +332,7 @@ fn check_places(tx: &Tx<'_>, need: &Need<'_>, wanted: usize) -> Result<(), Rejec
     Err(Rejected::new(Code::NoCapacity, message, "look at `stratavore hosts`, or leave out --no-queue"))
 }
 
-/// Why runners wait that the quota does not hold back; empty = they do not.
+/// Why runners within the quota have to wait; empty = they do not.
 struct Queued {
     unplaced: &'static str,
 }
@@ -343,7 +343,7 @@ impl Queued {
     }
 }
 
-/// `<base>-<n>`, the base cut so that the result is a name.
+/// `<base>-<n>`, with the base truncated so that the result is a valid name.
 fn numbered(base: &str, n: u64) -> Result<RunnerName, Rejected> {
     let suffix = format!("-{n}");
     let base = &base[..base.len().min(NAME_BYTES_MAX - suffix.len())];

@@ -1,4 +1,4 @@
-//! A renewal said that every shim of a host holds its own deadline (P13).
+//! A renewal reported that every shim of a host enforces its own deadline (P13).
 
 use super::host_unreachable::holder;
 use crate::command::{Body, CommandResult, Success, Who};
@@ -8,12 +8,12 @@ use crate::id::{Epoch, HostId};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// From here on the host can be fenced, and when no maintenance is on, after the holds themselves.
+/// From here on the host can be fenced; outside maintenance, after just the holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseBounded {
     pub host: HostId,
     pub host_epoch: Epoch,
-    /// [`crate::query::GrantTerms::maintenance`] when the grant was decided that the renewal answers.
+    /// [`crate::query::GrantTerms::maintenance`] at the time of the grant that this renewal answers.
     pub maintenance: u64,
 }
 
@@ -34,7 +34,7 @@ impl Body for LeaseBounded {
                 format!("maintenance was set in entry {newest}, after host {} had narrowed", host.name);
             return Err(Rejected::new(Code::Fenced, message, "the leader looks again by itself"));
         }
-        // While maintenance is on, wide grants go out: they are honoured to its end.
+        // During maintenance, extended grants are issued, and honoured until it ends.
         let widened_ms = tx.state().cluster().map_or(0, |cluster| cluster.widening(tx.now()));
         let widened_ms = if widened_ms > 0 { host.lease.widened_ms.max(widened_ms) } else { 0 };
         let lease = HostLease { bound: LeaseBound::Bounded, widened_ms, ..host.lease };
@@ -93,7 +93,7 @@ mod tests {
     fn p13_whoever_is_alone_again_is_unbounded_again() {
         let mut lab = Lab::new();
         let (a, _) = lab.two_hosts(4);
-        // The lease of the one that connected as the second is bounded.
+        // The lease of the host that connected second is bounded.
         lab.lease_bounded(a).unwrap();
         assert_eq!(bound(&lab, a), LeaseBound::Bounded);
         lab.user(Command::RemoveHost(RemoveHost { host: "b".into(), force: false })).unwrap();

@@ -95,12 +95,12 @@ use crate::identity::Actor;
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// All that apply asks of a command. Append only: what an old command does never changes (P22).
+/// The interface that apply needs from a command. Append only: an old command's behaviour never changes (P22).
 pub(crate) trait Body {
     /// In logs, metrics and the audit chain.
     const NAME: &'static str;
     const WHO: Who;
-    /// P22: the cluster version from which on it may be applied.
+    /// P22: the first cluster version in which it may be applied.
     const SINCE: u32 = FIRST_RELEASE;
     /// P7: only the leader's loops decide it, so it counts in the term in which it was decided and in no other.
     const NEEDS_TERM: bool = false;
@@ -110,8 +110,8 @@ pub(crate) trait Body {
         Self::WHO.includes(actor)
     }
 
-    /// P25: what a retry must repeat, for what users send under a request id: [`hash`] of it, without ids that the API
-    /// node makes up, because each attempt gets other ones.
+    /// P25: for commands that users send with a request id, the [`hash`] of the payload that a retry must repeat. Excludes ids generated
+    /// by the API node, which differ in each attempt.
     fn payload_hash(&self) -> Option<[u8; 32]> {
         None
     }
@@ -121,7 +121,8 @@ pub(crate) trait Body {
         None
     }
 
-    /// What the audit chain says of it, when it is a person's to ask for. Never a secret, and keys say nothing to anybody.
+    /// Writes the command's arguments for the audit chain, if people can request it. Never secrets, nor keys, which mean nothing to a
+    /// reader.
     fn tell(&self, _: &mut Arguments) {}
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult;
@@ -130,13 +131,13 @@ pub(crate) trait Body {
 /// Whose a command is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Who {
-    /// Users may everything that is theirs to ask for; the cluster asks for some of it by itself.
+    /// Users may send every command meant for them; the cluster sends some of these itself.
     People,
     /// The leader's loops.
     Cluster,
-    /// What a node has been told by somebody who is not registered yet.
+    /// Sent by a node on behalf of a caller that is not registered yet.
     Nodes,
-    /// [`Body::may`] looks at what it says: hosts and nodes speak about themselves only (P18).
+    /// [`Body::may`] inspects the content: hosts and nodes may only report about themselves (P18).
     ByContent,
 }
 
@@ -151,14 +152,14 @@ impl Who {
     }
 }
 
-/// P26: what a command adds to the history that waits for a place outside of the cluster.
+/// P26: how a command grows the backlog of events that await export from the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Growth {
-    /// Ends, what hosts report, and what helps: passes always.
+    /// Ends, host reports, and remedies: always accepted.
     Needed,
-    /// Something new that is no start.
-    Wish,
-    /// A start, which brings events for as long as it lives.
+    /// A new request other than a start.
+    Optional,
+    /// A start, which produces events for as long as the runner runs.
     Start,
 }
 
@@ -168,7 +169,7 @@ macro_rules! content {
     ($name:ident $pointer:ident) => { $pointer<$name> };
 }
 
-/// Makes the enum of all commands, and has each answer by its own [`Body`].
+/// Defines the enum of all commands, and dispatches each to its own [`Body`].
 macro_rules! commands {
     ($($module:ident::$name:ident $(in $pointer:ident)?,)*) => {
         $(pub use $module::$name;)*
@@ -177,12 +178,12 @@ macro_rules! commands {
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Command {
             $($name(content!($name $($pointer)?)),)*
-            /// Many proposals in one entry, each with its own actor and answer; one refused harms no other. Not nested.
+            /// Many proposals in one entry, each with its own actor and reply; a refused one does not affect the others. Not nested.
             Batch(Vec<Entry>),
         }
 
         impl Command {
-            /// The name of each, which is its verb in the audit.
+            /// The name of each command, which is its verb in the audit.
             pub const NAMES: &'static [&'static str] = &[$($name::NAME,)*];
 
             /// Its name in logs and metrics.
@@ -220,7 +221,7 @@ macro_rules! commands {
             pub(crate) fn may(&self, actor: &Actor) -> bool {
                 match self {
                     $(Self::$name(command) => command.may(actor),)*
-                    // Only its entries act, and each is asked by itself; a nested one may nothing.
+                    // Only a batch's entries act, and each is authorized separately; a nested batch is never allowed.
                     Self::Batch(_) => false,
                 }
             }
@@ -360,19 +361,19 @@ pub const COMMAND_VERSION: u32 = 6;
 /// The cluster version of the first release: nothing older was ever stored.
 pub const FIRST_RELEASE: u32 = 5;
 
-/// The cluster version from which on apply does otherwise what the first release did wrong. Until
-/// the operator finalizes it, members of both releases apply alike.
+/// The first cluster version in which apply corrects the first release's bugs. Until the operator finalizes it, members of both releases
+/// apply entries identically.
 pub const REVISED_SINCE: u32 = 6;
 
-/// Entries of a batch: answers and rows of one entry stay within what one write batch carries comfortably.
+/// Maximum entries per batch: the replies and rows of one log entry fit comfortably in one write batch.
 pub const BATCH_MAX: usize = 1024;
 
-/// P25: of what a command says, with its name.
+/// P25: the hash of a command's name and payload.
 pub(crate) fn hash<C: Body>(payload: &impl Serialize) -> Option<[u8; 32]> {
     Some(canonical::hash(&(C::NAME, payload)))
 }
 
-/// What a command that succeeded hands back: the answer, and for P25 its short form.
+/// The result of a successful command: the reply, and its short form for P25.
 pub(crate) struct Success {
     pub(crate) reply: Reply,
     pub(crate) stored: StoredReply,

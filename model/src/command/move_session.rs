@@ -15,7 +15,7 @@ use crate::runner::Want;
 use crate::session::{known, owner};
 use crate::tx::Tx;
 
-/// Stops a live session, to go on at a host.
+/// Stops a live session, to resume it on a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct MoveSession {
     pub session: Uuid,

@@ -1,4 +1,4 @@
-//! How far the leader has come with a channel's messages.
+//! Records the leader's delivery progress for a channel.
 
 use crate::channel::{Cursor, Failure};
 use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
@@ -11,7 +11,7 @@ pub struct NoteDelivery {
     pub channel: String,
     pub done: Cursor,
     pub sending: Option<Cursor>,
-    /// A message has brought it to `done`.
+    /// A delivered message advanced the cursor to `done`.
     pub delivered: bool,
     /// Why the last attempt failed; empty = it did not.
     pub failure: String,

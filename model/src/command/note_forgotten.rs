@@ -1,4 +1,4 @@
-//! A host that nobody here has heard of shows a certificate of the cluster: it joined in history that a recovery has lost (P30).
+//! An unknown host presents a certificate of this cluster: it joined after the restored state (P30).
 
 use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
@@ -9,7 +9,7 @@ use crate::lease::follow_host_count;
 use crate::reply::{Rejected, Reply};
 use crate::tx::Tx;
 
-/// Lets nobody in. The host goes on with what it runs, so whatever may run there waits until it has joined again and listed.
+/// Does not admit the host. It keeps running its runners, so any runner that may be there waits until the host has rejoined and listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteForgotten {
     /// As its certificate says.
@@ -37,7 +37,7 @@ impl Body for NoteForgotten {
     }
 }
 
-/// What lists say of it. Whoever has called another host so does not keep this one from being waited for.
+/// The host's name in lists. Another host that already has that name must not keep this one from being waited for.
 fn free_name(tx: &Tx<'_>, host: HostId) -> Result<HostName, IdError> {
     let mut name: HostName = format!("forgotten-{host}").parse()?;
     for number in 2.. {
@@ -107,7 +107,7 @@ mod tests {
             (record.host, record.epoch, record.state),
             (Some(host), Some(epoch), RunnerState::Running)
         );
-        // P13: in the lost history it may have been the only host.
+        // P13: after the restored state it may have been the only host.
         assert_eq!(lab.fence(host, HOLD_WAITED, &[runner]).unwrap_err().code, Code::LeaseUnbounded);
         lab.lease_bounded(host).unwrap();
         lab.fence(host, HOLD_WAITED, &[runner]).unwrap();

@@ -1,4 +1,4 @@
-//! The leader's word about how far events have come to where they are wanted (P26, P28).
+//! The leader's report of how far events have been delivered to Postgres or RabbitMQ (P26, P28).
 
 use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
@@ -8,11 +8,11 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Proposed when much has got there, when it matters for the bound, and never periodically.
+/// Proposed after much progress, or when it matters for the backlog limit; never periodically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteHistory {
-    /// This event and all before it are where they are wanted. May be older than what was said before: a database may be
-    /// set back by its own recovery.
+    /// This event and all before it have been delivered. May be older than the previous report: a database may be set back by its own
+    /// recovery.
     pub upto: EventId,
     /// State time of that event.
     pub at: Millis,
@@ -77,7 +77,7 @@ mod tests {
         lab.state.segments().next_back().unwrap().last
     }
 
-    /// Quotas are set until `reached` says so.
+    /// Sets quotas until `reached` returns true.
     fn fill(lab: &mut Lab, reached: impl Fn(&Lab) -> bool) {
         lab.checked = false;
         while !reached(lab) {

@@ -1,4 +1,4 @@
-//! How the leader fares with fetching a channel's answers.
+//! Records the leader's progress in fetching a channel's answers.
 
 use crate::channel::Failure;
 use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
@@ -12,7 +12,7 @@ pub struct NoteListening {
     pub channel: String,
     /// The service's id of the last answer that was acted on; none = as before.
     pub heard: Option<String>,
-    /// Why the service cannot be heard; empty = it can.
+    /// Why fetching from the service fails; empty = it works.
     pub failure: String,
 }
 

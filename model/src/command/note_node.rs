@@ -1,4 +1,4 @@
-//! What a node says about itself, so that history has it: its quarantine (P24), its clock (P4).
+//! A node's report about itself, recorded in the history: its quarantine (P24), its clock (P4).
 
 use crate::command::{Body, CommandResult, Success, Who};
 use crate::event::EventKind;
@@ -22,7 +22,7 @@ pub struct NoteNode {
 pub enum NodeNote {
     /// Its state is not the majority's.
     Quarantined,
-    /// It took another node's state.
+    /// It copied another node's state.
     Rebuilt,
     /// Its clock is off the other voters'.
     ClockOff,

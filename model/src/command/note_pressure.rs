@@ -8,7 +8,7 @@ use crate::identity::Actor;
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// Holds until the host says otherwise, or connects anew.
+/// Holds until the host reports otherwise, or reconnects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotePressure {
     pub host: HostId,

@@ -1,4 +1,4 @@
-//! What a host says of its sessions, many in one entry.
+//! A host's reports about its sessions, batched in one entry.
 
 use uuid::Uuid;
 
@@ -18,7 +18,7 @@ pub struct SessionNote {
     pub summary: Summary,
 }
 
-/// S6: sent after what it names is stored.
+/// S6: sent after the data it refers to is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteSessions {
     pub host: HostId,

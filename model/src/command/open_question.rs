@@ -1,4 +1,4 @@
-//! A host says that a program asks something.
+//! A host reports that a program asks a question.
 
 use uuid::Uuid;
 
@@ -14,7 +14,7 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::session::known;
 use crate::tx::Tx;
 
-/// To open a known one again changes nothing (S7).
+/// Opening a known question again changes nothing (S7).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenQuestion {
     pub host: HostId,

@@ -5,7 +5,7 @@ use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::reply::{Code, Rejected, Reply};
 use crate::tx::Tx;
 
-/// Succeeds once: who proposed it knows that every store is empty by right (S4).
+/// Succeeds only once, so its proposer knows that every store is legitimately empty (S4).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenStore {}
 

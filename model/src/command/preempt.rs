@@ -1,4 +1,4 @@
-//! Room for a waiting runner, checked again against the newest state.
+//! Preemption to make room for a waiting runner, checked again against the newest state.
 
 use crate::command::{Body, CommandResult, Growth, REVISED_SINCE, Success, Who};
 use crate::id::{HostId, RunnerId};
@@ -20,7 +20,7 @@ impl Body for Preempt {
     const NAME: &'static str = "preempt";
     const WHO: Who = Who::Cluster;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let outdated = |id| Rejected::new(Code::Fenced, format!("runner {id} is no longer as planned"), "");

@@ -18,7 +18,7 @@ use crate::tx::Tx;
 /// Raises the incarnation: everything numbered from here on is above everything before.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaiseIncarnation {
-    /// At least the present one plus 1.
+    /// At least the current incarnation plus 1.
     pub n: u64,
     pub nonce: [u8; 16],
     /// Why, for the event.
@@ -52,7 +52,7 @@ impl Body for RaiseIncarnation {
     }
 }
 
-/// A token that was issued in history that is lost, or by a clock that was wrong, admits nobody (P4, P30).
+/// A token issued in the history that a recovery discards, or under a wrong clock, admits no one (P4, P30).
 pub(crate) fn void_unused_tokens(tx: &mut Tx<'_>) {
     let unused = tx.state().tokens().filter(|token| token.state == TokenState::Unused);
     let unused: Vec<_> = unused.cloned().collect();
@@ -63,8 +63,8 @@ pub(crate) fn void_unused_tokens(tx: &mut Tx<'_>) {
     }
 }
 
-/// P30: what was placed and is not known to run may have been placed elsewhere in the history that is lost. It waits with
-/// what was never placed; a host that has it lists it.
+/// P30: a runner that was placed but is not known to run may have been placed elsewhere after the restored state. It waits with the
+/// unplaced runners; a host that has it will list it.
 fn recall_orders(tx: &mut Tx<'_>) {
     let on_its_way =
         |runner: &&RunnerRecord| runner.state == RunnerState::Starting && runner.want == Want::Run;
@@ -76,14 +76,14 @@ fn recall_orders(tx: &mut Tx<'_>) {
     }
 }
 
-/// P30: what the hosts run may differ from what is recorded here; nothing is placed until they have said.
+/// P30: what the hosts run may differ from what is recorded here; nothing is placed until they have listed their runners.
 fn forget_host_epochs(tx: &mut Tx<'_>) {
     let present = |host: &&HostRecord| host.state != HostState::Removed;
     let hosts: Vec<_> = tx.state().hosts().filter(present).cloned().collect();
     for host in hosts {
         let fenced = host.host_epoch.or(host.fenced);
         let host = HostRecord { host_epoch: None, fenced, unlisted: true, strangers: 0, ..host };
-        // One that never connected here may have done so in the history that is lost.
+        // A host that never connected here may have done so after the restored state.
         if host.state == HostState::Joined { tx.put_host(host) } else { show_unreachable(tx, host) }
     }
 }

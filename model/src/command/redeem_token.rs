@@ -22,7 +22,7 @@ use crate::runner::RunnerRecord;
 use crate::token::{TokenRecord, TokenState};
 use crate::tx::Tx;
 
-/// Who joins, with what it brings.
+/// The joining node, host or user, with its details.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Joiner {
     Host {
@@ -30,12 +30,12 @@ pub enum Joiner {
         id: HostId,
         /// None = `host-<id>`.
         name: Option<HostName>,
-        /// Over the token's, which win.
+        /// Merged with the token's labels, which take precedence.
         labels: Labels,
         /// 0 = [`crate::host::SLOTS_DEFAULT`].
         slots: u32,
     },
-    /// Its id is counted up here.
+    /// Its id is allocated here.
     Node {
         addresses: NodeAddresses,
         version: String,
@@ -52,9 +52,9 @@ pub enum Joiner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedeemToken {
     pub token: TokenId,
-    /// Of the secret that the joiner presented.
+    /// Hash of the secret that the joiner presented.
     pub secret_sha256: [u8; 32],
-    /// Of the key it asks a certificate for.
+    /// Hash of the key that the joiner wants a certificate for.
     pub spki: SpkiHash,
     pub joiner: Joiner,
 }
@@ -108,7 +108,7 @@ impl Body for RedeemToken {
 }
 
 impl RedeemToken {
-    /// The token, if the secret is its secret. A wrong secret is told like a wrong id: neither is confirmed.
+    /// The token, if the secret matches. A wrong secret gets the same error as a wrong id, so neither is confirmed.
     fn presented(&self, tx: &Tx<'_>) -> Result<TokenRecord, Rejected> {
         let token = tx.state().token(self.token).filter(|token| token.secret_sha256 == self.secret_sha256);
         let Some(token) = token.cloned() else {
@@ -177,7 +177,7 @@ impl RedeemToken {
         let ttl_ms = tx.state().cluster().map_or(0, |cluster| cluster.lease.ttl_ms);
         let slots = if slots == 0 { SLOTS_DEFAULT } else { slots };
         let now = tx.now();
-        // P30: one that was waited for still is, until it connects and lists.
+        // P30: a host that was being waited for still is, until it connects and lists.
         let host = forgotten.unwrap_or_else(|| HostRecord::new(id, name.clone(), self.spki, ttl_ms, now));
         let host = HostRecord { name: name.clone(), labels, slots, joined_at: now, since: now, ..host };
         tx.host_event(EventKind::HostJoined, &host, "");
@@ -251,7 +251,7 @@ impl RedeemToken {
     }
 }
 
-/// A machine that was installed again joins under its old name, and who asked for that name means the machine.
+/// A reinstalled machine joins under its old name, and a request for that name means the machine.
 fn take_pins_over(tx: &mut Tx<'_>, id: HostId, name: &HostName) {
     let before = |host: &&HostRecord| host.state == HostState::Removed && host.name == *name;
     let before: BTreeSet<_> = tx.state().hosts().filter(before).map(|host| Some(host.id)).collect();

@@ -9,7 +9,7 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Registers a further key of the entry's actor. The two newest stay valid, older ones are cut.
+/// Registers another key for the entry's actor. The two newest stay valid; older ones are revoked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterKey {
     /// The key it authenticated with.

@@ -9,7 +9,7 @@ use crate::reply::Reply;
 use crate::row::RowKey;
 use crate::tx::Tx;
 
-/// Drops what the channel has not delivered, and voids its buttons and links.
+/// Drops the channel's undelivered messages, and revokes its buttons and links.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveChannel {
     pub owner: UserName,

@@ -18,7 +18,7 @@ use crate::row::Row;
 use crate::runner::{Lost, OnDisconnect, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// Removes a host: its keys stop working at once.
+/// Removes a host: its keys stop working immediately.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveHost {
     /// Name or id.
@@ -64,13 +64,13 @@ impl Body for RemoveHost {
             give_up(tx, runner, host.state != HostState::Ready);
         }
         if forgotten {
-            // P18: it is told, and ends what it runs.
+            // P18: the host is told of its removal, and stops its runners.
             register(tx, host.spki, Actor::Host(id), None)?;
         }
         cut_keys(tx, &Actor::Host(id));
         tx.host_event(EventKind::HostRemoved, &host, "");
         let since = tx.now();
-        // What is still to be fenced is fenced under the host epoch that ends here.
+        // Runners still to be fenced are fenced under the host epoch that ends here.
         let fenced = host.host_epoch.or(host.fenced);
         tx.put_host(HostRecord {
             state: HostState::Removed,
@@ -87,8 +87,8 @@ impl Body for RemoveHost {
     }
 }
 
-/// P18: what a fence can still cover waits for it, lost. For the rest it is the operator's word that counts: a host that is
-/// silent runs nothing, and one that is there is told to end all, within the hold of each.
+/// P18: runners that a fence can still cover wait for it as lost. For the others the operator is trusted: an unresponsive host runs
+/// nothing, and a connected host is told to stop them all, each within its hold.
 fn give_up(tx: &mut Tx<'_>, runner: RunnerRecord, silent: bool) {
     if !tx.state().is_at(REVISED_SINCE) {
         return before::give_up(tx, runner);

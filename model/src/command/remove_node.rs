@@ -15,8 +15,8 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Removes a node: its keys stop working at once, its id is never given again. One that a backup was made for goes the
-/// same way: whoever stole the backup has that key.
+/// Removes a node: its keys stop working immediately, and its id is never reused. A node that a backup was made for is removed the same
+/// way, since a stolen backup contains that key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveNode {
     pub node: NodeId,
@@ -58,8 +58,8 @@ impl Body for RemoveNode {
 }
 
 impl RemoveNode {
-    /// It keeps what it knows, so the cluster needs another CA. Not where a recovery or a restore gives nodes up: they may be
-    /// alive, and people have to reach both (P1).
+    /// The removed node keeps what it knows, so the cluster needs a new CA. Not when a recovery or a restore drops nodes: they may still
+    /// be running, and people have to reach both sides (P1).
     fn cut(&self, tx: &mut Tx<'_>) {
         cut_keys(tx, &Actor::Node(self.node));
         if matches!(tx.actor, Actor::User(_)) {

@@ -61,7 +61,7 @@ impl Body for RemoveProject {
 }
 
 fn check_unused(state: &State, project: &ProjectName) -> Result<(), Rejected> {
-    // P30: the row is what tells a host that returns to end it.
+    // P30: the row is needed to tell a returning host to stop the runner.
     let awaits_hosts = state.unlisted_hosts().len() > 0;
     let mut runners = state.runners().filter(|runner| runner.project == *project);
     if let Some(runner) = runners.find(|runner| {

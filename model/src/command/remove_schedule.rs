@@ -8,7 +8,7 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::RowKey;
 use crate::tx::Tx;
 
-/// What it has launched goes on.
+/// Runners that the schedule has launched keep running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveSchedule {
     pub id: String,

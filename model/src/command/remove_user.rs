@@ -14,8 +14,8 @@ use crate::row::{Row, RowKey};
 use crate::secret::holder;
 use crate::tx::Tx;
 
-/// Cuts a person's keys and deletes their secrets and channels. Runners and sessions stay with their projects, and the name is never
-/// given again, so that the audit log means one person by it.
+/// Revokes a person's keys and deletes their secrets and channels. Runners and sessions stay with their projects. The name is never
+/// reused, so in the audit log it always means one person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemoveUser {
     pub user: UserName,

@@ -1,4 +1,4 @@
-//! A period is over (S10). The entry carries the next one: nodes may differ in their time zone data.
+//! A budget period is over (S10). The entry carries the next one, since nodes may differ in their time zone data.
 
 use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
@@ -6,7 +6,7 @@ use crate::reply::Reply;
 use crate::spending::{Budget, Period, Spending, Window, budgets};
 use crate::tx::Tx;
 
-/// Gives the window to every budget of this period and zone whose own has passed. May be applied twice.
+/// Sets this window on every budget of this period and zone whose window has passed. May be applied twice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewBudgets {
     pub period: Period,

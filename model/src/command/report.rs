@@ -1,4 +1,4 @@
-//! What a host says about its runners.
+//! A host's report about its runners.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::runner::{Exit, Lost, Marks, RunnerRecord, RunnerState};
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Observations of one entry; an agent with more sends several.
+/// Maximum observations per entry; an agent with more sends several entries.
 pub const OBSERVATIONS_MAX: usize = 4096;
 
 /// One runner as its host sees it.
@@ -31,7 +31,7 @@ pub struct Observation {
     pub state: RunnerState,
     /// 0 until started.
     pub pid: u32,
-    /// With terminated and failed.
+    /// Set for terminated and failed.
     pub exit: Option<Exit>,
     pub reason: String,
     pub started_at: Option<Millis>,
@@ -101,16 +101,16 @@ pub(super) fn known_host(tx: &Tx<'_>, id: HostId) -> Result<HostRecord, Rejected
     }
 }
 
-/// Whether the cluster has, or needs nothing of, what was observed.
+/// Whether the cluster has recorded an observation or does not need it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ObserveResult {
-    /// To be acknowledged: taken, or stale and of no more use.
+    /// To be acknowledged: applied, or stale and no longer useful.
     Known,
     /// A live runner that the cluster knows nothing about (P14).
     Stranger,
 }
 
-/// Takes one observation in; what is not of the present epoch or not newer changes nothing (P2, P15).
+/// Applies one observation; it changes nothing unless it is of the current epoch and newer (P2, P15).
 pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> ObserveResult {
     let revised = tx.state().is_at(REVISED_SINCE);
     // P22: nodes of the first release would not keep it.
@@ -148,18 +148,17 @@ pub(super) fn observe(tx: &mut Tx<'_>, host: HostId, observation: &Observation) 
     ObserveResult::Known
 }
 
-/// Its host speaks of it, so it is not lost (P15); but while the host does not renew, a report that was long on its way does
-/// not hide that.
+/// Its host reports the runner, so it is not lost (P15); but a delayed report must not hide that the host is not renewing.
 fn find(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) -> RunnerRecord {
     let silent = tx.state().host(host).is_some_and(|host| host.state == HostState::Unreachable);
     if silent && tx.state().is_at(REVISED_SINCE) {
-        // What waits for the silence of an earlier boot goes on doing so.
+        // A runner that waits for the silence of an earlier boot keeps waiting.
         let lost = runner.lost.filter(|lost| *lost == Lost::HostRebooted).or(Some(Lost::HostUnreachable));
         let runner = RunnerRecord { lost, ..runner };
         tx.put_runner(runner.clone());
         return runner;
     }
-    // P8: a process that lives shows that its own boot is back.
+    // P8: a running process shows that its own boot is back.
     let lives = observation.rev > 0 && !observation.state.is_ended();
     let boot = runner.marks.boot.filter(|_| !lives);
     let found = RunnerRecord { marks: Marks { boot, ..runner.marks }, ..runner };
@@ -171,7 +170,7 @@ fn find(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Obser
     found
 }
 
-/// P8: of an epoch of an earlier boot the host knows no more than that it rebooted.
+/// P8: about an epoch of an earlier boot, the host only knows that it has rebooted.
 fn claims_reboot(tx: &Tx<'_>, host: HostId, runner: &RunnerRecord, observation: &Observation) -> bool {
     let exit = observation.exit.as_ref().map(|exit| exit.reason.as_str());
     let says = |word: &str| observation.reason == word || exit == Some(word);
@@ -182,13 +181,14 @@ fn claims_reboot(tx: &Tx<'_>, host: HostId, runner: &RunnerRecord, observation: 
     says(HOST_REBOOTED) && reboot.is_some_and(|reboot| observation.epoch < reboot.at)
 }
 
-/// What a host says of an epoch that it was told to have nothing of.
+/// The reason that a host reports for an epoch that it was told to remove.
 const NOT_WANTED: &str = "not_wanted";
 
-/// What it says of one that ran, and of which it finds nothing: a copy of the machine finds nothing of what the original runs.
+/// The reason that a host reports for an epoch that ran but has left no trace: a clone of the machine sees none of the original's
+/// processes.
 const SHIM_LOST: &str = "shim_lost";
 
-/// P15: what has become of the tree of an epoch that was closed without proof: it is gone, or what is left of it is named.
+/// P15: records the fate of the process tree of an epoch that was closed without proof: it is gone, or its leftovers are named.
 fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
     if runner.settled || !observation.state.is_ended() || observation.rev < runner.rev {
         return;
@@ -208,8 +208,8 @@ fn settle(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Observation) {
     }
 }
 
-/// A host was silent, so its runner was closed as if the silence had ended it, and waits for its next start. The host's own
-/// word of how it ended counts for as long as that start has not come.
+/// The host was unresponsive, so its runner was closed as if that had ended it, and awaits its next start. Until that start, the host's
+/// own report of how the runner ended takes precedence.
 fn correct(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, observation: &Observation) {
     let waits = runner.state == RunnerState::Pending && runner.retry.as_ref().is_some_and(|r| r.setbacks > 0);
     let guessed = |last: &&LastStart| {
@@ -268,7 +268,7 @@ fn advance(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: &Observation)
     let started_at =
         observation.started_at.map(|at| if revised { plausible(at, &runner, tx.now()) } else { at });
     runner.started_at = started_at.or(runner.started_at);
-    // Reports are coalesced: a short life is first heard of at its end, and it began all the same.
+    // Reports are coalesced: a short run is first reported at its end, but it did start.
     let began = from == RunnerState::Starting && to != from && runner.started_at.is_some();
     if began {
         tx.runner_event(EventKind::RunnerStarted, &runner, "");
@@ -276,7 +276,7 @@ fn advance(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: &Observation)
     if to.is_ended() {
         let how = end_of(observation);
         if began && revised {
-            // Heard of at its end only, and it has run: a kept one has something to lose.
+            // Only its end was reported, but it did run: a `keep` runner has something to lose.
             runner.state = RunnerState::Running;
         }
         return if revised { conclude(tx, runner, how) } else { before::end_as_reported(tx, runner, how) };
@@ -302,7 +302,7 @@ fn plausible(started_at: Millis, runner: &RunnerRecord, now: Millis) -> Millis {
     started_at.max(runner.created_at).min(now)
 }
 
-/// Names of leftover processes come from outside; so many are worth keeping.
+/// Names of leftover processes are external input; at most this many are kept.
 const LEFTOVERS_KEPT: usize = 32;
 
 fn bounded_exit(exit: &Exit) -> Exit {

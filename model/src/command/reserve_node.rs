@@ -1,4 +1,4 @@
-//! `stratavore cluster snapshot`: a place for the node that will restore the backup (P18, P30).
+//! `stratavore cluster snapshot`: reserves an identity for the node that will restore the backup (P18, P30).
 
 use std::sync::Arc;
 
@@ -13,13 +13,12 @@ use crate::row::Row;
 use crate::state::State;
 use crate::tx::Tx;
 
-/// Backups whose node agents follow by themselves: a month of daily ones. Older ones restore too, and each host has to
+/// Number of backups whose node agents follow automatically: a month of daily ones. Older ones can be restored too, but each host has to
 /// be told.
 pub const RESERVED_MAX: usize = 32;
 
-/// Registers a key, whose other half goes into a backup and nowhere else, under the next node id. Agents accept only
-/// registered nodes (P18), and a backup's own key is the only one that they know before and that nobody else holds: a
-/// removed node has the CA's.
+/// Registers a key under the next node id; its private half goes only into a backup. Agents accept only registered nodes (P18), and a
+/// backup's own key is the only one that they know in advance and that no one else holds: a removed node has the CA's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReserveNode {
     pub spki: SpkiHash,
@@ -46,7 +45,7 @@ impl Body for ReserveNode {
     }
 }
 
-/// Whether a key waits for a restore: it is some node's, and there is no such node.
+/// Whether a key is reserved for a restore: it belongs to a node id that has no node.
 pub(crate) fn is_reserved(state: &State, key: &KeyRecord) -> bool {
     matches!(key.identity, Actor::Node(id) if !key.removed && state.node(id).is_none())
 }

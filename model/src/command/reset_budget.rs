@@ -11,7 +11,7 @@ use crate::row::RowKey;
 use crate::spending::{Budget, Period, Spending, Unit, budgets};
 use crate::tx::Tx;
 
-/// Forgets what is spent of a scope's budgets, or the budgets.
+/// Resets the spending of a scope's budgets, or removes the budgets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetBudget {
     pub scope: String,

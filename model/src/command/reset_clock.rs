@@ -15,15 +15,15 @@ use crate::row::Row;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Lowers the state's time after a wrong clock drove it ahead; unused tokens are void then.
+/// Sets state time back after a wrong clock drove it ahead; this revokes unused tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetClock {
-    /// [`Self::BY_LEADER`], or before cluster version 6 what the clock of the node that was asked says.
+    /// [`Self::BY_LEADER`], or before cluster version 6 the time of the node that received the request.
     pub to: Millis,
 }
 
 impl ResetClock {
-    /// To the leader's stamp, the one clock that counts (P4). The same for every attempt, so that a retry is known as one
+    /// Resets to the leader's timestamp, the only clock that counts (P4). The same for every attempt, so that a retry is recognized
     /// (P25).
     pub const BY_LEADER: Millis = Millis(0);
 }
@@ -46,7 +46,7 @@ impl Body for ResetClock {
         let (clock, revised) = (tx.state().clock(), tx.state().is_at(REVISED_SINCE));
         let to = if revised && self.to == Self::BY_LEADER { tx.stamp } else { self.to };
         if to >= clock.now && self.to == Self::BY_LEADER {
-            // It is what was asked for already.
+            // The clock already has the requested value.
             return Ok(Success::done(Reply::Done));
         }
         if to >= clock.now {
@@ -55,8 +55,8 @@ impl Body for ResetClock {
             return Err(Rejected::bad_argument("to", message, "time that is behind moves forward by itself"));
         }
         let reason = format!("the cluster's time was lowered from {} to {to}", clock.now);
-        // By the wrong time requests were forgotten that are younger than a day: whatever was asked before this moment may
-        // be one of them (P25). Above it every fresh id would count as forgotten.
+        // The wrong time caused requests less than a day old to be forgotten: any request before this moment may be one of them (P25).
+        // With a higher floor, every fresh id would count as forgotten.
         let known_from = if revised { to } else { to.minus(WINDOW_MS) };
         tx.put_clock(ClockRecord {
             now: to,
@@ -70,7 +70,7 @@ impl Body for ResetClock {
     }
 }
 
-/// P4: what was over must not come back with the time that it was to end at.
+/// P4: maintenance that has ended must not resume when the clock is set back before its end time.
 fn end_maintenance(tx: &mut Tx<'_>, now: Millis) {
     let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.maintenance.is_some()).cloned() else {
         return;

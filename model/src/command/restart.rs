@@ -64,10 +64,10 @@ impl Body for Restart {
     }
 }
 
-/// Said of a start that a person asked for.
+/// The reason of a start that a person asked for.
 const BY_HAND: &str = "asked for";
 
-/// One that waits out its back-off waits no longer.
+/// Cuts short the runner's back-off.
 fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let waits =
         |runner: &RunnerRecord| runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
@@ -79,7 +79,7 @@ fn start_at_once(tx: &mut Tx<'_>, runner: RunnerRecord) {
     }
 }
 
-/// P14: of what a host brought nobody here knows the command, and another one is no restart.
+/// P14: the cluster does not know the command of a runner that a host brought, and running a different one is not a restart.
 fn check_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
     if !runner.is_command_unknown() || !tx.state().is_at(REVISED_SINCE) {
         return Ok(());
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(lab.state.runner(runner).unwrap().restarts, 1);
         let second = lab.assign(runner, host).unwrap();
         assert!(second > first);
-        // What the host says about the first start is history now.
+        // The host's report about the first start is stale now.
         lab.report(host, vec![lab.observed(runner, first, 9, RunnerState::Terminated)]).unwrap();
         assert_eq!(lab.state.runner(runner).unwrap().state, RunnerState::Starting);
     }
@@ -176,7 +176,7 @@ mod tests {
         assert!(!lab.state.runner(waiting).unwrap().admitted);
         lab.kill(&[runner], false).unwrap();
         lab.restart(runner).unwrap();
-        // By hand it queues up like everyone else.
+        // After a manual restart it queues like any other runner.
         let record = lab.state.runner(runner).unwrap();
         assert_eq!((record.admitted, record.reason.as_str()), (false, "quota_reached"));
     }

@@ -45,7 +45,7 @@ impl Body for RevokeBearer {
         }
         if let (BearerKind::Token, Actor::User(user)) = (bearer.kind, &key.identity) {
             tx.event(EventKind::TokenRevoked, &format!("token {id}"));
-            // With it go the secrets and join tokens that were made with it.
+            // This also removes the secrets and join tokens that were created with it.
             RemoveUser { user: user.clone() }.apply(tx)?;
         } else {
             tx.event(EventKind::DeviceRemoved, &format!("device {id} of {}", key.identity));
@@ -56,7 +56,7 @@ impl Body for RevokeBearer {
     }
 }
 
-/// Revokes the API tokens that `admin` has made.
+/// Revokes the API tokens that `admin` has created.
 pub(super) fn revoke_made_by(tx: &mut Tx<'_>, admin: &Actor) -> Result<(), Rejected> {
     let made = bearer::all(tx.state(), BearerKind::Token)
         .filter(|(key, made)| !key.removed && made.created_by == *admin);

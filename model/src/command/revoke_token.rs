@@ -11,7 +11,7 @@ use crate::row::Row;
 use crate::token::{TokenRecord, TokenState};
 use crate::tx::Tx;
 
-/// Makes an unused token useless.
+/// Invalidates an unused token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RevokeToken {
     pub id: TokenId,

@@ -16,17 +16,17 @@ use crate::tx::Tx;
 
 const BUDGETS_MAX: usize = 10_000;
 
-/// Makes a budget, or changes one and keeps what is spent of it.
+/// Creates a budget, or changes one and keeps its spending.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetBudget {
     pub scope: String,
     pub period: Period,
     pub unit: Unit,
     pub amount: u64,
-    /// None: as before, at first `park`.
+    /// None: unchanged, or `park` for a new budget.
     pub action: Option<Action>,
     pub time_zone: String,
-    /// The present period in that zone.
+    /// The current period in that zone.
     pub window: Window,
 }
 
@@ -64,7 +64,7 @@ impl Body for SetBudget {
             amount: self.amount,
             action: self.action.or_else(|| before.map(|before| before.action)).unwrap_or(Action::Park),
             time_zone: self.time_zone.clone(),
-            // Hosts hold grants until the end that they were told, so another zone counts from the next window on.
+            // Hosts hold grants until the end time that they were given, so a new zone applies from the next window on.
             window: running.map_or(self.window, |running| running.window),
             opened: running.map_or_else(|| tx.epoch(), |running| running.opened),
             spent: running.map_or_else(|| self.billed(state), |running| running.spent),
@@ -117,7 +117,7 @@ impl SetBudget {
         }
     }
 
-    /// What the bill has for the days that began within the window. It does not know sessions.
+    /// The billed amount for the days that began within the window. The bill does not track sessions.
     fn billed(&self, state: &State) -> u64 {
         let is_in_scope = |charge: &&Charge| match self.scope.split_once(':') {
             Some(("project", name)) => charge.project == name,

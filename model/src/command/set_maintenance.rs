@@ -15,8 +15,8 @@ use crate::reply::{Code, Rejected, Reply};
 use crate::row::Row;
 use crate::tx::Tx;
 
-/// Widens every finite hold for a while, so that a planned absence of the control plane ends nothing. What a node sets
-/// before it stops is automatic: the leader ends that one by itself, and no other.
+/// Extends every finite hold for a while, so that a planned absence of the control plane ends nothing. Maintenance that a node sets
+/// before it stops is automatic: the leader ends only that kind on its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SetMaintenance {
     /// From now on; 0 ends it.
@@ -67,10 +67,10 @@ impl Body for SetMaintenance {
     }
 }
 
-/// From this entry on any host may be granted so much; each one's row remembers the widest until the host proves that
-/// it is gone.
+/// From this entry on, any host may be granted this extension; each host's row remembers the largest until the host proves that it has
+/// ended.
 fn widen_all(tx: &mut Tx<'_>, widen_ms: u64) {
-    // One that is silent is granted nothing; when it is heard again its row says so first.
+    // An unresponsive host is granted nothing; when it is reachable again, its row records the extension first.
     let revised = tx.state().is_at(REVISED_SINCE);
     let heard =
         |host: &HostRecord| host.state == HostState::Ready || (!revised && host.state != HostState::Removed);
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(grant_terms(&lab.state, a).unwrap().widen_ms, 20 * MINUTE);
         assert!(lab.fence(a, HOLD_WAITED, &[runner]).is_err());
         assert!(lab.fence(a, LEASE_WAITED, &[starting]).is_err());
-        // Over by the clock: no wide grants, and still only the host's word makes it narrow.
+        // Expired: no more extended grants, but only the host's report removes the extension.
         lab.pass(21 * MINUTE);
         lab.cordon("b", true).unwrap();
         let terms = grant_terms(&lab.state, a).unwrap();
@@ -113,7 +113,7 @@ mod tests {
         lab.lease_bounded(a).unwrap();
         assert_eq!(lab.state.host(a).unwrap().lease.widened_ms, 0);
         lab.fence(a, HOLD_WAITED, &[runner]).unwrap();
-        // The other one has not said so.
+        // The other host has not reported that.
         assert_eq!(lab.state.host(b).unwrap().lease.widened_ms, 20 * MINUTE);
     }
 
@@ -192,7 +192,7 @@ mod tests {
         lab.as_node(set(MINUTE)).unwrap();
         lab.maintenance(20 * MINUTE).unwrap();
         assert!(!present(&lab).automatic);
-        // What is over stands in nobody's way.
+        // Expired maintenance blocks nothing.
         lab.pass(21 * MINUTE);
         lab.cordon("b", true).unwrap();
         lab.as_node(set(MINUTE)).unwrap();

@@ -47,7 +47,7 @@ impl Body for SetNodeAddress {
 }
 
 impl SetNodeAddress {
-    /// P21: the way from loopback to real addresses is open, one member at a time; the way back is not.
+    /// P21: members may move from loopback to real addresses, one at a time, but not back.
     fn check_reach(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
         let other = other_reach(tx, Reach::Loopback, Some(self.node));
         let Some(other) = other.filter(|_| Reach::of(&self.addresses) == Reach::Loopback) else {
@@ -69,7 +69,7 @@ pub(super) enum Reach {
 }
 
 impl Reach {
-    /// By the address that its peers dial. A name is taken for a remote one, but for `localhost`.
+    /// Judged by the address that its peers dial. Any name but `localhost` counts as remote.
     pub(super) fn of(addresses: &NodeAddresses) -> Self {
         let host = addresses.raft.rsplit_once(':').map_or(addresses.raft.as_str(), |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -82,7 +82,7 @@ impl Reach {
     }
 }
 
-/// A present member other than `except` that is reached otherwise than `reach`.
+/// A current member other than `except` whose reach differs from `reach`.
 pub(super) fn other_reach(tx: &Tx<'_>, reach: Reach, except: Option<NodeId>) -> Option<NodeRecord> {
     let differs =
         |node: &&NodeRecord| !node.removed && Some(node.id) != except && Reach::of(&node.addresses) != reach;

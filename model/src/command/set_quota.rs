@@ -16,7 +16,7 @@ use crate::row::Row;
 use crate::runner::{QUOTA_REACHED, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// Sets how many runners of a project may live at a time. Lowering it ends none, and whoever has not started waits.
+/// Sets how many runners of a project may be live at a time. Lowering it ends none; runners that have not started wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SetQuota {
     pub project: ProjectName,
@@ -26,7 +26,7 @@ pub struct SetQuota {
 impl Body for SetQuota {
     const NAME: &'static str = "set_quota";
     const WHO: Who = Who::People;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)
@@ -56,7 +56,7 @@ impl Body for SetQuota {
 }
 
 impl SetQuota {
-    /// Takes back the places above the quota that are not used yet, from who came last.
+    /// Withdraws unused quota places above the quota, from the latest arrivals first.
     fn withdraw(&self, tx: &mut Tx<'_>) {
         let surplus = tx.state().admitted(&self.project).saturating_sub(self.max_runners) as usize;
         let unused = |runner: &&RunnerRecord| {
@@ -108,7 +108,7 @@ mod tests {
         }
         lab.set_quota("web", 3).unwrap();
         lab.assign(runners[1], host).unwrap();
-        // Below what runs nothing ends, and nothing starts.
+        // With the quota below the number running, nothing ends and nothing starts.
         lab.set_quota("web", 1).unwrap();
         assert_eq!(lab.state.admitted(&lab.project("web").name), 3);
     }

@@ -1,4 +1,4 @@
-//! `stratavore quotas set`, for all but a project's runners; and the section `quotas` of the leader's configuration.
+//! `stratavore quotas set` for every quota but a project's runner count, and the `quotas` section of the leader's configuration.
 
 use serde::Serialize;
 
@@ -51,7 +51,7 @@ impl SetResourceQuotas {
         }
     }
 
-    /// For the events: stored, so in plain numbers.
+    /// The reasons for the events; they are stored, so they use plain numbers.
     fn reasons(&self, before: Quotas) -> Vec<String> {
         let reason = |(resource, amount): (Resource, u64)| {
             format!("{} {} -> {amount}", resource.name().replace('-', "_"), before.of(resource))
@@ -64,7 +64,7 @@ impl Body for SetResourceQuotas {
     const NAME: &'static str = "set_resource_quotas";
     const WHO: Who = Who::People;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

@@ -10,7 +10,7 @@ use crate::query::resolve_host;
 use crate::reply::{Rejected, Reply};
 use crate::tx::Tx;
 
-/// Says how much there is of countable resources; runners that have some keep it.
+/// Sets the amounts of countable resources; runners keep what they already hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SetResources {
     /// Name or id; empty = the cluster as a whole.
@@ -23,7 +23,7 @@ impl Body for SetResources {
     const NAME: &'static str = "set_resources";
     const WHO: Who = Who::People;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

@@ -24,7 +24,7 @@ pub struct SetRoles {
     pub role: Option<UserRole>,
     /// Empty = for the whole cluster.
     pub projects: Vec<ProjectName>,
-    /// Else this is all that the person has afterwards.
+    /// If false, this becomes the person's only role.
     pub keeps_others: bool,
 }
 
@@ -72,7 +72,7 @@ pub(super) fn known_user<'a>(state: &'a State, name: &UserName) -> Result<&'a Us
     state.user(name).filter(|user| !user.removed).ok_or_else(unknown)
 }
 
-/// The one way in which a person's roles change.
+/// The only place where a person's roles change.
 pub(super) fn assign(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<(), Rejected> {
     let is_admin = |roles: &Roles| roles.has(UserRole::Admin, None);
     if is_admin(user.roles()) && !is_admin(&roles) {
@@ -84,7 +84,7 @@ pub(super) fn assign(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<
             let next = "make somebody else one first: `stratavore users set USER --as admin`";
             return Err(Rejected::new(Code::LastAdmin, format!("{} is the last admin", user.name), next));
         }
-        // Else a token that was kept would bring the rights back.
+        // Otherwise a saved token would restore the rights.
         let actor = Actor::User(user.name.clone());
         revoke_tokens(tx, |token| token.created_by == actor);
         super::revoke_bearer::revoke_made_by(tx, &actor)?;
@@ -94,7 +94,7 @@ pub(super) fn assign(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<
     Ok(())
 }
 
-/// Nobody keeps a role in a project that is removed, or gets one from a token.
+/// Drops roles in a removed project, from users and from tokens.
 pub(super) fn forget_project(tx: &mut Tx<'_>, project: &ProjectName) -> Result<(), Rejected> {
     let members: Vec<_> =
         tx.state().users().filter(|user| user.roles().projects.contains_key(project)).cloned().collect();

@@ -11,7 +11,7 @@ use crate::row::RowKey;
 use crate::secret::{SecretRecord, holder};
 use crate::tx::Tx;
 
-/// Of all names and values of one holder: they go with each order to start.
+/// Limit on all names and values of one holder: they are sent with each start request.
 const BYTES_MAX: usize = 32 * 1024;
 
 /// Sets or removes a secret of the caller, or of a project.
@@ -38,7 +38,7 @@ impl Body for SetSecret {
     }
 
     fn tell(&self, audit: &mut Arguments) {
-        // What is no name may be NAME=VALUE.
+        // An invalid name may be NAME=VALUE.
         audit.words("name", self.is_name().then_some(&self.name));
         audit.add("removed", self.value.is_none());
     }

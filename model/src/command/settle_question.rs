@@ -1,4 +1,4 @@
-//! A host says how a question has ended in the program.
+//! A host reports how a question has ended in the program.
 
 use crate::command::{Body, CommandResult, REVISED_SINCE, Success, Who};
 use crate::event::EventKind;
@@ -13,9 +13,9 @@ use crate::tx::Tx;
 pub struct SettleQuestion {
     pub host: HostId,
     pub id: String,
-    /// `taken`: the cluster's answer counted. `terminal`: one that was typed did. Anything else: none did.
+    /// `taken`: the cluster's answer counted. `terminal`: an answer typed at the terminal counted. Anything else: no answer counted.
     pub outcome: String,
-    /// Of an answer at the terminal, where they are known.
+    /// Details of an answer at the terminal, if known.
     pub choice: String,
     pub text: String,
 }

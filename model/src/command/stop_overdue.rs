@@ -5,7 +5,7 @@ use crate::lifecycle::{After, ask_to_stop};
 use crate::reply::Reply;
 use crate::tx::Tx;
 
-/// Stops the runners whose time is over, for good: no policy starts them again.
+/// Permanently stops the runners whose time is over: no policy restarts them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StopOverdue {}
 

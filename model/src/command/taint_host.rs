@@ -9,7 +9,7 @@ use crate::event::EventKind;
 use crate::query::resolve_host;
 use crate::tx::Tx;
 
-/// Keeps a host for runners that tolerate its taints; those that are there already stay.
+/// Reserves a host for runners that tolerate its taints; runners already there stay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TaintHost {
     /// Name or id.
@@ -22,7 +22,7 @@ impl Body for TaintHost {
     const NAME: &'static str = "taint_host";
     const WHO: Who = Who::People;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

@@ -1,4 +1,4 @@
-//! Keeps everything bounded (P25, P26). The only command that forgets.
+//! Keeps everything bounded (P25, P26). The only command that discards old data.
 
 use std::collections::BTreeSet;
 
@@ -24,36 +24,36 @@ pub struct EventRetention {
 /// Proposed by the leader every minute or so, and when a bound is near.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trim {
-    /// Monotonic time since this leader's last trim (0 for its first): deletion by age gets on by at most 24 times
-    /// as much (P4).
+    /// Monotonic time since this leader's last trim (0 for its first): the clock for age-based deletion advances by at most 24 times as
+    /// much (P4).
     pub elapsed_ms: u64,
     pub events: EventRetention,
 }
 
-/// Rows that one trim removes of each kind: an entry's write stays small, the next trim goes on.
+/// Maximum rows of each kind that one trim removes: the entry's write stays small, and the next trim continues.
 const REMOVED_MAX: usize = 10_000;
 
-/// Rows over a bound that are worth a trim of their own.
+/// Number of rows over a limit that justifies an extra trim.
 const SURPLUS_MIN: usize = 1000;
 
-/// Ended runners are listed so long …
+/// Ended runners stay listed this long …
 const ENDED_MS: u64 = 7 * DAY_MS;
 
-/// … or until so many have ended after them.
+/// … or until this many have ended after them.
 pub const ENDED_KEPT: usize = 10_000;
 
-/// Used, revoked and expired tokens are listed so long.
+/// Used, revoked and expired tokens stay listed this long.
 const TOKEN_MS: u64 = DAY_MS;
 
-/// Removed hosts are listed so long; their keys stay for ever.
+/// Removed hosts stay listed this long; their keys are kept permanently.
 const HOST_MS: u64 = 7 * DAY_MS;
 
 /// P4: history deleted per unit of real time.
 const AGE_PER_ELAPSED: u64 = 24;
 
 impl Trim {
-    /// Whether another trim is due at once, because one did not remove everything that is over its bounds, or because
-    /// much has come since: the bounds hold at any load.
+    /// Whether another trim is due immediately, because the last did not remove everything over the limits or much has been added since:
+    /// the limits hold at any load.
     #[must_use]
     pub fn is_due(state: &State) -> bool {
         let age = state.clock().age;
@@ -111,7 +111,7 @@ fn trim_dedup(tx: &mut Tx<'_>, age: Millis, rows_kept: usize) {
         if row.ordered_by() >= window && tx.state().dedup_rows() <= rows_kept {
             break;
         }
-        // Whoever has an id from before this cannot be told from one who was answered.
+        // A request with an older id is indistinguishable from one that was answered.
         floor = floor.max(v7_time(&row.request_id).map_or(Millis(0), |minted| minted.plus(1)));
         let key = RowKey::Dedup(row.request_id, row.actor.clone());
         tx.remove(key);
@@ -131,7 +131,7 @@ fn trim_runners(tx: &mut Tx<'_>, age: Millis) {
     }
 }
 
-/// P26: a row in Postgres is taken from the state, so where there is one a runner stays until its end is there.
+/// P26: Postgres rows are built from the state, so with Postgres a runner stays until its end has been projected.
 fn is_projected(state: &State, ended: Millis) -> bool {
     let projected = state.history().filter(|history| history.relay.is_none());
     projected.is_none_or(|history| ended < history.at)
@@ -151,7 +151,7 @@ fn trim_tokens(tx: &mut Tx<'_>, age: Millis) {
     }
 }
 
-/// A removed host's row goes when no runner names it any more.
+/// A removed host's row is deleted when no runner refers to it any more.
 fn trim_hosts(tx: &mut Tx<'_>, age: Millis) {
     let old = |host: &&HostRecord| host.state == HostState::Removed && host.since < age.minus(HOST_MS);
     let old: BTreeSet<_> = tx.state().hosts().filter(old).map(|host| host.id).collect();
@@ -284,7 +284,7 @@ mod tests {
             let runners = lab.launch("web", LAUNCH_COUNT_MAX);
             lab.kill(&runners, true).unwrap();
         }
-        // Ids of requests by the thousand, each with a row of its own.
+        // Thousands of request ids, each with its own row.
         for _ in 0..REMOVED_MAX + SURPLUS_MIN {
             let (id, quota) = (lab.v7(0), SetQuota { project: "web".parse().unwrap(), max_runners: 9 });
             lab.apply(crate::lab::admin(), Some(id), Command::SetQuota(quota));

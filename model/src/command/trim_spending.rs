@@ -13,7 +13,7 @@ const ROWS_MAX: usize = 4096;
 /// Proposed by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TrimSpending {
-    /// Lines of the bill that keep their day. Older ones become one sum for each project.
+    /// Number of bill lines kept by day. Older ones are merged into one sum per project.
     pub charges_kept: u32,
 }
 

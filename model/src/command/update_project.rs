@@ -18,12 +18,12 @@ use crate::tx::Tx;
 pub struct UpdateProject {
     pub project: ProjectName,
     pub path: Option<String>,
-    /// Whether the next two count: an empty command is the host's shell.
+    /// Whether the next two fields apply; needed because an empty command means the host's shell.
     pub sets_command: bool,
     pub command: Vec<String>,
     pub agent: String,
     pub weight: Option<u32>,
-    /// Empty: it has none any more.
+    /// Empty: clears the time zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
     pub isolation: Option<crate::Isolation>,
@@ -33,7 +33,7 @@ impl Body for UpdateProject {
     const NAME: &'static str = "update_project";
     const WHO: Who = Who::People;
     const SINCE: u32 = REVISED_SINCE;
-    const GROWTH: Growth = Growth::Wish;
+    const GROWTH: Growth = Growth::Optional;
 
     fn payload_hash(&self) -> Option<[u8; 32]> {
         hash::<Self>(self)

@@ -1,4 +1,4 @@
-//! Puts into the audit chain that a person has reached into a runner. What was typed is never part of it.
+//! Records in the audit chain that a person has accessed a runner. The typed input is never recorded.
 
 use serde::Serialize;
 
@@ -10,7 +10,7 @@ use crate::reply::Reply;
 use crate::session::{SessionRecord, of_runner};
 use crate::tx::Tx;
 
-/// Proposed by the node that has let it happen.
+/// Proposed by the node that allowed the access.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct UseTerminal {
     pub runner: RunnerId,

@@ -1,4 +1,4 @@
-//! What can be said of a host: the argument of `--require`, `--forbid`, `--prefer` and `--avoid`.
+//! Conditions on a host: the argument of `--require`, `--forbid`, `--prefer` and `--avoid`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -45,7 +45,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    /// The longer signs first, for the parser.
+    /// Longer operators first, for the parser.
     const ALL: [Self; 5] = [Self::AtLeast, Self::AtMost, Self::Above, Self::Below, Self::Equal];
 
     const fn sign(self) -> &'static str {
@@ -114,7 +114,7 @@ impl Condition {
 }
 
 impl HostRecord {
-    /// Features name a program as `program:NAME`, and once more as `program:NAME=VERSION` if that is known.
+    /// Features name a program as `program:NAME`, and also as `program:NAME=VERSION` if the version is known.
     fn program<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.features
             .iter()

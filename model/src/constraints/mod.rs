@@ -1,4 +1,4 @@
-//! What a runner asks of its host beyond slots, CPU, memory and labels.
+//! A runner's placement constraints beyond slots, CPU, memory and labels.
 
 mod condition;
 
@@ -19,26 +19,26 @@ use crate::state::State;
 /// Countable resources by name.
 pub type Amounts = BTreeMap<String, u64>;
 
-/// Of one resource on a host, in the cluster or for a runner.
+/// Maximum amount of one resource on a host, in the cluster or for a runner.
 pub const AMOUNT_MAX: u64 = 1_000_000_000;
 
 /// The value of [`Constraints::spread`] for which each host is a domain of its own.
 pub const EACH_HOST: &str = "host";
 
-/// Where a runner may go, and where it would rather.
+/// A runner's placement requirements and preferences.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize)]
 pub struct Constraints {
     pub group: Option<Group>,
     /// The label over whose values its group is spread, or [`EACH_HOST`]; empty = none.
     pub spread: String,
-    /// Of its host. In a launch also those of `shared`.
+    /// Resources of its host. In a launch this also includes those of `shared`.
     pub resources: Amounts,
-    /// Of the cluster, wherever it runs.
+    /// Cluster-wide resources, wherever it runs.
     pub shared: Amounts,
     /// Taints that do not keep it away.
     pub tolerations: Vec<String>,
     pub require: Vec<Condition>,
-    /// A group that is forbidden keeps away from this runner, too.
+    /// Symmetric: a forbidden group is also kept away from this runner.
     pub forbid: Vec<Condition>,
     pub prefer: Vec<Condition>,
     pub avoid: Vec<Condition>,
@@ -59,7 +59,7 @@ fn signed<'a>(yes: &'a [Condition], no: &'a [Condition]) -> impl Iterator<Item =
 }
 
 impl Constraints {
-    /// Those of a runner that has none.
+    /// The empty constraints.
     #[must_use]
     pub fn none() -> &'static Self {
         static NONE: Constraints = Constraints {
@@ -95,12 +95,12 @@ impl Constraints {
         self.requirements().filter(|(condition, wanted)| condition.holds(host, load) != *wanted)
     }
 
-    /// Its host's and the cluster's.
+    /// Host resources and cluster-wide resources.
     pub fn amounts(&self) -> impl Iterator<Item = (&String, &u64)> {
         self.resources.iter().chain(&self.shared)
     }
 
-    /// As a record has them: checked, groups with their project, shared resources apart. Doing it twice changes nothing.
+    /// The stored form: validated, groups qualified by their project, shared resources separated. Idempotent.
     pub(crate) fn completed(&self, state: &State, project: &ProjectName) -> Result<Self, Rejected> {
         let lists = [&self.require, &self.forbid, &self.prefer, &self.avoid];
         if lists.iter().map(|list| list.len()).sum::<usize>() > LABELS_MAX {
@@ -163,7 +163,7 @@ fn of_project(group: &Group, project: &ProjectName) -> Result<Group, Rejected> {
     Ok(Group::named(prefix + name))
 }
 
-/// A name that nobody has is a typing error far more often than a host that is yet to come.
+/// An unknown resource name is far more often a typo than a host that has yet to join.
 fn is_shared(state: &State, name: &str, amount: u64) -> Result<bool, Rejected> {
     match state.shared_resources().get(name) {
         Some(all) if amount <= *all => Ok(true),
@@ -187,7 +187,7 @@ pub(crate) fn host_with<'a>(state: &'a State, resource: &str) -> Option<&'a Host
     state.hosts().find(|host| host.state != HostState::Removed && host.resources.contains_key(resource))
 }
 
-/// Of taints and resources.
+/// Validates names of taints and resources.
 pub(crate) fn check_names<'a>(
     field: &str,
     mut names: impl ExactSizeIterator<Item = &'a String>,
@@ -221,7 +221,7 @@ pub(crate) fn check_amounts(field: &str, amounts: &Amounts) -> Result<(), Reject
     }
 }
 
-/// Adds to or takes from a sum; what is 0 leaves, so that equal rows give equal sums.
+/// Adds to or subtracts from a sum; zero entries are removed, so that equal rows give equal sums.
 pub fn count<'a>(sum: &mut Amounts, amounts: impl IntoIterator<Item = (&'a String, &'a u64)>, enter: bool) {
     for (name, amount) in amounts {
         match sum.get_mut(name) {
@@ -261,7 +261,7 @@ pub fn shortages<'a>(
     supply(needed, all, used).filter(|one| one.needed > one.free)
 }
 
-/// For how many runners what is free is enough.
+/// How many runners the free amounts are enough for.
 #[must_use]
 pub fn enough_for(needed: &Amounts, all: &Amounts, used: &Amounts) -> usize {
     let least = supply(needed, all, used).filter_map(|one| one.free.checked_div(one.needed)).min();
@@ -272,13 +272,13 @@ pub fn enough_for(needed: &Amounts, all: &Amounts, used: &Amounts) -> usize {
 pub static NOTHING: Amounts = Amounts::new();
 
 impl State {
-    /// What the cluster has as a whole, such as floating licences.
+    /// Cluster-wide resources, such as floating licences.
     #[must_use]
     pub fn shared_resources(&self) -> &Amounts {
         self.cluster().map_or(&NOTHING, |cluster| &cluster.resources)
     }
 
-    /// For how many more runners with these constraints the shared resources are enough.
+    /// How many more runners with these constraints the shared resources allow.
     pub(crate) fn shared_room(&self, constraints: &Constraints) -> usize {
         enough_for(&constraints.shared, self.shared_resources(), self.shared_in_use())
     }

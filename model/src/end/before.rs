@@ -1,5 +1,5 @@
-//! What followed an end before cluster version 6, as the first release has it (P22): it depends on which proof comes first.
-//! Only [`crate::lifecycle`] and the commands whose old ways stand here ask it, and nothing new is added.
+//! What follows a runner's end before cluster version 6, as in the first release (P22): it depends on which proof arrives first. Used
+//! only by [`crate::lifecycle`] and the commands whose old behaviour is kept here; nothing new is added.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::runner::{
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// What the policy makes of an end.
+/// The restart policy's decision about an end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     /// It stays ended.
@@ -36,7 +36,7 @@ enum Next {
 enum Own {
     Success,
     Failure,
-    /// Its host had no contact for its hold. No fault of the command: as after a fence it goes on elsewhere (P9).
+    /// Its host had no contact for its hold. Not the command's fault: it restarts elsewhere, as after a fence (P9).
     Expired,
     /// Somebody ended it.
     Not,
@@ -54,12 +54,12 @@ fn own(state: RunnerState, exit: Option<&Exit>) -> Own {
             Own::Failure
         }
         "lease_expired" => Own::Expired,
-        // killed, restarted, host_stopped, host_rebooted, and what is not known: asked for, or another rule's.
+        // killed, restarted, host_stopped, host_rebooted, and unknown reasons: requested, or handled by another rule.
         _ => Own::Not,
     }
 }
 
-/// What follows when an epoch has ended as its host says and nothing of its tree is left.
+/// What follows when the host has reported an epoch's end and nothing of its process tree is left.
 fn next(runner: &RunnerRecord, state: RunnerState, exit: Option<&Exit>, now: Millis) -> Next {
     let Some(retry) = runner.retry.as_ref().filter(|_| runner.want == Want::Run) else { return Next::Over };
     let stable = now.since(retry.placed_at) >= STABLE_MS;
@@ -93,7 +93,7 @@ pub(crate) fn end_as_reported(tx: &mut Tx<'_>, runner: RunnerRecord, mut how: En
     admit_waiting(tx, &project);
 }
 
-/// The late proof that nothing is left of what its host reported as ended (P15): now its policy may follow.
+/// Handles the late proof that no process is left of a runner reported as ended (P15): now its restart policy may apply.
 pub(crate) fn settled_late(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let name_free = tx.state().live_runner_named(&runner.name).is_none();
     let follows = next(&runner, runner.state, runner.exit.as_deref(), tx.now());
@@ -137,9 +137,9 @@ pub(crate) fn end(tx: &mut Tx<'_>, runner: RunnerRecord, how: End) {
     admit_waiting(tx, &project);
 }
 
-/// Ends an epoch whose end nobody reported but which is proven, or vouched for (P8, P15); one that has ended before is
-/// settled. Restartable work is queued at once, unless a stop was wanted (P9); to a fence, one that was not known to run yet
-/// is such work too (P10).
+/// Ends an epoch whose end was not reported but is proven or attested (P8, P15); an epoch that had already ended is settled. Restartable
+/// work is queued immediately, unless a stop was requested (P9); for a fence, a runner not yet known to run counts as restartable too
+/// (P10).
 pub(crate) fn close(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     let starting = reason == HOST_FENCED && runner.state == RunnerState::Starting;
     let again = starting || runner.on_disconnect == OnDisconnect::Stop;
@@ -153,8 +153,8 @@ pub(crate) fn close(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
     end(tx, RunnerRecord { restart_wanted, ..runner }, end_of);
 }
 
-/// P8: a new boot id says that a runner's tree is gone, and is not proof enough to start it again. What is to be started
-/// again stays, lost, until the reboot is confirmed; the rest has failed and owes the proof.
+/// P8: a new boot id suggests that a runner's process tree is gone, but is not enough proof to restart it. Runners to be restarted stay
+/// lost until the reboot is confirmed; the others fail, with the proof still outstanding.
 pub(crate) fn end_by_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let again = runner.on_disconnect == OnDisconnect::Stop && runner.want == Want::Run;
     if again || runner.restart_wanted {
@@ -171,13 +171,13 @@ pub(crate) fn end_by_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
 /// `stratavore kill` of one runner.
 pub(crate) fn kill(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool) {
     let ended = |state, reason: &str, settled| End { state, exit: None, reason: reason.into(), settled };
-    // What is never started again must not count as wanting that.
+    // A runner that is never restarted must not be marked as wanting a restart.
     let runner = RunnerRecord { stop_request_id: tx.request_id.or(runner.stop_request_id), ..runner };
     if runner.state == RunnerState::Pending {
         end(tx, runner, ended(RunnerState::Terminated, KILLED, true));
     } else if runner.lost.is_some() && force {
-        // P15: the record closes; whatever lives is told to go when its host returns.
-        // Its policy must not start it again when its host has shown it dead.
+        // P15: the record closes; any remaining processes are told to stop when the host returns. The policy must not restart the runner
+        // once its host has shown it dead.
         let over = runner.retry.is_some();
         let want = if over { Want::Stop { force: true } } else { runner.want };
         let runner = RunnerRecord { restart_wanted: false, want, ..runner };
@@ -187,8 +187,8 @@ pub(crate) fn kill(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool) {
     }
 }
 
-/// P18, of what is on a host that is removed: what a fence can still cover waits for it, lost, and is placed elsewhere
-/// then; what it cannot, ends here.
+/// P18, for a runner on a removed host: if a fence can still cover it, it waits for that as lost and is then placed elsewhere; otherwise
+/// it ends here.
 pub(crate) fn give_up(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let fence_comes = effective_policy(tx.state(), &runner) == OnDisconnect::Stop
         || (waits_for_reboot(tx.state(), &runner) && runner.is_live());
@@ -203,7 +203,7 @@ pub(crate) fn give_up(tx: &mut Tx<'_>, runner: RunnerRecord) {
     }
 }
 
-/// What is under way when a cluster is finalized for version 6 ends by the new ways, and has to know what they ask for.
+/// Runners in flight when the cluster is finalized for version 6 end under the new rules, so they need the data that those rules use.
 pub(crate) fn carry_over(tx: &mut Tx<'_>) {
     let now = tx.now();
     let under_way: Vec<_> = tx.state().runners().filter(|r| r.occupies().is_some()).cloned().collect();

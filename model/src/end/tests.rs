@@ -1,4 +1,4 @@
-//! The table cell by cell, once as it stands and once through the commands, and every order in which proofs can arrive.
+//! Tests each cell of the decision table, directly and through the commands, and every order in which proofs can arrive.
 
 use super::Follows::{AtOnce, Elsewhere, Policy, Stays};
 use super::*;
@@ -30,7 +30,7 @@ fn every_cell_is_what_the_documentation_says() {
         for ((on_disconnect, restart), expected) in RUNS.into_iter().zip(row) {
             let asked = |ran| Asked::Run { on_disconnect, restart, ran };
             assert_eq!(follows(cause, asked(true)), expected, "{cause:?} {restart:?}");
-            // P10: what was never known to run has nothing to lose.
+            // P10: a runner never known to run has nothing to lose.
             let unheard = if cause == Cause::Machine { Elsewhere } else { expected };
             assert_eq!(follows(cause, asked(false)), unheard, "{cause:?} {restart:?}");
         }
@@ -39,7 +39,7 @@ fn every_cell_is_what_the_documentation_says() {
     }
 }
 
-/// What hosts report, and what it stands for.
+/// The exits that hosts report, and the cause of each.
 fn reported() -> Vec<(Exit, Cause)> {
     let exit = |code, signal, reason: &str| Exit { code, signal, reason: reason.into(), ..Exit::default() };
     let ended = |reason: &str| exit(None, Some(9), reason);
@@ -115,7 +115,7 @@ fn every_reported_end_leads_to_its_cell() {
 /// One way in which the cluster can come to know that an epoch is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Proof {
-    /// The host reports, or lists when it may not report.
+    /// The host reports the end, or lists it when it may not report.
     Report,
     Fence,
     Reboot,
@@ -143,7 +143,7 @@ impl Scene {
         let epoch = lab.assign(runner, host).unwrap();
         lab.report(host, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
         lab.unreachable(host).unwrap();
-        // Thousands of scenes: each is looked at when it is over.
+        // Thousands of scenarios: each is checked only at its end.
         lab.checked = false;
         Self { lab, host, runner, epoch, exit, boots: 0 }
     }
@@ -161,7 +161,7 @@ impl Scene {
         }
     }
 
-    /// Whatever is refused has nothing to say at that point.
+    /// A refused proof is irrelevant at that point.
     fn prove(&mut self, proof: Proof) {
         match proof {
             Proof::Report => {
@@ -211,7 +211,7 @@ fn orders(proofs: &[Proof]) -> Vec<Vec<Proof>> {
     all
 }
 
-/// In every order, and whatever comes first: what follows is the cell of what really ended it.
+/// In every order of proofs, the outcome is the table cell of the real cause.
 fn in_every_order(proofs: &[Proof], exit: Option<&Exit>, cause: Cause) {
     let row = TABLE.iter().find(|(of, _)| *of == cause).unwrap().1;
     for (asked, expected) in RUNS.into_iter().zip(row) {

@@ -23,12 +23,12 @@ use crate::state::State;
 use crate::time::Millis;
 use crate::tx::Tx;
 
-/// Of a question in its row, and of an answer.
+/// Size limit for a question in its row, and for an answer.
 pub const QUESTION_BYTES_MAX: usize = 4096;
-/// Questions that are not closed: of one session, and of the cluster.
+/// Limits on unclosed questions: per session, and for the cluster.
 pub const PENDING_OF_SESSION_MAX: usize = 32;
 pub const PENDING_MAX: usize = 10_000;
-/// Closed ones stay to tell a late answer what happened.
+/// Closed questions are kept so that a late answer can be told what happened.
 pub const CLOSED_KEPT: usize = 1000;
 const CHOICES_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 200;
@@ -40,9 +40,9 @@ pub const ALWAYS: &str = "always";
 pub const TOOL: &str = "tool";
 pub const OPTIONS: &str = "options";
 pub const PLAN: &str = "plan";
-/// The kind of a question that can only be answered there, and the way of such an answer.
+/// The kind of a question that can only be answered at the terminal, and the source of such an answer.
 pub const TERMINAL: &str = "terminal";
-/// The way of an answer that a rule gave.
+/// The source of an answer that a rule gave.
 pub const POLICY: &str = "policy";
 pub(crate) const WITHDRAWN: &str = "the program took it back, or it was dismissed at the terminal";
 pub(crate) const EPOCH_OVER: &str = "the session has ended or moved";
@@ -62,7 +62,7 @@ pub struct Asked {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Answer {
-    /// One of the question's choices; empty with free text for options, and where a terminal does not tell.
+    /// One of the question's choices; empty for a free-text answer to options, and when a terminal does not reveal it.
     pub choice: String,
     pub text: String,
     /// None at the terminal.
@@ -96,7 +96,7 @@ pub struct QuestionRecord {
 }
 
 impl Asked {
-    /// Within the bounds of a row and safe to print, whatever a host says.
+    /// Truncated to fit a row and safe to print, whatever a host sends.
     #[must_use]
     pub fn bounded(&self) -> Self {
         let text = visible(&self.text);
@@ -160,7 +160,7 @@ pub fn question_id(session: Uuid, epoch: Epoch, key: &str) -> String {
     canonical::hash(&(session, epoch, key))[..5].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Spells out what a terminal would obey or what turns text around: people must see all that they allow.
+/// Escapes terminal control characters and text direction overrides: people must see everything that they allow.
 #[must_use]
 pub fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
@@ -181,10 +181,10 @@ pub(crate) fn cut(text: &str, bytes: usize) -> String {
     text[..text.floor_char_boundary(bytes)].to_owned()
 }
 
-/// By id, or by a beginning that only one has.
+/// Finds a question by id or unique id prefix.
 ///
 /// # Errors
-/// None or several are meant.
+/// No question matches, or several do.
 pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a QuestionRecord, Rejected> {
     let text = text.to_ascii_lowercase();
     let mut begun =
@@ -216,7 +216,7 @@ pub(crate) fn close(tx: &mut Tx<'_>, question: QuestionRecord, because: &str) {
     }
 }
 
-/// Closes what an earlier epoch of this runner has asked, or the one that has just ended.
+/// Closes the questions of this runner's earlier epochs, or of the epoch that has just ended.
 pub(crate) fn close_with_epoch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let over: Vec<_> = tx.state().questions_of(runner.id).filter(|row| !row.is_of(runner)).cloned().collect();
     over.into_iter().for_each(|question| close(tx, question, EPOCH_OVER));

@@ -1,4 +1,4 @@
-//! Rules that answer requests for permission by themselves.
+//! Rules that answer permission requests automatically.
 
 use serde::Serialize;
 
@@ -40,7 +40,7 @@ impl PolicyRecord {
     }
 }
 
-/// The rule that answers a question: one that denies goes first. `is_whole`: nothing of the subject was cut off.
+/// The rule that answers a question; deny rules take precedence. `is_whole`: the subject was not truncated.
 pub(crate) fn deciding<'a>(
     state: &'a State,
     question: &QuestionRecord,
@@ -64,12 +64,12 @@ pub(crate) fn forget_person(tx: &mut Tx<'_>, person: &Actor) {
     theirs.into_iter().for_each(|rule| tx.remove(rule));
 }
 
-/// With these a shell begins another command, redirects or expands.
+/// Characters with which a shell begins another command, redirects or expands.
 fn is_operator(c: char) -> bool {
     c.is_control() || ";&|<>$`(){}".contains(c)
 }
 
-/// Operators have to be spelled out in the pattern, and so has a way up in a path.
+/// Shell operators must appear literally in the pattern, and so must a parent-directory step in a path.
 fn allows(pattern: &str, subject: &str) -> bool {
     let operators = |text: &str| text.chars().filter(|c| is_operator(*c)).count();
     let ways_up = |text: &str| {
@@ -81,7 +81,7 @@ fn allows(pattern: &str, subject: &str) -> bool {
         && matches(pattern, subject)
 }
 
-/// The whole, or any of the commands that it is made of.
+/// Matches the whole subject, or any of the commands in it.
 fn denies(pattern: &str, subject: &str) -> bool {
     matches(pattern, subject) || subject.split(is_operator).any(|part| matches(pattern, part.trim()))
 }

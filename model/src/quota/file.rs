@@ -15,15 +15,15 @@ use crate::tx::Tx;
 
 const TEXT_BYTES_MAX: usize = 256;
 
-/// What `.stratavore.yaml` said at a launch; 0 and empty = nothing.
+/// The content of `.stratavore.yaml` at a launch; 0 and empty = not set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct ProjectFile {
     pub quotas: Quotas,
     pub tokens_per_day: u64,
     pub description: String,
-    /// Claude Code's, unless the launch names another.
+    /// Claude Code's model, unless the launch names another.
     pub model: String,
-    /// Of one answer of Claude Code.
+    /// Token limit for one answer of Claude Code.
     pub max_tokens: u64,
 }
 
@@ -40,13 +40,13 @@ impl RunnerSpec {
         self.session.as_ref().is_some_and(|session| session.agent != "command")
     }
 
-    /// Whether the file's budget is one of its own.
+    /// Whether the file's budget is one of this runner's budgets.
     #[must_use]
     pub fn has_file_budget(&self) -> bool {
         self.file.as_ref().is_some_and(|file| file.tokens_per_day > 0)
     }
 
-    /// Whether `file` is what its tree says now, and not what a fork or a resume has inherited.
+    /// Whether `file` was just read from its tree, rather than inherited by a fork or a resume.
     fn has_read_file(&self) -> bool {
         self.session.as_ref().is_none_or(|session| {
             let inherits = |scope: &str| session.resumes || scope.parse::<Uuid>().is_ok();
@@ -77,7 +77,7 @@ pub(super) fn check(spec: &RunnerSpec) -> Result<(), Rejected> {
     amounts.try_for_each(|it| check_amount(it, file.quotas.of(it))).map_err(|refused| wrong(&refused.message))
 }
 
-/// Makes the budgets that a new runner asks for, and remembers its file as the project's.
+/// Creates the budgets that a new runner asks for, and records its file as the project's.
 pub(crate) fn note_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let (spec, is_read) = (&*runner.spec, runner.spec.has_read_file());
     if let Some(project) = tx.state().project(&runner.project)
@@ -112,7 +112,7 @@ pub(crate) fn note_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     }
 }
 
-/// The file's. Apply has no calendar: its day is over from the start, so the leader gives it the present one.
+/// The file's budget. Apply has no calendar, so the budget starts with an expired day and the leader then sets the current one.
 fn new_budget(tx: &Tx<'_>, runner: &RunnerRecord, amount: u64) -> Budget {
     Budget {
         scope: file_scope(runner.project.as_str()),

@@ -8,7 +8,7 @@ use crate::id::ProjectName;
 use crate::runner::RunnerSpec;
 use crate::state::State;
 
-/// What placed runners count as, together with those that are about to be placed.
+/// The quota usage of placed runners, plus those about to be placed.
 #[derive(Debug, Clone)]
 pub struct Usage<'a> {
     state: &'a State,

@@ -1,8 +1,8 @@
-//! The states of a runner, and how one follows another.
+//! The states of a runner, and the transitions between them.
 
 use serde::Serialize;
 
-/// What is known of a runner's present epoch. Lost and stopping-by-wish are overlays: see [`RunnerRecord::shown_state`].
+/// What is known of a runner's current epoch. Lost and stop-requested are overlays: see [`RunnerRecord::shown_state`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum RunnerState {
     /// Queued: waits for quota or for a host.
@@ -11,7 +11,7 @@ pub enum RunnerState {
     Starting,
     Running,
     Paused,
-    /// The host works on ending it.
+    /// The host is stopping it.
     Stopping,
     Terminated,
     Failed,
@@ -29,7 +29,7 @@ impl RunnerState {
         Self::Failed,
     ];
 
-    /// As it stands in tables and JSON.
+    /// As written in tables and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -74,7 +74,7 @@ impl RunnerState {
         match (self, next) {
             // Placement, kill while queued.
             (Self::Pending, Self::Starting | Self::Terminated)
-            // A host's first word about it.
+            // The host's first report about it.
             | (Self::Starting, Self::Running | Self::Paused | Self::Stopping)
             // Pause and resume share a rank.
             | (Self::Running, Self::Paused)
@@ -115,7 +115,7 @@ impl ShownState {
         Self::Lost,
     ];
 
-    /// As it stands in tables and JSON.
+    /// As written in tables and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

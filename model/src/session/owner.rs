@@ -17,7 +17,7 @@ use crate::runner::{RunnerRecord, RunnerSpec, RunnerState};
 use crate::state::State;
 use crate::tx::Tx;
 
-/// A session under which so many hosts die within [`LOSSES_MS`] may be what kills them.
+/// If this many hosts die under a session within [`LOSSES_MS`], the session may be what kills them.
 const LOSSES_MAX: usize = 3;
 const LOSSES_MS: u64 = 60 * 60 * 1000;
 /// Reason of the runner of such a session.
@@ -70,7 +70,7 @@ pub(crate) fn complete(
     Ok(())
 }
 
-/// The host of a resume is only preferred from then on: one that does not fit would be passed over without a word.
+/// From then on the host of a resume is only a preference, so one that does not fit would be skipped silently.
 fn check_wished_host(state: &State, spec: &RunnerSpec) -> Result<(), Rejected> {
     let resumed =
         spec.session.as_ref().filter(|wanted| wanted.resumes).and_then(|wanted| state.session(wanted.id));
@@ -94,8 +94,8 @@ pub(crate) fn check_fits(
     Err(Rejected::new(Code::NoHost, message, "look at `stratavore hosts`, or name another"))
 }
 
-/// An agent's runner that ends with [`NOT_STARTED`] never became the program. Where it was to go on by itself, nobody is
-/// there to read why, and another host may do.
+/// An agent's runner that ends with [`NOT_STARTED`] never executed the program. If it was resuming automatically, no person is there to
+/// read why, and another host may work.
 pub(crate) fn note_failed_start(runner: &RunnerRecord, end: &mut End) {
     let goes_on =
         runner.restarts > 0 && runner.spec.session.as_ref().is_some_and(|spec| spec.agent != "command");
@@ -119,7 +119,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
         session: Some(Box::new(SessionSpec { id, ..wanted.clone() })),
         ..(*runner.spec).clone()
     };
-    // `resume --host` says where it goes on now, and does not bind a session that was free.
+    // `resume --host` only chooses where it resumes now, and does not pin a session that was unpinned.
     let wish = runner.pinned;
     if before.as_ref().is_some_and(|before| before.spec.host.is_empty()) {
         (runner.pinned, spec.host) = (None, String::new());
@@ -150,7 +150,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> RunnerRecord {
     runner
 }
 
-/// Refuses to start an ended runner again whose session has gone on without it.
+/// Refuses to restart an ended runner whose session has continued without it.
 pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(), Rejected> {
     match &runner.spec.session {
         Some(wanted) if of_runner(state, runner).is_none() => {
@@ -162,7 +162,7 @@ pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(
     }
 }
 
-/// Notes the end of an epoch; false when the session must not go on by itself.
+/// Records the end of an epoch; false when the session must not resume automatically.
 pub(crate) fn may_go_on(tx: &mut Tx<'_>, runner: &RunnerRecord, reason: &str) -> bool {
     let Some(mut session) = of_runner(tx.state(), runner).cloned() else { return true };
     let now = tx.now();

@@ -1,4 +1,4 @@
-//! One budget: its window, what is spent and granted of it, and its words.
+//! One budget: its window, the amounts spent and granted, and its messages.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ use crate::tx::Tx;
 
 /// The scope of all sessions. The others are `project:NAME`, `file:PROJECT`, `user:NAME` and `session:ID`.
 pub const GLOBAL: &str = "global";
-/// A billion dollars. Readers of JSON hold it exactly.
+/// A billion dollars. JSON parsers represent it exactly.
 pub(crate) const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
 const WARNINGS: [u32; 2] = [75, 90];
 
@@ -44,7 +44,7 @@ macro_rules! words {
 }
 
 words! {
-    /// How often a budget begins anew.
+    /// How often a budget resets.
     Period { Hourly "hourly", Daily "daily", Weekly "weekly", Monthly "monthly", Total "total" }
     /// What a budget counts.
     Unit { Tokens "tokens", MicroUsd "micro_usd" }
@@ -61,7 +61,7 @@ impl Unit {
     }
 }
 
-/// One period, as a node's calendar has it.
+/// One period, according to a node's calendar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Window {
     pub since: Millis,
@@ -69,7 +69,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Of [`Period::Total`], which never begins anew.
+    /// The window of [`Period::Total`], which never resets.
     pub const TOTAL: Self = Self { since: Millis(0), until: Millis(1 << 47) };
 
     #[must_use]
@@ -93,9 +93,9 @@ pub struct Budget {
     pub spent: u64,
     /// The sum of what is left of its grants.
     pub granted: u64,
-    /// The largest request that had to wait for grants to come back.
+    /// The largest request that had to wait for grants to be returned.
     pub wanted: u64,
-    /// The highest percentage that an event has told; 100 also when the rest was too small for a request.
+    /// The highest percentage reported in an event; also 100 when the remainder was too small for a request.
     pub warned: u32,
 }
 
@@ -116,7 +116,7 @@ impl Budget {
         format!("budget\0{}\0{}\0{}", self.scope, self.period.as_str(), self.unit.as_str())
     }
 
-    /// With nothing spent and its grants void, also those of hosts that never came back.
+    /// With nothing spent and its grants invalidated, including those of hosts that never came back.
     pub(crate) fn zeroed(self, opened: Epoch) -> Self {
         Self { opened, spent: 0, granted: 0, wanted: 0, warned: 0, ..self }
     }
@@ -142,7 +142,7 @@ impl Budget {
         u128::from(self.spent) * 100 >= u128::from(self.amount) * u128::from(percent)
     }
 
-    /// Requests end before the last token, so a small rest that has refused one counts as nothing.
+    /// Requests never use up the last token, so a small remainder that has refused a request counts as exhausted.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.has_reached(if self.warned == 100 { 90 } else { 100 })
@@ -192,7 +192,7 @@ pub fn scopes(project: &str, person: &Actor, session: Uuid) -> [String; 4] {
     scopes_of(project, &name_of(person), session)
 }
 
-/// The project that a scope lies within.
+/// The project that a scope belongs to.
 #[must_use]
 pub fn project_of(state: &State, scope: &str) -> Option<ProjectName> {
     match scope.split_once(':')? {
@@ -202,7 +202,7 @@ pub fn project_of(state: &State, scope: &str) -> Option<ProjectName> {
     }
 }
 
-/// The zone of a project's budgets where nobody names one: its own, else that of its other budgets, else the global ones'.
+/// The default zone of a project's budgets: the project's own, else that of its other budgets, else that of the global ones.
 #[must_use]
 pub fn time_zone_of<'a>(state: &'a State, project: &ProjectName) -> &'a str {
     let own = state.project(project).map(|project| &project.time_zone).filter(|zone| !zone.is_empty());
@@ -210,7 +210,7 @@ pub fn time_zone_of<'a>(state: &'a State, project: &ProjectName) -> &'a str {
     own.or_else(|| others.next().map(|budget| &budget.time_zone)).map_or("UTC", String::as_str)
 }
 
-/// Moves the budgets of a project and its sessions that were in its `former` zone to its present one, from their next period on.
+/// Moves the budgets of a project and its sessions from its `former` zone to its current one, from their next period on.
 pub(crate) fn follow_time_zone(tx: &mut Tx<'_>, project: &ProjectName, former: &str) {
     let state = tx.state();
     let zone = time_zone_of(state, project);
@@ -264,7 +264,7 @@ impl Meter {
     pub fn allowances(&self, state: &State) -> Vec<Allowance> {
         let allowance = |budget: &Budget| {
             let left = self.grants.iter().find(|grant| budget.gave(grant)).map_or(0, |grant| grant.left);
-            // It was lowered, or answers were longer than their grants: everybody asks again.
+            // The budget was lowered, or answers exceeded their grants: all hosts must ask again.
             let overdrawn = budget.granted > budget.unspent();
             Allowance {
                 unit: budget.unit,
@@ -319,7 +319,7 @@ pub(crate) fn check_launch(
             && (budget.unit == Unit::Tokens || !may_be_covered())
     };
     let scopes = scopes(project.as_str(), person, session.id);
-    // A file that has been raised raises its budget with this launch.
+    // If the file's limit was raised, this launch raises its budget.
     let in_file = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
     let file = budgets(tx.state(), Some(&file_scope(project.as_str())));
     let scopes = scopes.into_iter().chain(spec.inherited_scopes());

@@ -1,5 +1,5 @@
-//! What sessions spend at model providers, and what they may (S9, S10). Amounts are whole tokens and millionths of a dollar.
-//! Hosts price their requests and nodes compute the ends of periods, so apply needs no price list and no calendar.
+//! What sessions spend at model providers, and their budgets (S9, S10). Amounts are whole tokens and millionths of a dollar. Hosts price
+//! their requests and nodes compute the ends of periods, so apply needs no price list and no calendar.
 
 mod budget;
 mod settle;
@@ -23,9 +23,9 @@ use crate::row::Row;
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A meter outlives its last report by more than this, so a younger total that finds no meter is no replay.
+/// A meter outlives its last report by more than this, so a more recent total that finds no meter is not a replay.
 pub(crate) const REPLAY_MS: u64 = 30 * DAY_MS;
-/// A provider's limit of days may end when somebody pays. It binds sessions that were not told themselves only this long.
+/// A provider's limit of several days may end early when someone pays. Sessions that did not hit it themselves obey it only this long.
 pub const SHARED_WAIT_MS: u64 = 3_600_000;
 
 /// Sums over requests.
@@ -96,7 +96,7 @@ pub struct Reading {
 pub struct Grant {
     /// Its [`Budget::key`].
     pub budget: String,
-    /// The grant is void once [`Budget::opened`] is another.
+    /// The grant is invalid once [`Budget::opened`] differs from this.
     pub opened: Epoch,
     pub left: u64,
 }
@@ -121,7 +121,7 @@ pub struct Meter {
     pub stop: bool,
     pub closed: bool,
     pub changed_at: Millis,
-    /// The request that a budget is too far spent for.
+    /// The request that a budget has too little left for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Cost>,
 }
@@ -138,7 +138,7 @@ impl Meter {
 /// A line of the bill.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Charge {
-    /// Days since 1970 in UTC, as providers bill; 0 for a project's sum of the lines that had to make room.
+    /// Days since 1970 in UTC, as providers bill; 0 for a project's sum of the lines that were merged to save space.
     pub day: u64,
     pub project: String,
     pub person: String,
@@ -155,7 +155,7 @@ impl Charge {
         format!("charge\0{day:012}\0{project}\0{person}\0{host}\0{}\0{}\0{flags}", item.model, item.account)
     }
 
-    /// Added to what the bill has in the same line.
+    /// This charge added to the bill's existing line.
     pub(crate) fn on_top(self, state: &State) -> Self {
         match state.spending(&self.key()) {
             Some(Spending::Charge(before)) => Self { usage: self.usage.plus(before.usage), ..self },
@@ -164,7 +164,7 @@ impl Charge {
     }
 }
 
-/// What a provider last said about an account's use of a model. In a [`UsageReport`] its times count from the report.
+/// A provider's last report about an account's use of a model. In a [`UsageReport`] its times are relative to the report.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Limit {
     pub account: String,
@@ -254,7 +254,7 @@ pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
     })
 }
 
-/// The lines of some days. They are shared with the state and outlast a look at it, so adding them up holds back no entry.
+/// The bill lines of some days. They are shared with the state and outlive a read of it, so summing them delays no entry.
 #[derive(Debug)]
 pub struct Bill(Vec<Arc<Spending>>);
 

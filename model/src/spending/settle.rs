@@ -1,4 +1,4 @@
-//! What follows from a host's report about one meter. It only reads, so a node can ask whether a report is worth an entry.
+//! Computes the effects of a host's report about one meter. Read-only, so a node can check whether a report is worth an entry.
 
 use std::collections::BTreeMap;
 
@@ -14,27 +14,27 @@ use crate::id::{Epoch, HostId, RunnerId};
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
-/// A grant has one in so many parts of what is free beyond its request: enough to work on through an outage, and most is
+/// A grant includes one part in this many of what is free beyond its request: enough to keep working through an outage, while most is
 /// left for the others.
 const SHARE: u64 = 16;
 const READINGS_MAX: usize = 1024;
 const LIMITS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 128;
 
-/// All that a ledger has of an item.
+/// A ledger's total for an item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Total {
     pub reading: Reading,
-    /// Of its newest request. An age, since the host's clock may be wrong.
+    /// Age of its newest request. An age rather than a time, since the host's clock may be wrong.
     pub age_ms: u64,
 }
 
-/// The host has stopped using its grants, and wants others.
+/// The host has stopped using its grants, and requests new ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Ask {
-    /// Of the meter, as the host knows it.
+    /// The meter's revision, as the host knows it.
     pub revision: u64,
-    /// The most that requests under way can cost.
+    /// The most that requests in flight can cost.
     pub running: Cost,
     /// The estimate of the request that waits, if one does.
     pub next: Cost,
@@ -45,7 +45,7 @@ pub struct Ask {
 pub struct UsageReport {
     pub session: Uuid,
     pub epoch: Epoch,
-    /// Believed only of a session that a restored cluster does not know.
+    /// Trusted only for a session that a restored cluster does not know.
     pub project: String,
     pub account: String,
     pub totals: Vec<Total>,
@@ -73,7 +73,7 @@ pub(crate) struct Effects {
     pub(crate) events: Vec<(String, EventKind, String)>,
     /// With the reason.
     pub(crate) stop: Option<(RunnerId, String)>,
-    /// With the reason, and what the budgets have to cover before it goes on.
+    /// With the reason, and what the budgets have to cover before the runner resumes.
     pub(crate) park: Option<(RunnerId, String, Cost)>,
 }
 
@@ -146,7 +146,7 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
 }
 
 impl Settlement<'_> {
-    /// S9: what is above the largest total so far.
+    /// S9: returns the usage above the largest total so far.
     fn read(&mut self, said: &Reading) -> (Item, Usage) {
         let item = Item { model: name(&said.item.model), account: name(&said.item.account), ..said.item };
         let (ledger, readings) = (name(&said.ledger), &mut self.meter.readings);
@@ -174,7 +174,7 @@ impl Settlement<'_> {
             Cost { tokens: usage.tokens(), micro_usd: if item.subscription { 0 } else { usage.micro_usd } };
         for budget in &mut self.budgets {
             let grant = self.meter.grants.iter_mut().find(|grant| budget.gave(grant));
-            // The age is by the host's clock. What came before a grant was reported with the question for it.
+            // The age is by the host's clock. Usage from before a grant was reported with the request for that grant.
             if at < budget.window.since && grant.is_none() {
                 continue;
             }
@@ -212,7 +212,7 @@ impl Settlement<'_> {
         line.usage = line.usage.plus(usage);
     }
 
-    /// S10: takes the grants back, and gives new ones from every budget or from none.
+    /// S10: takes the grants back, and issues new ones from every budget or from none.
     fn grant(&mut self, ask: Ask) {
         let returned = std::mem::take(&mut self.meter.grants);
         let held =
@@ -274,7 +274,7 @@ impl Effects {
     }
 }
 
-/// With the times of the cluster. An answer that was under way when another host was told to wait ends no wait.
+/// Converts the limit to cluster time. A response that was in flight when another host was told to wait does not end the wait.
 fn limit(state: &State, now: Millis, said: &Limit) -> Limit {
     let (account, model) = (name(&said.account), name(&said.model));
     let at = |from_now: Millis| if from_now.0 == 0 { from_now } else { now.plus(from_now.0) };
@@ -296,7 +296,7 @@ fn limit(state: &State, now: Millis, said: &Limit) -> Limit {
     }
 }
 
-/// Fit for a key, whatever a host or a provider says.
+/// Sanitizes a name for use in a key, whatever a host or a provider sends.
 fn name(text: &str) -> String {
     text[..text.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, " ")
 }

@@ -203,7 +203,7 @@ fn a_subscription_counts_in_no_dollar_budget_and_a_runner_without_proxy_is_stopp
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
-    /// Hosts spend what they believe they have, and any earlier report may arrive again.
+    /// Hosts spend what they think they have, and any earlier report may arrive again.
     #[test]
     fn s10_hosts_never_hold_more_than_the_budget(steps in prop::collection::vec((0..4_usize, 0..4, 0..300_u64), 80)) {
         let mut farm = Farm::new();

@@ -1,5 +1,5 @@
-//! The set hash of P24: the sum of the rows' SHA-256, modulo 2^256. Order does not matter, adding and taking away undo
-//! each other, and a row that differs in one bit moves all of it.
+//! The set hash of P24: the sum of the rows' SHA-256, modulo 2^256. Order does not matter, adding and subtracting undo each other, and a
+//! one-bit change in a row changes the whole sum.
 
 use std::collections::BTreeMap;
 
@@ -50,15 +50,15 @@ impl Digest {
     }
 }
 
-/// The digest and the rows that it has not followed yet. A row that many entries of a batch change is hashed once for all
-/// of them.
+/// The digest, and the changed rows that it does not reflect yet. A row that many entries of a batch change is hashed once for all of
+/// them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LazyDigest {
     digest: Digest,
     /// Each row as it is contained in `digest`.
     behind: BTreeMap<RowKey, Row>,
-    /// What rows add that have changed before, and so will again: it need not be hashed to be taken away. Most rows never
-    /// change, and are not here.
+    /// Cached hashes of rows that have changed before, and so will again: they can be subtracted without rehashing. Most rows never
+    /// change, and are not cached.
     added: BTreeMap<RowKey, HashWords>,
 }
 
@@ -82,7 +82,7 @@ impl LazyDigest {
         }
     }
 
-    /// Follows all changes; `get` finds a row as it is now.
+    /// Applies all pending changes to the digest; `get` returns a row's current content.
     pub(super) fn settle(&mut self, get: impl Fn(&RowKey) -> Option<Row>) {
         for (key, before) in std::mem::take(&mut self.behind) {
             let now = get(&key);
@@ -98,7 +98,7 @@ impl LazyDigest {
         }
     }
 
-    /// The digest as if all changes were followed.
+    /// The digest as if all pending changes were applied.
     pub(super) fn value(&self, get: impl Fn(&RowKey) -> Option<Row>) -> [u8; 32] {
         let mut digest = self.digest;
         for (key, before) in &self.behind {
@@ -109,7 +109,7 @@ impl LazyDigest {
     }
 }
 
-/// Follows from the rows, which are compared themselves.
+/// Derived from the rows, which are compared directly.
 impl PartialEq for LazyDigest {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -166,7 +166,7 @@ mod tests {
         following.settle(get);
         assert!(following.behind.is_empty());
         assert_eq!(following.value(|_| panic!("nothing is behind")), expected.value());
-        // Now it is known what the row has added.
+        // Now the row's hash is cached.
         following.changed(&key, Some(row(5)), Some(&row(6)));
         following.changed(&key, Some(row(6)), Some(&row(5)));
         assert_eq!(following.value(get), expected.value());

@@ -1,4 +1,4 @@
-//! The event log as the state knows it: in segments, the events themselves lie with the store.
+//! The state's view of the event log: only its segments. The events themselves are kept by the store.
 
 use super::State;
 use crate::event::SegmentRecord;
@@ -13,12 +13,12 @@ pub struct EventTotals {
 }
 
 impl State {
-    /// Runs of the event log, oldest first.
+    /// Segments of the event log, oldest first.
     pub fn segments(&self) -> impl DoubleEndedIterator<Item = &SegmentRecord> {
         self.segments.values()
     }
 
-    /// How far the event log has come to where it is wanted; none when it is wanted nowhere else (P26).
+    /// How far the event log has been exported to Postgres or RabbitMQ; none when it is not exported (P26).
     #[must_use]
     pub fn history(&self) -> Option<&HistoryRecord> {
         self.history.as_deref()
@@ -36,8 +36,8 @@ impl State {
         segments.next().copied().filter(|_| segments.next().is_some())
     }
 
-    /// The segment that is cut next by itself: what is wanted elsewhere stays until it is there, and the last that is there
-    /// stays too, since it proves to whoever goes on that nothing is missing.
+    /// The next segment to trim automatically. Events stay until they are exported, and the last exported one stays too, since it proves
+    /// to a resuming exporter that nothing is missing.
     pub(crate) fn next_to_cut(&self) -> Option<SegmentRecord> {
         let is_there = |segment: &SegmentRecord| self.history().is_none_or(|h| segment.last < h.upto);
         self.oldest_full_segment().filter(is_there)

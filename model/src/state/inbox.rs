@@ -55,7 +55,7 @@ impl State {
         self.questions.rows.range::<str, _>((Bound::Included(id), Bound::Unbounded)).map(|(_, row)| &**row)
     }
 
-    /// Those that are open, or whose answer the program has not confirmed.
+    /// Questions that are open, or whose answer the program has not confirmed.
     pub fn pending_questions(&self) -> impl Iterator<Item = &QuestionRecord> {
         self.questions.pending.iter().filter_map(|(_, id)| self.question(id))
     }

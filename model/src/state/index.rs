@@ -1,4 +1,4 @@
-//! What is derived from rows so that no command scans a table. Rebuilt from rows, never persisted.
+//! Indexes derived from rows so that no command scans a table. Rebuilt from rows, never persisted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) struct Index {
     pub(super) projects: BTreeMap<ProjectName, ProjectUse>,
     pub(super) runners_by_host: BTreeMap<HostId, BTreeSet<RunnerId>>,
     pub(super) loads: BTreeMap<HostId, HostLoad>,
-    /// What those on hosts hold of the shared resources.
+    /// Shared resources held by runners on hosts.
     pub(super) shared: Amounts,
     /// By the key of a group, the hosts that have runners of it.
     pub(super) group_hosts: BTreeMap<u64, BTreeSet<HostId>>,
@@ -33,11 +33,11 @@ pub(super) struct Index {
     pub(super) queued_slots: u64,
     /// What all placed runners count as in quotas.
     pub(super) quota_use: [u128; 3],
-    /// Those of the queue that are not to be placed before a time.
+    /// Queued runners that must not be placed before a given time.
     pub(super) backing_off: BTreeSet<(Millis, RunnerId)>,
-    /// Those of the queue for which sessions were parked.
+    /// Queued runners for which sessions were parked.
     pub(super) nominated: BTreeSet<RunnerId>,
-    /// Of placed runners that nobody has asked to stop.
+    /// Deadlines of placed runners that have not been asked to stop.
     pub(super) deadlines: BTreeSet<(Millis, RunnerId)>,
     pub(super) ended: usize,
     pub(super) ended_settled: BTreeSet<(Millis, RunnerId)>,
@@ -50,7 +50,7 @@ pub(super) struct Index {
     pub(super) keys_by_identity: BTreeSet<(Actor, SpkiHash)>,
     pub(super) dedup_order: BTreeSet<(Millis, Actor, Uuid)>,
     pub(super) events: EventTotals,
-    /// Lines of the bill and their tokens, by project; wide, so that no sum is cut.
+    /// Bill lines and their tokens, by project; wide integers, so that no sum overflows.
     pub(super) billed: BTreeMap<String, (usize, u128)>,
 }
 
@@ -63,15 +63,15 @@ pub(super) struct ProjectUse {
     pub(super) waiting: PriorityLevels,
     /// Pending with one.
     pub(super) queued: PriorityLevels,
-    /// Slots, milli CPU and bytes of the placed ones; wide, so that no sum is cut.
+    /// Slots, milli CPU and bytes of the placed runners; wide integers, so that no sum overflows.
     pub(super) placed: [u128; 3],
     /// Their countable resources.
     pub(super) named: Amounts,
-    /// What those count as in quotas.
+    /// What the placed runners count as in quotas.
     pub(super) quota_use: [u128; 3],
 }
 
-/// Adds to or takes from a set in a map; an empty set leaves, so that equal rows give equal indexes.
+/// Adds to or removes from a set in a map; empty sets are removed, so that equal rows give equal indexes.
 fn set_in<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, value: V, enter: bool) {
     if enter {
         match map.get_mut(key) {
@@ -86,7 +86,7 @@ fn set_in<K: Ord + Clone, V: Ord>(map: &mut BTreeMap<K, BTreeSet<V>>, key: &K, v
     }
 }
 
-/// Whether two contents of one host's row have the same place in every index.
+/// Whether two versions of one host's row have the same position in every index.
 fn is_same_place(one: &HostRecord, other: &HostRecord) -> bool {
     let place = |host: &HostRecord| (host.state, host.cordoned, host.unlisted, host.slots);
     place(one) == place(other) && one.name == other.name
@@ -143,7 +143,7 @@ impl Index {
         }
     }
 
-    /// The sets in which a runner stands.
+    /// Updates the sets that contain a runner.
     fn runner(&mut self, runner: &RunnerRecord, enter: bool) {
         if let Some(host) = runner.occupies() {
             set_in(&mut self.runners_by_host, &host, runner.id, enter);
@@ -237,7 +237,7 @@ impl Index {
         }
     }
 
-    /// A host's row changes to `now`; most changes leave its places as they are.
+    /// A host's row changes to `now`; most changes leave its index entries unchanged.
     pub(super) fn move_host(&mut self, before: Option<&HostRecord>, now: &HostRecord) {
         if before.is_none_or(|before| !is_same_place(before, now)) {
             self.leave_host(before);
@@ -245,7 +245,7 @@ impl Index {
         }
     }
 
-    /// Call with the host as it stands in the table, after its row or load changed.
+    /// Call with the host as it is in the table, after its row or load changed.
     pub(super) fn enter_host(&mut self, host: Option<&HostRecord>) {
         let Some(host) = host else { return };
         if host.state == HostState::Removed {

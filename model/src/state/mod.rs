@@ -1,4 +1,4 @@
-//! All replicated rows, with what is derived from them. [`State::put`] and [`State::remove`] are the only ways in.
+//! All replicated rows, with the data derived from them. [`State::put`] and [`State::remove`] are the only ways to modify them.
 
 mod channels;
 mod digest;
@@ -115,20 +115,20 @@ impl State {
         self.following.value(|key| self.get(key))
     }
 
-    /// Brings the digest up to date, which makes [`Self::digest`] cheap: to be called behind every batch of entries.
+    /// Brings the digest up to date, which makes [`Self::digest`] cheap: call it after every batch of entries.
     pub fn settle_digest(&mut self) {
         let mut following = std::mem::take(&mut self.following);
         following.settle(|key| self.get(key));
         self.following = following;
     }
 
-    /// The same from the rows themselves, for the scrub.
+    /// The digest recomputed from the rows, for the scrub.
     #[must_use]
     pub fn recomputed_digest(&self) -> [u8; 32] {
         Self::digest_of(self.rows())
     }
 
-    /// The digest of a state with these rows, without the memory for it.
+    /// The digest of a state with these rows, without holding that state in memory.
     #[must_use]
     pub fn digest_of(rows: impl IntoIterator<Item = Row>) -> [u8; 32] {
         let mut digest = Digest::default();
@@ -144,13 +144,13 @@ impl State {
         self.cluster.as_deref()
     }
 
-    /// P22: whether every member applies what came with this cluster version.
+    /// P22: whether every member applies the features of this cluster version.
     #[must_use]
     pub fn is_at(&self, since: u32) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.version >= since)
     }
 
-    /// P1: the number of the present incarnation; 0 before init.
+    /// P1: the number of the current incarnation; 0 before init.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.incarnation.n)
@@ -207,7 +207,7 @@ impl State {
         self.index.hosts_by_name.get(name).and_then(|id| self.hosts.get(id).map(Arc::as_ref))
     }
 
-    /// What a host carries; nothing for an unknown one.
+    /// A host's load; empty for an unknown host.
     #[must_use]
     pub fn host_load(&self, id: HostId) -> HostLoad {
         self.index.loads.get(&id).cloned().unwrap_or_default()
@@ -340,7 +340,7 @@ impl State {
         ids.filter_map(|id| self.runners.get(id).map(Arc::as_ref))
     }
 
-    /// Runners that take room on a host: placed there, or closed without proof that their tree is gone.
+    /// Runners that use a host's capacity: placed there, or closed without proof that their tree is gone.
     pub fn runners_on(&self, host: HostId) -> impl Iterator<Item = &RunnerRecord> {
         let ids = self.index.runners_by_host.get(&host).into_iter().flatten();
         ids.filter_map(|id| self.runners.get(id).map(Arc::as_ref))
@@ -351,8 +351,7 @@ impl State {
         self.index.queue.iter().map(|(_, id)| *id)
     }
 
-    /// Runners of the queue that wait before they are started again, and until when: at state time `now` those whose
-    /// wait is not over, the next one first.
+    /// Queued runners whose back-off is not over at state time `now`, with its end, earliest first.
     pub fn backing_off(&self, now: Millis) -> impl Iterator<Item = (Millis, RunnerId)> + '_ {
         let later =
             self.index.backing_off.range((now.plus(1), RunnerId::from_random([0; RunnerId::LENGTH]))..);
@@ -360,7 +359,7 @@ impl State {
         later.take_while(move |(until, _)| *until <= bound).copied()
     }
 
-    /// Ended runners whose process tree is proven gone, the one ended first in front.
+    /// Ended runners whose process tree is proven gone, earliest end first.
     pub fn ended(&self) -> impl ExactSizeIterator<Item = (Millis, RunnerId)> + '_ {
         self.index.ended_settled.iter().copied()
     }
@@ -371,7 +370,7 @@ impl State {
         self.index.counts[state as usize]
     }
 
-    /// Sessions by id, deleted ones until the store has taken that.
+    /// Sessions by id, including deleted ones until the store has accepted the deletion.
     pub fn sessions(&self) -> impl Iterator<Item = &SessionRecord> {
         self.sessions.values().map(Arc::as_ref)
     }

@@ -1,5 +1,5 @@
-//! Runners by their names and by the requests that touched them. Flat sets: a set of its own for each name would take a
-//! fifth of the memory of a waiting runner.
+//! Indexes runners by name and by the requests that touched them. The sets are flat: a separate set for each name would take a fifth of
+//! a waiting runner's memory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use crate::runner::RunnerRecord;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Names {
-    /// With whether it has ended, so that the live one comes first.
+    /// Includes whether the runner has ended, so that the live one comes first.
     by_name: BTreeSet<(RunnerName, bool, RunnerId)>,
     /// With its place in the launch.
     by_request: BTreeSet<(Uuid, u32, RunnerId)>,
 }
 
 impl Names {
-    /// A runner's row changes; most changes leave its places here as they are.
+    /// A runner's row changes; most changes leave its entries here unchanged.
     pub(super) fn update(&mut self, before: Option<&RunnerRecord>, now: Option<&RunnerRecord>) {
         let name = |runner: &RunnerRecord| [Some((runner.name.clone(), !runner.is_live(), runner.id))];
         replace(&mut self.by_name, before.map(name), now.map(name));
@@ -70,7 +70,7 @@ impl State {
         from.take_while(move |(other, ..)| *other == request).filter_map(|(.., id)| self.runner(*id))
     }
 
-    /// The runners of one launch share their spec in memory, and each has a copy of it when it was read from a disk.
+    /// The runners of one launch share their spec in memory; restores that for a runner read from disk, which has its own copy.
     pub(super) fn share_with_launch(&self, loaded: &mut Arc<RunnerRecord>) {
         let Some(loaded) = Arc::get_mut(loaded) else { return };
         let sibling = loaded.request_id.and_then(|request| self.runners_by_request(request).next());

@@ -1,4 +1,4 @@
-//! Reads of what waits: for a host, for quota, for a time.
+//! Queries for runners that wait: for a host, for quota, or for a time.
 
 use super::State;
 use crate::constraints::{Amounts, Group, NOTHING};
@@ -9,13 +9,13 @@ use crate::schedule::ScheduleRecord;
 use crate::time::Millis;
 
 impl State {
-    /// Projects with runners that wait for a host: what their placed ones take, and the waiting ones in their order.
+    /// Projects with runners that wait for a host: the usage of their placed runners, and the waiting ones in order.
     pub fn queues(&self) -> impl Iterator<Item = (&ProjectName, [u128; 3], InOrder<'_>)> {
         let waiting = self.index.projects.iter().filter(|(_, uses)| !uses.queued.is_empty());
         waiting.map(|(name, uses)| (name, uses.placed, uses.queued.in_order()))
     }
 
-    /// What the placed runners of a project hold of countable resources.
+    /// The countable resources held by a project's placed runners.
     #[must_use]
     pub fn resources_held(&self, project: &ProjectName) -> &Amounts {
         self.index.projects.get(project).map_or(&NOTHING, |uses| &uses.named)
@@ -26,7 +26,7 @@ impl State {
         self.index.group_hosts.get(&group.key).into_iter().flatten().copied()
     }
 
-    /// What is held of the shared resources.
+    /// The shared resources in use.
     #[must_use]
     pub const fn shared_in_use(&self) -> &Amounts {
         &self.index.shared
@@ -46,12 +46,12 @@ impl State {
         self.index.projects.get(project).map_or([0; 3], |uses| uses.placed)
     }
 
-    /// Who waits for a quota place, in their order.
+    /// Runners that wait for a quota place, in order.
     pub fn waiting<'a>(&'a self, project: &ProjectName) -> impl Iterator<Item = &'a RunnerRecord> + use<'a> {
         self.index.projects.get(project).into_iter().flat_map(|uses| uses.waiting.in_order())
     }
 
-    /// Who gets the next quota place. A batch that has some gets the rest first, or two could block each other.
+    /// The runner that gets the next quota place. A partly admitted batch gets the rest first, or two batches could block each other.
     pub(crate) fn next_to_admit(&self, project: &ProjectName) -> Option<&RunnerRecord> {
         let uses = self.index.projects.get(project)?;
         let mut heads = uses.waiting.heads();
@@ -60,7 +60,7 @@ impl State {
             .or_else(|| self.waiting(project).next())
     }
 
-    /// All that must be placed together with `runner`, itself included; none if it is in no batch.
+    /// All runners that must be placed together with `runner`, itself included; none if it is in no batch.
     pub fn batch_of<'a>(&'a self, runner: &'a RunnerRecord) -> impl Iterator<Item = &'a RunnerRecord> {
         let levels = self
             .index
@@ -76,7 +76,7 @@ impl State {
         self.index.nominated.iter().filter_map(|id| self.runner(*id))
     }
 
-    /// Whose longest run time is over at `now`.
+    /// Runners whose maximum run time is over at `now`.
     pub fn overdue(&self, now: Millis) -> impl Iterator<Item = RunnerId> {
         self.index.deadlines.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
     }

@@ -1,4 +1,4 @@
-//! The write side. Rows and indexes move together; the digest is moved at commit, once per row.
+//! The write side. Rows and indexes are updated together; the digest is updated at commit, once per row.
 
 use std::sync::Arc;
 
@@ -106,7 +106,7 @@ impl State {
         }
     }
 
-    /// The digest has to follow one changed row.
+    /// Records a changed row for the digest.
     pub(crate) fn digest_moved(&mut self, key: &RowKey, before: Option<Row>, now: Option<&Row>) {
         self.following.changed(key, before, now);
     }
@@ -119,7 +119,7 @@ impl State {
     fn index_row(&mut self, row: &Row, enter: bool) {
         match row {
             Row::Runner(runner) => {
-                // A runner's change moves its host's free room.
+                // A runner's change affects its host's free capacity.
                 let host = runner.occupies().and_then(|id| self.hosts.get(&id).map(Arc::as_ref));
                 self.index.leave_host(host);
                 if enter {

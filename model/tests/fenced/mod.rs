@@ -1,4 +1,4 @@
-//! The steps of fences, vouched ends and members.
+//! Test steps for fences, ends declared by an operator, and members.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use stratavore_model::command::{
@@ -87,7 +87,7 @@ impl Run {
         }
     }
 
-    /// Members have no bearing on the rest: what is expected is said here.
+    /// Members do not affect the rest, so the expected results are stated here.
     pub(crate) fn members(&mut self, step: &Step) {
         let present: Vec<_> = self.lab.state.nodes().filter(|node| !node.removed).cloned().collect();
         let version = self.lab.state.cluster().unwrap().version;
@@ -124,7 +124,7 @@ impl Run {
     }
 }
 
-/// Around every hold that there is.
+/// Waits close to each existing hold.
 fn wait(number: u8) -> u64 {
     let waits = [15_149, LEASE_WAITED, 30_299, 30_300, HOLD_NOT_WAITED, HOLD_WAITED, 300_000, u64::MAX];
     waits[usize::from(number) % waits.len()]

@@ -26,7 +26,7 @@ pub(crate) struct Lab {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) now: Millis,
-    /// What leader loops claim; none = the present term.
+    /// The term that leader loops claim; none = the current term.
     pub(crate) entry_term: Option<u64>,
     /// Off for tests that step so often that checking each time takes too long.
     pub(crate) checked: bool,

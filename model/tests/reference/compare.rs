@@ -1,4 +1,4 @@
-//! Holds the naive state against the real one.
+//! Compares the naive state with the real one.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use stratavore_model::{OnDisconnect, RunnerId, RunnerState, State};

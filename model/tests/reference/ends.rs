@@ -1,11 +1,11 @@
-//! What follows an end since cluster version 6, the naive way.
+//! Naive reference model of what follows an end since cluster version 6.
 
 use stratavore_model::{Lost, RestartPolicy, RunnerState};
 
 use super::restarts::WAITS;
 use super::{Reference, Seen, ended};
 
-/// What ended an epoch; nobody here says more than that it was its command or not.
+/// What ended an epoch; this model only distinguishes whether it was its command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Success,
@@ -36,7 +36,7 @@ impl Reference {
         self.end(at, state, true);
     }
 
-    /// P11: nobody knows whether it lives, so only a person starts it again.
+    /// P11: it is unknown whether the runner is still running, so only a person restarts it.
     pub(super) fn end_unsure(&mut self, at: usize) {
         let over = ended(self.runners[at].state);
         let runner = &mut self.runners[at];
@@ -78,7 +78,7 @@ impl Reference {
             (RestartPolicy::OnFailure, Cause::Failure) => !gave_up,
             _ => false,
         };
-        // Whoever is asked to stop ends by that, as far as can be seen here.
+        // A runner that was asked to stop counts as ended by that request, as far as this model can tell.
         let asked = runner.stop.is_some() && !(runner.moves && cause == Cause::Machine);
         let elsewhere =
             cause == Cause::Machine && (runner.restartable || runner.state == RunnerState::Starting);

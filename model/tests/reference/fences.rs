@@ -1,4 +1,4 @@
-//! Leases, fences, reboots and vouched ends, the naive way.
+//! Naive reference model of leases, fences, reboots and ends declared by an operator.
 
 use stratavore_model::{Code, HostRecord, HostState, LeaseBound, Lost, RunnerId, RunnerState};
 

@@ -1,4 +1,4 @@
-//! Connections and silences of hosts, the naive way.
+//! Naive reference model of hosts connecting and becoming unresponsive.
 
 use stratavore_model::{Code, HostState, LeaseBound, Lost, RunnerState};
 

@@ -42,7 +42,7 @@ pub(crate) struct Runner {
     /// Asked for `stop`.
     pub(crate) restartable: bool,
     pub(crate) hold_asked: u64,
-    /// What its placement fixed.
+    /// Fixed by its placement.
     pub(crate) keep: bool,
     pub(crate) hold: u64,
     pub(crate) policy: RestartPolicy,
@@ -50,13 +50,13 @@ pub(crate) struct Runner {
     pub(crate) attempts: u32,
     pub(crate) not_before: u64,
     pub(crate) placed_at: u64,
-    /// Since version 6 also others remember how often they went on by themselves.
+    /// Since version 6, other runners also remember how often they were resumed automatically.
     pub(crate) remembers: bool,
     /// Ends in a row that neither its command nor a person caused.
     pub(crate) setbacks: u32,
     /// Asked to stop by a drain.
     pub(crate) moves: bool,
-    /// The host epoch of the earlier boot that it lived under, and what maintenance may have granted that.
+    /// The host epoch of the earlier boot that it ran under, and what maintenance may have granted to that epoch.
     pub(crate) boot: Option<(u64, u64)>,
     /// Host and epoch of its last start, while nobody has reported how that ended.
     pub(crate) guess: Option<(usize, u64)>,
@@ -140,7 +140,7 @@ impl Reference {
         self.hosts[host].slots.saturating_sub(self.used(host))
     }
 
-    /// Gives every free quota place to whoever waits longest.
+    /// Gives every free quota slot to the runner that has waited longest.
     fn fill_quotas(&mut self) {
         for project in 0..self.projects.len() {
             while self.admitted(project) < self.projects[project].max {
@@ -274,7 +274,7 @@ impl Reference {
             (runner.stop, runner.rev, runner.ticket) = (None, 0, ticket);
             runner.restarts += 1;
             runner.not_before = not_before;
-            // It gives its own place up for itself, before anyone who waits.
+            // The runner reuses its own quota slot, ahead of any waiting runner.
             let project = runner.project;
             if self.admitted(project) < self.projects[project].max {
                 self.runners[at].admitted = true;
@@ -352,7 +352,7 @@ impl Reference {
     pub(crate) fn kill_project(&mut self, project: usize) -> Result<(), Code> {
         let mut live: Vec<_> = (0..self.runners.len()).collect();
         live.retain(|at| self.runners[*at].project == project && !ended(self.runners[*at].state));
-        // By id, as the command does: whoever is admitted on the way is killed in its turn too.
+        // By id, as the command does: a runner that is admitted along the way is also killed in its turn.
         live.sort_by_key(|at| self.runners[*at].id);
         for at in live {
             self.kill(at, false)?;
@@ -366,7 +366,7 @@ impl Reference {
         if runner.lost.is_some() {
             return Err(Code::HostDisconnected);
         }
-        // One that is queued and waits for no time already starts as soon as it can: nothing is begun anew.
+        // A runner that is queued with no delay already starts as soon as it can, so nothing is restarted.
         let queued = runner.state == RunnerState::Pending && runner.not_before == 0;
         if !queued && (!ended(runner.state) || runner.settled) {
             (runner.attempts, runner.setbacks, runner.not_before) = (0, 0, 0);

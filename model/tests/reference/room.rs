@@ -1,11 +1,11 @@
-//! Who still fits, counted host by host.
+//! Naive reference model of which runners still fit, counted host by host.
 
 use stratavore_model::{HostState, RunnerState};
 
 use super::Reference;
 
 impl Reference {
-    /// Each of the queue takes the host with the most room; then how often `slots` still fit.
+    /// Each queued runner takes the host with the most free capacity; returns how often `slots` still fit after that.
     pub(super) fn places_behind_queue(&self, open: &[usize], slots: u32) -> u32 {
         let mut free: Vec<_> = open.iter().map(|host| (self.free(*host), self.hosts[*host].id)).collect();
         let mut queue: Vec<_> =
@@ -19,7 +19,7 @@ impl Reference {
         free.iter().map(|(free, _)| free / slots).sum()
     }
 
-    /// Since version 6 whoever fits on no host lends his quota place to somebody who has none.
+    /// Since version 6, a runner that fits on no host lends its quota slot to one that has none.
     pub(super) fn lender(&self, project: usize) -> Option<usize> {
         let there = self.hosts.iter().filter(|host| host.state != HostState::Removed);
         let widest = there.map(|host| host.slots).max().unwrap_or(0);

@@ -126,7 +126,7 @@ pub(crate) enum Step {
     },
 }
 
-/// The first release's, whose ways stay for clusters that are not finalized, and the newest.
+/// The first release's version, whose behaviour remains for clusters that are not finalized, and the newest.
 pub(crate) fn versions() -> impl Strategy<Value = u32> {
     prop_oneof![1 => Just(REVISED_SINCE - 1), 2 => Just(COMMAND_VERSION)]
 }

@@ -1,4 +1,4 @@
-//! A channel that is added, falls behind, is mended and removed.
+//! A channel that is added, falls behind, is repaired and is removed.
 
 use stratavore_model::channel::{Cursor, Destination, Disclosure, Preferences, Priority, Service};
 use stratavore_model::command::{AddChannel, NoteDelivery, NoteListening, RemoveChannel};

@@ -1,4 +1,4 @@
-//! Ends as they are since version 6: by every cause, with what is left behind, and in orders that once mattered.
+//! Runner ends since version 6: by every cause, with leftover processes, and in orders that once mattered.
 
 use stratavore_model::command::{
     AdoptRunner, ConfirmReboot, DeclareRunnerDead, DrainHost, Observation, RaiseIncarnation,
@@ -17,7 +17,7 @@ pub(super) fn hosts(lab: &Lab) -> [HostId; 2] {
     ["h", "r"].map(|name| lab.state.host_named(&name.parse().unwrap()).unwrap().id)
 }
 
-/// What a cluster of version 5 is in the middle of when it is finalized; returns whose end is still owed.
+/// Work that a version 5 cluster has in progress when it is finalized; returns the runner whose end is still outstanding.
 pub(super) fn under_way(lab: &mut Lab) -> Placed {
     for host in lab.state.unlisted_hosts().collect::<Vec<_>>() {
         connect(lab, host, "boot-listed", vec![]);
@@ -110,7 +110,7 @@ fn reported(lab: &mut Lab, host: HostId) {
         for (on_disconnect, restart) in asked {
             let (runner, epoch) = place(lab, host, on_disconnect, restart);
             end(lab, host, (runner, epoch), exit.clone(), &[]);
-            // What did not end by itself goes on at once, and waits the second time in a row.
+            // A runner that did not exit on its own resumes immediately, and waits the second time in a row.
             if let Ok(epoch) = lab.assign(runner, host) {
                 end(lab, host, (runner, epoch), exit.clone(), &[]);
             }
@@ -134,7 +134,7 @@ fn again_and_again(lab: &mut Lab, host: HostId) {
 }
 
 fn killed(lab: &mut Lab, host: HostId) {
-    // While it waits for the end of what its last start has left behind.
+    // While it waits for the leftover processes of its last start to end.
     let waits = place(lab, host, OnDisconnect::Stop, RestartPolicy::Always);
     end(lab, host, waits, exited(0), &["9 sh"]);
     lab.kill(&[waits.0], false).unwrap();
@@ -169,7 +169,7 @@ fn drained(lab: &mut Lab, p: HostId, q: HostId) {
     lab.cordon("h", false).unwrap();
 }
 
-/// The leader has waited for the silence of every earlier boot; of how many runners that settles.
+/// The leader has waited out the silence of every earlier boot; returns how many runners that settles.
 pub(super) fn confirmed(lab: &mut Lab, host: HostId) -> usize {
     let mut settled = 0;
     for old in query::earlier_boots(&lab.state, lab.state.host(host).unwrap()) {
@@ -190,7 +190,7 @@ fn rebooted(lab: &mut Lab, host: HostId) {
     let kept = place(lab, host, OnDisconnect::Keep, RestartPolicy::Never);
     let (killed, _) = place(lab, host, OnDisconnect::Stop, RestartPolicy::Never);
     lab.kill(&[killed], false).unwrap();
-    // One order has not come there yet, the next one has, and nobody has carried it out.
+    // One start request has not arrived yet; the next one has, but was not carried out.
     let seen = Epoch { incarnation: lab.state.incarnation(), index: lab.index };
     let (unsent, first) = order(lab, host, OnDisconnect::Stop, RestartPolicy::Never);
     connect_seen(lab, host, "boot-q2", seen, vec![]);
@@ -202,7 +202,7 @@ fn rebooted(lab: &mut Lab, host: HostId) {
     (listed.pid, listed.started_at) = (0, None);
     connect(lab, host, "boot-q3", vec![listed]);
     lab.report(host, vec![lab.observed(ordered.0, ordered.1, 1, RunnerState::Running)]).unwrap();
-    // Of an earlier boot a host knows no more than that it is over.
+    // All that a host knows of an earlier boot is that it is over.
     end(lab, host, kept, because("host_rebooted"), &[]);
     assert!(confirmed(lab, host) >= 2);
     assert_eq!(lab.state.runner(ordered.0).unwrap().state, RunnerState::Running);
@@ -214,7 +214,7 @@ fn silent(lab: &mut Lab, p: HostId, q: HostId) {
     lab.unreachable(p).unwrap();
     lab.unreachable(q).unwrap();
     lab.report(q, vec![lab.observed(late.0, late.1, 2, RunnerState::Paused)]).unwrap();
-    // Maintenance widens the lease of whoever is heard while it is on, and keeps nobody else's fence waiting.
+    // Maintenance extends the lease of hosts that make contact while it is on, and delays no other host's fence.
     lab.maintenance(60_000).unwrap();
     lab.reachable(p).unwrap();
     lab.maintenance(0).unwrap();

@@ -83,7 +83,7 @@ fn mended(lab: &mut Lab) {
         let epoch = lab.assign(runner, k).unwrap();
         (runner, epoch)
     };
-    // P15: closed by force, and something is left of it.
+    // P15: closed by force, with leftover processes.
     let (runner, epoch) = place(lab, OnDisconnect::Keep);
     lab.report(k, vec![lab.observed(runner, epoch, 1, RunnerState::Running)]).unwrap();
     lab.unreachable(k).unwrap();
@@ -104,7 +104,7 @@ fn mended(lab: &mut Lab) {
     lab.connect(k, "boot-k2", connection + 3, vec![]);
     lab.unreachable(k).unwrap();
     lab.reachable(k).unwrap();
-    // P30: on its way when everything was lost.
+    // P30: in flight when everything was lost.
     place(lab, OnDisconnect::Stop);
     let n = lab.state.incarnation() + 1;
     lab.system(Command::RaiseIncarnation(RaiseIncarnation { n, nonce: [5; 16], reason: "restore".into() }))

@@ -1,5 +1,4 @@
-//! What version 6 has besides ends and time: machines that were copied, and every command that no other part of this history
-//! plays.
+//! The parts of version 6 other than ends and time: cloned machines, and every command that no other part of this history uses.
 
 use stratavore_model::command::{
     ChangeCa, CutKeys, DeclareHostDead, DropHistory, EventRetention, Finalize, ForgoList, Joiner, LabelHost,
@@ -23,7 +22,7 @@ pub(super) fn story(lab: &mut Lab) {
     records(lab);
 }
 
-/// The copy of a machine takes its place, falls silent, and the original has its sessions back.
+/// A machine's clone takes its place and stops responding, and the original gets its sessions back.
 fn copied(lab: &mut Lab) {
     let host = joined(lab, "twin");
     let slots = |lab: &mut Lab, boot: &str, list| {

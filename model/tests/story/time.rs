@@ -1,4 +1,4 @@
-//! What version 6 does otherwise about time and about what waits: stamps, the reset, quotas, pins, `--no-queue`.
+//! Version 6's changes to time and to waiting runners: stamps, the reset, quotas, pins, `--no-queue`.
 
 use stratavore_model::command::{EventRetention, Joiner, ResetClock, SetQuota, Trim};
 use stratavore_model::{Actor, Command, DAY_MS, Entry, HostId, Role, RunnerId};
@@ -28,7 +28,7 @@ pub(super) fn story(lab: &mut Lab) {
     lab.assign(pinned, again).unwrap();
 }
 
-/// The first node is gone by then, and the founder joins machines himself.
+/// The first node is gone by then, so the founder joins machines directly.
 pub(super) fn joined(lab: &mut Lab, name: &str) -> HostId {
     let (token, id) = (lab.token(Role::Host), lab.fresh_host_id());
     let joiner = Joiner::Host { id, name: Some(name.parse().unwrap()), labels: Default::default(), slots: 2 };
@@ -46,7 +46,7 @@ fn launched(lab: &mut Lab, host: &str, slots: u32) -> RunnerId {
     id
 }
 
-/// A part of a batch by a wrong clock, then a leader with one, and the way back.
+/// One part of a batch from a wrong clock, then a leader with a wrong clock, then the recovery.
 fn wrong_clocks(lab: &mut Lab) {
     let part = |at| {
         let quota = SetQuota { project: "web".parse().unwrap(), max_runners: 20 };

@@ -1,7 +1,7 @@
-//! Tells the cluster where this node listens now and which version it is, when that is not what the state says (P21,
-//! P22). On every node: the proposal finds the leader by itself, or goes through any other node while the leader, which
-//! knows the old address only, does not find this one. They answer with the nodes that they know, so whoever was away for
-//! long hears of those that came meanwhile, and lets them in when they bring the news.
+//! Tells the cluster this node's current addresses and version, when the state says otherwise (P21, P22). Runs on every node: the
+//! proposal finds the leader on its own, or goes through any other node while the leader, which knows only the old address, cannot reach
+//! this one. Other nodes answer with the nodes that they know, so a node that was away for long learns of those that joined meanwhile,
+//! and admits them when they bring it up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,13 +23,13 @@ use crate::peer::channels::Channels;
 /// Between two attempts while the cluster cannot commit.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A leader that finds this node has been heard by then, but for an election; of any other it must be told.
+/// Barring an election, a leader that can reach this node has been heard from by then; any other leader must be told.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
-/// Between two questions who the nodes are, while this one is out of touch.
+/// Pause between two requests for the node list, while this node is out of touch.
 const ASK_PAUSE: Duration = Duration::from_secs(2);
 
-/// For another node to tell the cluster.
+/// Timeout for another node to tell the cluster.
 const TOLD_WITHIN: Duration = Duration::from_secs(2);
 
 /// Why the cluster does not know.
@@ -63,7 +63,7 @@ impl Announce {
         }
     }
 
-    /// A leader that this node does not know finds its door closed, so it must hear of it from others.
+    /// This node refuses a leader that it does not know, so it must learn of that leader from other nodes.
     async fn keep_in_touch(&self) {
         loop {
             tokio::time::sleep(ASK_PAUSE).await;
@@ -80,7 +80,7 @@ impl Announce {
                 return Ok(());
             }
         }
-        // What is applied here may be old; only what the cluster says now is to be compared.
+        // The applied state may be stale; compare only with the cluster's current state.
         loop {
             match tokio::time::timeout(HEARD_WITHIN, self.raft.linearize()).await {
                 Ok(Ok(_)) if is_known(&self.raft, &self.said()) => return Ok(()),
@@ -103,7 +103,7 @@ impl Announce {
         }
     }
 
-    /// Whoever can, proposes it. That it was taken shows by the leader's next word.
+    /// Asks the other nodes to propose it. The leader's next message shows that it was accepted.
     async fn tell_others(&self) {
         let others: Vec<NodeId> = self.raft.read(|state| {
             let others = state.nodes().filter(|node| !node.removed && node.id != self.node);
@@ -153,7 +153,7 @@ pub(crate) fn registered(state: &State) -> Vec<v1::TrustedNode> {
     state.node_keys().filter(admitted).filter_map(node).collect()
 }
 
-/// By the node that it is about, whoever proposes it.
+/// The entry's actor is the node that it is about, regardless of which node proposes it.
 pub(crate) fn entry(said: SetNodeAddress) -> Entry {
     let actor = Actor::Node(said.node);
     Entry { actor, request_id: None, at: id::now(), term: None, command: Command::SetNodeAddress(said) }

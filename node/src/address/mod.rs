@@ -81,10 +81,10 @@ pub(crate) struct Binds {
     pub(crate) metrics: Option<SocketAddr>,
 }
 
-/// The advertised address unless `daemon.listen` says another. Waits for what this machine does not have yet.
+/// The advertised address unless `daemon.listen` sets another. Waits for an address that this machine does not have yet.
 ///
 /// # Errors
-/// An address does not come, or is none.
+/// An address does not appear, or is invalid.
 pub(crate) async fn binds(config: &Config, host: &str, ports: Ports) -> Result<Binds, Failure> {
     let prometheus = &config.metrics.prometheus;
     if prometheus.listen.parse::<IpAddr>().is_err() {

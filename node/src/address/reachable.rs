@@ -1,4 +1,4 @@
-//! P21: a node that advertises loopback is reached by nobody on another machine, so such nodes do not mix with others.
+//! P21: a node that advertises loopback cannot be reached from another machine, so such nodes do not mix with others.
 
 use std::net::{IpAddr, ToSocketAddrs};
 

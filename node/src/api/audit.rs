@@ -1,4 +1,4 @@
-//! `AuditService`: who did what, and whether what is written about it is whole.
+//! `AuditService`: who did what, and whether the record of it is intact.
 
 use stratavore_model::{Command, Rejected};
 use stratavore_proto::v1::{

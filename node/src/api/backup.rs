@@ -1,5 +1,5 @@
-//! `cluster snapshot FILE`: a backup is made on the node that is asked, and sent to whoever asked. It holds the cluster's
-//! signing key, so nothing of it stays here.
+//! `cluster snapshot FILE`: the node that is asked makes a backup and sends it to the caller. It holds the cluster's signing key, so no
+//! copy stays here.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,11 +21,11 @@ use crate::api::{Answers, Api, STREAM_QUEUE};
 use crate::convert::id;
 use crate::server::tasks::TaskKind;
 
-/// Of one message: far below what any client takes, large enough to cost few.
+/// Bytes per message: far below any client's limit, large enough to need few messages.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// So soon after its commit every node has told its agents of a new key, and they have written it down. A backup is not done
-/// before: all that it is of may be lost in the next moment.
+/// Within this time after its commit, every node has told its agents of a new key, and they have stored it. A backup is not done before
+/// then: the whole cluster may be lost in the next moment.
 const TOLD_WITHIN: Duration = Duration::from_secs(1);
 
 type Item = Result<SaveSnapshotResponse, ApiError>;
@@ -35,14 +35,14 @@ impl Api {
     pub(super) fn backup(&self, who: &Authorized<Administer>) -> Answers<SaveSnapshotResponse> {
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
         let (raft, stop, actor) = (self.raft.clone(), self.tasks.token().clone(), who.actor().clone());
-        // Two at once must not meet; the name is free again as soon as the file is open.
+        // Two concurrent backups must not collide; the name is free again as soon as the file is open.
         let path = self.data_dir.join(format!("backup-{}", uuid::Uuid::new_v4().simple()));
         self.tasks.spawn_infallible(TaskKind::Subscription, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = out.closed() => {}
                 sent = send(&raft, actor, path, &out) => if let Err(error) = sent {
-                    // Nobody may be left to tell.
+                    // The caller may have gone.
                     out.send(Err(error)).await.ok();
                 }
             }
@@ -51,8 +51,8 @@ impl Api {
     }
 }
 
-/// A key for the node that a restore will be, registered so that the agents know it by then (P18). None while the
-/// cluster is of a version that cannot (P22): its backups restore as well, and each host has to be told.
+/// A key for the node that a restore will create, registered so that the agents know it by then (P18). None while the cluster version
+/// does not support that (P22): its backups can be restored too, but each host has to be told.
 async fn reserve(raft: &Handle, actor: Actor) -> Result<Option<ReservedNode>, ApiError> {
     let key = KeyPair::generate().map_err(|error| ApiError::Backup(error.to_string()))?;
     let command = Command::ReserveNode(ReserveNode { spki: key.public().hash().0 });
@@ -99,12 +99,12 @@ async fn send(raft: &Handle, actor: Actor, path: PathBuf, out: &mpsc::Sender<Ite
     Ok(())
 }
 
-/// A file whose name is taken away when dropped, also when the backup was not finished.
+/// A file that is unlinked on drop, even if the backup was not finished.
 struct Unlinked(PathBuf);
 
 impl Drop for Unlinked {
     fn drop(&mut self) {
-        // It may not have been made.
+        // It may not have been created.
         std::fs::remove_file(&self.0).ok();
     }
 }

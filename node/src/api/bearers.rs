@@ -1,4 +1,4 @@
-//! API tokens and devices: who is behind a secret, and the calls that make, list and end them.
+//! API tokens and devices: resolves a secret to its holder, and the calls that create, list and revoke them.
 
 use sha2::{Digest, Sha256};
 use stratavore_model::bearer::{self, Bearer, BearerKind};
@@ -14,7 +14,7 @@ use crate::api::error::ApiError;
 use crate::convert::{id, user};
 use crate::identity::admission::Peer;
 
-/// Somebody who has shown a valid secret.
+/// A caller that has presented a valid secret.
 #[derive(Debug, Clone)]
 pub(crate) struct Holder {
     pub(crate) peer: Peer,
@@ -68,7 +68,7 @@ fn device(key: &KeyRecord) -> Option<v1::Device> {
     })
 }
 
-/// The devices and links that a caller may see and remove: an admin everybody's.
+/// The devices and links that a caller may see and remove; for an admin, everybody's.
 fn devices_for<'a>(state: &'a State, who: &'a Authorized<Know>) -> impl Iterator<Item = &'a KeyRecord> {
     let is_admin = who.roles(state).has(UserRole::Admin, None);
     // To remove a link that was used would look like success, and leave its device admitted.
@@ -81,12 +81,12 @@ impl Api {
     /// Who holds this secret, if it is a valid one of this kind.
     ///
     /// # Errors
-    /// This node does not know it, and cannot tell whether it is up to date.
+    /// This node does not know the secret, and cannot tell whether its state is up to date.
     pub(crate) async fn holder(&self, kind: BearerKind, secret: &str) -> Result<Option<Holder>, ApiError> {
         self.serves()?;
         let spki = key_of(secret);
         if self.raft.read(|state| state.key(&spki).is_none()) {
-            // It may have been made through another node a moment ago.
+            // It may have been created through another node a moment ago.
             self.fresh(None).await?;
         }
         Ok(self.raft.read(|state| {
@@ -96,14 +96,14 @@ impl Api {
         }))
     }
 
-    /// Uses up the link that `holder` has shown. From then on `secret` is the device's.
+    /// Consumes the link that `holder` has presented. From then on `secret` is the device's.
     pub(crate) async fn admit_device(&self, holder: &Holder, secret: &str) -> Result<(), ApiError> {
         let who = self.authorize::<Know>(&holder.peer, "admit_device").await?;
         let command = Command::AdmitDevice(AdmitDevice { link: who.spki(), key: key_of(secret) });
         self.mutate(&who, &Uuid::new_v4().to_string(), Ok(command), |_, _| Some(())).await
     }
 
-    /// Else a stolen token or telephone could make itself a successor before it is removed.
+    /// Otherwise a stolen token or phone could create a successor for itself before it is removed.
     fn require_certificate(&self, key: SpkiHash) -> Result<(), Rejected> {
         if self.raft.read(|state| state.key(&key).is_some_and(|key| key.bearer.is_none())) {
             return Ok(());

@@ -163,7 +163,7 @@ fn word<T>(field: &str, text: &str, parse: fn(&str) -> Option<T>) -> Result<Opti
     (!text.is_empty()).then(|| parse(text).ok_or_else(unknown)).transpose()
 }
 
-/// The scope that a person means, and behind it the wider ones.
+/// The scope that a person means, followed by the wider ones.
 fn scopes(state: &State, text: &str) -> Result<Vec<String>, Rejected> {
     match text.split_once(':') {
         None if text.is_empty() || text == GLOBAL => Ok(vec![GLOBAL.into()]),

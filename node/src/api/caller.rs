@@ -1,5 +1,5 @@
-//! Who may call what. A function of the API takes an [`Authorized`] caller, which nothing but this file makes, so what it
-//! needs stands in its signature, and none can be reached without.
+//! Authorization of API calls. Every API function takes an [`Authorized`] caller, which only this file can create, so the required
+//! permission is in its signature and cannot be bypassed.
 
 use std::marker::PhantomData;
 
@@ -16,7 +16,7 @@ use crate::identity::admission::Peer as Caller;
 pub(crate) enum Permission {
     /// Health and reflection.
     Probe,
-    /// Ask who is there, and keep one's own certificate.
+    /// List who is in the cluster, and renew one's own certificate.
     Know,
     /// Look at anything that is not a secret.
     Read,
@@ -35,8 +35,8 @@ pub(crate) enum Permission {
 }
 
 impl Permission {
-    /// The table of roles: the lowest that has it, and whether one in a project will do. Then the handler asks about the project,
-    /// or apply does for a command. `docs/roles.md` has it by request, and a test walks that.
+    /// The table of roles: the lowest role that has the permission, and whether a role in one project is enough. In that case the
+    /// handler checks the project, or apply does for a command. `docs/roles.md` lists this by request, and a test walks that list.
     const fn role(self) -> Option<(UserRole, bool)> {
         match self {
             Self::Probe | Self::Know | Self::Peer => None,
@@ -111,7 +111,7 @@ impl<P: Needs> Authorized<P> {
         P::PERMISSION.role().is_none_or(|(role, _)| self.roles(state).has(role, project))
     }
 
-    /// As [`Self::may`], for a name as rows of the past have it.
+    /// As [`Self::may`], for a project name as stored in historical rows.
     pub(crate) fn may_in_project(&self, state: &State, project: &str) -> bool {
         self.may(state, None) || self.may(state, project.parse().ok().as_ref())
     }
@@ -128,7 +128,7 @@ impl<P: Needs> Authorized<P> {
         self.require(state, Some(&runner.project)).map(|()| runner)
     }
 
-    /// Takes out what a viewer must not see: variables, and what is said in a session.
+    /// Removes what a viewer must not see: variables, and a session's content.
     pub(crate) fn redact<'a>(&self, state: &State, runners: impl IntoIterator<Item = &'a mut v1::Runner>) {
         let roles = self.roles(state);
         let is_viewer = |runner: &&mut v1::Runner| {
@@ -147,12 +147,12 @@ impl<P: Needs> Authorized<P> {
 }
 
 impl Api {
-    /// Refuses a filter that names a project of others, where an empty answer would mislead.
+    /// Refuses a filter that names a project that the caller may not see, where an empty answer would mislead.
     pub(super) fn require_named<P: Needs>(&self, who: &Authorized<P>, project: &str) -> Result<(), Rejected> {
         project.parse().map_or(Ok(()), |project| self.raft.read(|state| who.require(state, Some(&project))))
     }
 
-    /// The project to search the past of. A search covers one or all, so whoever may not see all has to mean one.
+    /// The project whose history to search. A search covers one or all, so a caller who may not see all has to mean one.
     pub(super) fn project_to_search(
         &self,
         who: &Authorized<Read>,
@@ -198,7 +198,7 @@ impl Api {
 }
 
 impl Caller {
-    /// This caller, if it may do what `P` stands for. `what` is told to whoever may not.
+    /// This caller, if it may do what `P` stands for. `what` goes into the refusal otherwise.
     ///
     /// # Errors
     /// That it may not.
@@ -216,7 +216,7 @@ impl Caller {
         self.authorized("methods that are for nodes only")
     }
 
-    /// Whether it may look whether anybody is there.
+    /// Whether the caller may use probes.
     ///
     /// # Errors
     /// That it may not.

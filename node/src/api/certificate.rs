@@ -1,4 +1,4 @@
-//! A user's certificate, once more for the same key, so that nobody has to log in again while the cluster still knows him.
+//! Renews a user's certificate for the same key, so that users need not log in again while the cluster still knows them.
 
 use stratavore_certs::PublicKey;
 use stratavore_model::{Actor, Rejected, SpkiHash};
@@ -28,7 +28,7 @@ impl Api {
             let message = "the request is not for the key of this connection";
             return Err(Rejected::bad_argument("csr_der", message, "log in with a new token instead").into());
         };
-        // The registry decided in the handshake; the newest word of it counts (P17).
+        // The registry decided in the handshake; its newest state counts (P17).
         self.raft.linearize().await?;
         let issued = self.issuer.issue_again(actor, &key).map_err(failed)?;
         tracing::info!(%actor, "certificate renewed");

@@ -1,4 +1,4 @@
-//! `cluster clock reset` as the node carries it out that is asked (P4), without I/O.
+//! The sans-I/O logic of `cluster clock reset` on the node that is asked (P4).
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use uuid::Uuid;
 
 use crate::health::clock::OFF_MS;
 
-/// What the leader's loops had decided by the wrong time comes behind the reset by this much at most, and brings that time
-/// back; then it is lowered again, so often at most.
+/// Entries that the leader's loops decided by the wrong time arrive at most this long after the reset, and bring that time back; the
+/// clock is then reset again, at most this many times.
 pub const DECIDED_WITHIN: Duration = Duration::from_millis(200);
 pub const RESETS_MAX: u8 = 5;
 
-/// The request id under which a request is made whose very point is that no time can be trusted: the same for the same
-/// one and the same attempt, and without the time that a uuid v7 is refused by (P25).
+/// The request id for a request whose very point is that no time can be trusted: the same for the same request and attempt, and without
+/// the timestamp for which a uuid v7 can be refused (P25).
 fn timeless(request_id: Uuid, attempt: u8) -> Uuid {
     let mut bytes = request_id.into_bytes();
     bytes[15] ^= attempt;
     uuid::Builder::from_custom_bytes(bytes).into_uuid()
 }
 
-/// What a node proposes whose clock shows `own`, and under which request id.
+/// The command that a node whose clock shows `own` proposes, and its request id.
 #[must_use]
 pub fn reset(state: &State, own: Millis, request_id: Uuid, attempt: u8) -> (Uuid, Command) {
     let command = |to| Command::ResetClock(ResetClock { to });

@@ -1,4 +1,4 @@
-//! `ClusterService`: answers without quorum too, labelled.
+//! `ClusterService`: answers even without a quorum, and labels such answers.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +89,7 @@ impl Api {
     ) -> Result<RemoveNodeResponse, ApiError> {
         let node = NodeId(request.node);
         self.prepare_removal(node, request.allow_even).await?;
-        // S4: it may be one of only two that have the last lines.
+        // S4: the node may be one of only two that have the last lines.
         let staying: Vec<u64> =
             self.raft.membership().voters().filter(|voter| *voter != node).map(|voter| voter.0).collect();
         if !staying.is_empty() {
@@ -97,12 +97,12 @@ impl Api {
         }
         let own = self.own();
         let show = |state: &State, reply: &Reply| {
-            // Whoever asks again under the same request id is told no more than that it is done.
+            // A retry under the same request id is only told that it is done.
             if !matches!(reply, Reply::Node(_) | Reply::Done) {
                 return None;
             }
             let shown = |record| self.node_of(record, &own, &Survey::default());
-            // Of one that a backup was made for there is no record.
+            // A node that was reserved for a backup has no record.
             let reserved = || v1::Node { id: node.0, ..Default::default() };
             let changes_ca = state.cluster().is_some_and(|cluster| cluster.ca_lost_at != 0);
             Some(RemoveNodeResponse { node: Some(state.node(node).map_or_else(reserved, shown)), changes_ca })
@@ -195,7 +195,7 @@ impl Api {
         self.mutate(who, &request_id.to_string(), Ok(reset), show).await
     }
 
-    /// What one node tells another: itself, and as the leader the leases.
+    /// The status that one node gives another: its own, plus the leases if it leads.
     fn own_status(&self) -> GetStatusResponse {
         let own = self.own();
         let leads = own.figures.leader == Some(self.node);
@@ -246,7 +246,7 @@ impl Api {
         }
     }
 
-    /// It reads the state, so it comes before a read and not within.
+    /// Reads the state, so call it before a read and not within one.
     fn own(&self) -> Box<survey::Own> {
         Box::new(survey::Own {
             figures: self.raft.metrics(),
@@ -280,7 +280,7 @@ impl Api {
     }
 }
 
-/// What is wrong with a node, by its own word.
+/// The problems that a node reports about itself.
 fn alarms_of(node: &v1::Node) -> Vec<String> {
     let mut alarms = node.alarms.clone();
     if !node.quarantined.is_empty() {
@@ -307,7 +307,7 @@ fn unlisted(state: &State) -> Option<String> {
     ))
 }
 
-/// P26: what will have no room.
+/// P26: the alarm about a backlog that is running out of space.
 fn backlog(state: &State) -> Option<String> {
     let backlog = state.backlog();
     let what = match (backlog.is_full(), backlog.holds_back_launches(), backlog.is_alarming()) {

@@ -29,7 +29,7 @@ pub(crate) enum ApiError {
     /// The caller is known but may not do this.
     #[error("{0}")]
     Denied(String),
-    /// Nothing that this node serves: the caller is of a newer version, or a stranger to the API.
+    /// This node does not serve the method: the caller is of a newer version, or does not know the API.
     #[error("{0}")]
     NoMethod(String),
     /// The connection brought no identity.
@@ -38,21 +38,21 @@ pub(crate) enum ApiError {
     /// The host's agent did not answer in time or its connection broke.
     #[error("{message}")]
     HostUnavailable { message: String },
-    /// Postgres does not answer, or not as it should.
+    /// Postgres does not answer, or answers wrongly.
     #[error("{message}")]
     HistoryUnavailable { message: String, next: String },
     /// The caller waited as long as it may.
     #[error("{0}")]
     Deadline(String),
-    /// What another node said that was asked on the caller's behalf.
+    /// The refusal of another node that was asked on the caller's behalf.
     #[error("{}", .0.message)]
     Relayed(Box<Refusal>),
-    /// A defect of ours: the details are in the log.
+    /// A bug: the details are in the log.
     #[error("internal error: {0}")]
     Internal(String),
 }
 
-/// Which sort of failure it is; callers decide by it whether to try again, and the CLI its exit code.
+/// The sort of failure; callers use it to decide whether to retry, and the CLI to choose its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     InvalidArgument,
@@ -70,7 +70,7 @@ pub(crate) enum Kind {
     Unauthenticated,
 }
 
-/// One refusal on its way out.
+/// A refusal as it is sent to the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) kind: Kind,
@@ -78,7 +78,7 @@ pub(crate) struct Refusal {
     pub(crate) message: String,
     pub(crate) next: String,
     pub(crate) field: String,
-    /// For callers that were refused for what their clock says.
+    /// For callers that were refused because of their clock.
     pub(crate) cluster_time: Option<Millis>,
 }
 

@@ -1,5 +1,5 @@
-//! `EventService`: the event log from any point on, then live. Level-triggered: after every change of the applied
-//! index the log is read on from the cursor, so nothing can be missed or doubled.
+//! `EventService`: the event log from any point on, then live. Level-triggered: after every change of the applied index, reading
+//! continues from the cursor, so nothing can be missed or duplicated.
 
 use stratavore_model::{EventId, EventKind, RecordedEvent, Rejected};
 use stratavore_proto::v1::{EventGap, SubscribeEventsRequest, SubscribeEventsResponse};
@@ -44,7 +44,7 @@ impl Api {
     }
 }
 
-/// Refuses patterns that no event can fit: an empty answer would hide the typing error.
+/// Refuses patterns that no event can match: an empty answer would hide the typo.
 pub(super) fn check_types(patterns: &[String], can_fit: fn(&String) -> bool) -> Result<(), Rejected> {
     if patterns.len() > TYPES_MAX {
         let message = format!("{} types, at most {TYPES_MAX} are possible", patterns.len());
@@ -132,7 +132,7 @@ impl Subscription {
         Ok(true)
     }
 
-    /// P16: what was trimmed is said, then the stream goes on with the oldest event that is kept.
+    /// P16: reports the trimmed range, then the stream continues with the oldest kept event.
     async fn gap(&mut self, oldest: EventId) {
         let gap = EventGap { from: self.cursor.map(id::event_id), to: Some(id::event_id(oldest)) };
         self.out.send(Ok(SubscribeEventsResponse { events: Vec::new(), gap: Some(gap) })).await.ok();

@@ -1,5 +1,5 @@
-//! `cluster export`: the whole replicated state at one applied index, for people and for comparing nodes. What could be
-//! used to act is left out, so it is no backup.
+//! `cluster export`: the whole replicated state at one applied index, for people and for comparing nodes. Anything that could be used to
+//! act is left out, so it is not a backup.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use data_encoding::HEXLOWER;
@@ -13,11 +13,11 @@ use crate::api::error::ApiError;
 use crate::api::{Answers, Api, STREAM_QUEUE};
 use crate::server::tasks::TaskKind;
 
-/// Of one message: far below what any client takes, large enough to cost few.
+/// Bytes per message: far below any client's limit, large enough to need few messages.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Fields that nobody is shown: the signing key, what tokens are checked against, and what commands are given to work
-/// with. Of the last only the names stand.
+/// Fields that are never shown: the signing key, the hashes that tokens are checked against, and commands' environments. Of the last,
+/// only the names are shown.
 const SECRETS: [&str; 3] = ["ca_key_der", "secret_sha256", "env"];
 
 /// Fields of bytes, which read better as hexadecimal digits.
@@ -139,7 +139,7 @@ const fn name(table: Table) -> &'static str {
     }
 }
 
-/// A row without its table's name around it, its secrets, and bytes as lists of numbers.
+/// A row in readable form: no wrapping table name, no secrets, and no bytes as lists of numbers.
 fn readable(row: &Row) -> Value {
     let value = serde_json::to_value(row).unwrap_or_else(|error| Value::String(error.to_string()));
     let mut inner = match value {
@@ -169,7 +169,7 @@ fn field((key, value): (String, Value)) -> Option<(String, Value)> {
     Some((key, value))
 }
 
-/// Of pairs of name and value the names.
+/// The names from a list of name-value pairs.
 fn names(pairs: &Value) -> Value {
     let pairs = pairs.as_array().into_iter().flatten();
     Value::Array(pairs.filter_map(|pair| pair.get(0).cloned()).collect())

@@ -1,6 +1,6 @@
-//! What a runner may ask without a login, when its host vouches for it. It acts as the person who launched it, with that
-//! person's present role, but only in its own project. It starts chats and steers those; it cannot answer a question, and it
-//! cannot choose anything that would spare a session its questions: command, settings or variables.
+//! What a runner may ask without a login, when its host attests its identity. It acts as the person who launched it, with that person's
+//! current role, but only in its own project. It starts chats and steers those; it cannot answer a question, and it cannot choose
+//! anything that would let a session skip its questions: command, settings or variables.
 
 use stratavore_journal::names;
 use stratavore_model::command::UseTerminal;
@@ -20,17 +20,17 @@ use crate::identity::admission::Peer;
 
 /// Begins a line of a chat's input that is a message and never an answer: `agent/adapter/src/order.rs`.
 const MESSAGE_MARK: &[u8] = b"\x10";
-/// Of a list, so that it fits one frame.
+/// Size limit for a list, so that it fits one frame.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
 
-/// A runner that lives, and whose person is a developer of its project.
+/// A live runner whose person is a developer of its project.
 #[derive(Debug)]
 pub(crate) struct Vouched {
     who: Authorized<Operate>,
     runner: RunnerRecord,
 }
 
-/// The refusal of what takes a person.
+/// The refusal of a call that needs a person's login.
 pub(crate) fn needs_login(what: &str) -> Rejected {
     Rejected::new(Code::NotAllowed, format!("a runner may not {what}"), "ask a person to do it")
 }
@@ -97,7 +97,7 @@ impl Vouched {
         Ok(v1::RunnerSpec { env: own.env, file: own.file, labels, session: Some(wanted), ..asked })
     }
 
-    /// As it ran last, with a new message.
+    /// The session as it last ran, with a new message.
     fn resumed_session(&self, state: &State, wanted: v1::SessionSpec) -> Result<v1::RunnerSpec, Rejected> {
         let row = session::resolve(state, &wanted.id)?;
         self.require_own(row.project.as_str())?;
@@ -109,7 +109,7 @@ impl Vouched {
         Ok(spec)
     }
 
-    /// The sessions of its project and their trees; and a place for a tree that it sends along.
+    /// A runner may use its project's sessions and their trees, and a scope for a tree that it uploads.
     fn may_use(&self, state: &State, request: &v1::StoreRequest) -> bool {
         let Some(key) = &request.key else { return false };
         if let Some(project) = key.scope.strip_prefix(names::PROJECT) {
@@ -158,7 +158,7 @@ fn check_input(data: &[u8]) -> Result<(), Rejected> {
 }
 
 impl Api {
-    /// The runner that a host speaks for, if it runs there in this epoch.
+    /// The runner that a host attests, if it runs there in this epoch.
     pub(crate) async fn vouch(&self, host: HostId, id: &str, epoch: Epoch) -> Result<Vouched, ApiError> {
         self.fresh(None).await?;
         let is_there = |it: &RunnerRecord| {
@@ -300,7 +300,7 @@ impl Api {
     }
 }
 
-/// Without what can be long, and is of no use to another session.
+/// Removes the fields that can be long and are of no use to another session.
 fn shorten(session: &mut v1::Session) {
     if let Some(spec) = &mut session.spec {
         spec.env.clear();

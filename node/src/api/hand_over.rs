@@ -1,4 +1,4 @@
-//! Leadership and votes as an administrator moves them: through any node, done by the leader.
+//! An administrator's changes of leadership and votes: requested through any node, done by the leader.
 
 use stratavore_model::{Code, NodeId, Rejected};
 use stratavore_raft::ReadError;
@@ -7,10 +7,10 @@ use crate::api::Api;
 use crate::api::error::ApiError;
 
 impl Api {
-    /// Lets `node` (0 = any voter) lead, whoever leads now; who does then.
+    /// Hands leadership to `node` (0 = any voter), from whichever node leads now; returns the new leader.
     ///
     /// # Errors
-    /// No such voter, nobody leads, or nobody can take over.
+    /// No such voter, no leader, or no node can take over.
     pub(super) async fn hand_over_anywhere(&self, node: u64) -> Result<u64, ApiError> {
         let leader = self.raft.metrics().leader;
         match leader {
@@ -66,7 +66,7 @@ fn check_voter(voters: &[NodeId], node: NodeId) -> Result<(), Rejected> {
     Err(Rejected::new(Code::NodeNotFound, message, "look at `stratavore cluster status`").field("node"))
 }
 
-/// P21: a voter that leaves is replaced by a node without a vote; without one, an even number would be left.
+/// P21: a voter that leaves is replaced by a learner; without one, an even number would be left.
 fn check_votes(
     voters: &[NodeId],
     present: &[NodeId],

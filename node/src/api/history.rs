@@ -1,4 +1,4 @@
-//! `HistoryService`: how Postgres and RabbitMQ do, and what they know.
+//! `HistoryService`: the health of Postgres and RabbitMQ, and queries of the history.
 
 use std::time::Duration;
 
@@ -21,15 +21,15 @@ use crate::history::error::HistoryError;
 use crate::history::progress_notes::Destination;
 use crate::history::query::{Found, Query, fitting};
 
-/// Parts that can be looked at.
+/// Components that can be checked.
 const COMPONENTS: [&str; 3] = ["api", "database", "messaging"];
 
-/// Events of one page, unless it is said otherwise, and at most.
+/// Events per page: the default, and the maximum.
 const PAGE: usize = 100;
 /// See [`PAGE`].
 const PAGE_MAX: usize = 1_000;
 
-/// Its look takes one connection to each server, with their time limits.
+/// The leader's check takes one connection to each server, with their time limits.
 const LEADER_WITHIN: Duration = Duration::from_secs(20);
 
 /// Postgres can answer without a quorum, so one is not waited for longer.
@@ -199,7 +199,7 @@ impl Api {
         }
     }
 
-    /// What is off at the leader and on here is a mistake in one of their files.
+    /// A setting that is off at the leader and on here is a mistake in one of their files.
     fn compare_settings(&self, part: &mut ComponentHealth) {
         let is_on =
             if part.name == "database" { self.history.is_projected() } else { self.history.is_relayed() };
@@ -212,7 +212,7 @@ impl Api {
         }
     }
 
-    /// Messages that nobody wants are no fault, but they explain why a consumer hears nothing.
+    /// Unrouted messages are not a fault, but they explain why a consumer receives nothing.
     async fn check_messaging(&self) -> ComponentHealth {
         let now = self.history.shared.now();
         let held = now.relay.clone().or_else(|| now.full_queue());
@@ -227,7 +227,7 @@ impl Api {
         part
     }
 
-    /// The leader does the work, so its look counts; when it cannot be asked, this node's own does.
+    /// The leader does the work, so its check counts; when it cannot be asked, this node's own does.
     async fn asked_of_leader(&self, request: &CheckHealthRequest) -> Option<CheckHealthResponse> {
         let leader = self.raft.metrics().leader.filter(|leader| *leader != self.node)?;
         tokio::time::timeout(LEADER_WITHIN, Box::pin(self.channels.health(leader, request.clone())))
@@ -298,7 +298,7 @@ fn detail(name: &str, value: impl ToString) -> HealthDetail {
     HealthDetail { name: name.to_owned(), value: value.to_string() }
 }
 
-/// What holds the leader's loop is bad even when the server can be reached.
+/// A problem that blocks the leader's loop counts even when the server can be reached.
 fn held_by(finding: Finding, held: Option<HistoryError>) -> Finding {
     match (finding, held) {
         (Finding::Well(_), Some(problem)) => Finding::Bad(problem),
@@ -322,7 +322,7 @@ fn shown(name: &str, finding: Finding, details: Vec<HealthDetail>) -> ComponentH
     ComponentHealth { name: name.to_owned(), health: health as i32, message, next, details }
 }
 
-/// How many events a page has of which so many were asked for.
+/// The page size, given the requested number of events.
 pub(super) fn page_size(wanted: u32) -> usize {
     match wanted as usize {
         0 => PAGE,

@@ -18,10 +18,10 @@ use crate::api::error::ApiError;
 use crate::convert::{command, constraints, host, id};
 
 impl Api {
-    /// A host with what only its gateway and its leader know: its connection, and its lease. Of another gateway's host
-    /// the state must do; `lease_ms_left` is what the leader said, when that is another node.
+    /// A host with what only its gateway and the leader know: its connection, and its lease. For another gateway's host the state has to
+    /// be enough; `lease_ms_left` is what the leader reported, when that is another node.
     pub(super) fn host(&self, record: &HostRecord, state: &State, lease_ms_left: Option<i64>) -> Host {
-        // P13: the only host of a cluster has no end of its lease.
+        // P13: the lease of a cluster's only host never ends.
         let bounded = record.lease.bound != LeaseBound::Unbounded && record.state == HostState::Ready;
         let left = record.host_epoch.and_then(|epoch| self.renewals.age(record.id, epoch)).map(|age| {
             let left = Duration::from_millis(record.lease.ttl_ms).saturating_sub(age);

@@ -43,7 +43,7 @@ impl Filter {
         Ok(Self { who, project, session: session.map(|session| session.id) })
     }
 
-    /// With how many are left out.
+    /// Also returns how many are left out.
     fn list(&self, state: &State, all: bool) -> (Vec<v1::Question>, u32) {
         let fits = |row: &&QuestionRecord| {
             self.project.as_ref().is_none_or(|project| *project == row.project)
@@ -65,7 +65,7 @@ impl Filter {
     }
 }
 
-/// Keeps what is too long anyway out of the log.
+/// Keeps text that is too long anyway out of the log.
 fn check_length(field: &str, text: &str) -> Result<(), Rejected> {
     if text.len() <= QUESTION_BYTES_MAX {
         return Ok(());
@@ -149,8 +149,8 @@ impl Api {
             .raft
             .read(|state| HostRoute::to(state.host(row.host)?, self.node, &self.hub, &self.channels));
         let away = || ApiError::HostUnavailable { message: "its host is not connected to any node".into() };
-        let wish = stream_header::Request::Question(v1::QuestionStream { id: row.id.clone() });
-        let (up, down) = way.ok_or_else(away)?.0.open(row.host, who.actor(), wish).await?;
+        let stream = stream_header::Request::Question(v1::QuestionStream { id: row.id.clone() });
+        let (up, down) = way.ok_or_else(away)?.0.open(row.host, who.actor(), stream).await?;
         up.finish();
         match down.one().await? {
             host_stream_reply::Reply::Question(reply) => Ok(reply),

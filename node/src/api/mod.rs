@@ -1,5 +1,5 @@
-//! The API, whatever it is spoken over: one file per service. A function has a caller who may, a request, and an answer, and
-//! is a few lines: what is asked, propose or read, show. The transports (`grpc`, `web`) know who calls and carry the messages.
+//! The API, independent of transport: one file per service. Each function takes an authorized caller and a request, and is a few lines:
+//! parse the request, propose or read, build the response. The transports (`grpc`, `web`) identify the caller and carry the messages.
 
 mod audit;
 mod backup;
@@ -59,7 +59,7 @@ use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::sessions::Sessions;
 
-/// Longest request: an entry's bound (P23) and what is around it.
+/// Longest request: an entry's limit (P23) and its envelope.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// Messages that wait for a slow reader of a stream; then the sender waits, and a watcher falls behind and is resynced.
@@ -69,16 +69,16 @@ const STREAM_QUEUE: usize = 16;
 /// elections. A deadline of the caller's ends it earlier, because it drops the call.
 const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a read waits for somebody to lead: an election takes two seconds.
+/// How long a read waits for a leader: an election takes two seconds.
 const READ_WAIT_LIMIT: Duration = Duration::from_secs(6);
 
 /// Between two attempts of a read.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A single node confirms a read at once; longer means that there is no quorum, and the answer is labelled instead.
+/// A single node confirms a read immediately; longer means that there is no quorum, and the answer is labelled instead.
 const STATUS_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What fills by and by: an error is the last answer.
+/// A stream of responses; an error is its last item.
 pub(crate) type Answers<T> = ReceiverStream<Result<T, ApiError>>;
 
 /// Everything the services share.
@@ -99,7 +99,7 @@ pub(crate) struct Api {
     pub(crate) overview: page::Overview,
     pub(crate) diff_dir: page::DiffDir,
     pub(crate) issuer: Issuer,
-    /// P24: reads are refused while this node's state is not what it should be.
+    /// P24: reads are refused while this node is quarantined.
     pub(crate) quarantine: Quarantine,
     pub(crate) started: Instant,
     /// Where a backup is written before it is sent.
@@ -109,12 +109,12 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    /// The time for people. The state's own stands still while nothing happens.
+    /// The time for display. State time does not advance while nothing happens.
     fn time(&self, state: &State) -> Millis {
         self.clock.now().max(state.now())
     }
 
-    /// Proposes what a caller wishes, under its request id, and shows the outcome as of the applied entry.
+    /// Proposes a caller's request, under its request id, and shows the outcome as of the applied entry.
     ///
     /// # Errors
     /// The refusal, or that the proposal was not committed.
@@ -182,14 +182,14 @@ impl Api {
     /// Confirms a read, for answers that are never stale.
     ///
     /// # Errors
-    /// As [`Self::fresh`], without its patience.
+    /// As [`Self::fresh`], without its waiting.
     async fn confirmed(&self) -> Result<(), ApiError> {
         self.serves()?;
         Ok(self.raft.linearize().await.map(drop)?)
     }
 
-    /// Runs what fills a stream, until its reader is gone or this node stops; or is quarantined, which the reader is told
-    /// (P24).
+    /// Runs the task that fills a stream, until its reader is gone, or this node stops, or this node is quarantined, which the reader is
+    /// told (P24).
     fn fill<T: Send + 'static>(
         &self,
         kind: TaskKind,
@@ -209,8 +209,8 @@ impl Api {
         });
     }
 
-    /// How fresh the local state is. The incarnation is read first: `declare-dead` vouches for what was seen, and a recovery
-    /// in between must not make that more.
+    /// How fresh the local state is. The incarnation is read first: `declare-dead` attests the state that was seen, and a recovery in
+    /// between must not widen that.
     fn stale(&self) -> v1::ReadInfo {
         let incarnation = self.raft.read(State::incarnation);
         v1::ReadInfo { applied_index: *self.raft.applied().borrow(), stale: true, incarnation }

@@ -84,7 +84,7 @@ impl Api {
         let owner = person(&who)?;
         let Settings { name, destination, preferences, notes } =
             Settings::of(&request, self.notifier.web_url.is_some())?;
-        // A channel answers as its person, and would go on doing so when the device or token is removed.
+        // A channel answers as its owner, and would keep doing so after the device or token is removed.
         if self.raft.read(|state| state.key(&who.spki()).is_some_and(|key| key.bearer.is_some())) {
             let next = "use `stratavore notify add` on a machine where you are logged in";
             return Err(
@@ -108,7 +108,7 @@ impl Api {
         self.mutate(&who, &request.request_id, Ok(command), show).await
     }
 
-    /// Open to everybody: whoever has lost their roles still sees and removes their own.
+    /// Open to everybody: a person who has lost their roles still sees and removes their own channels.
     pub(crate) async fn list_channels(
         &self,
         who: Authorized<Know>,

@@ -13,7 +13,7 @@ use crate::convert;
 use crate::project_file::{HostReplies, is_on_hosts};
 
 impl Api {
-    /// Gives the spec its `.stratavore.yaml` from the hosts, unless the tree comes with it; the warnings.
+    /// Adds the `.stratavore.yaml` from the hosts to the spec, unless the tree comes with the launch; returns the warnings.
     pub(super) async fn read_project_file(
         &self,
         who: &Authorized<Operate>,
@@ -23,11 +23,11 @@ impl Api {
         if wanted.token_limit > 0 {
             self.check_finalized("--token-limit").await?;
         }
-        // What is wrong with project or role is for the launch to say.
+        // The launch itself reports problems with the project or role.
         let Ok(project) = request.project.parse::<ProjectName>() else { return Ok(Vec::new()) };
         let is_open = |state: &State| state.project(&project).is_some() && who.may(state, Some(&project));
         if !self.raft.read(is_open) {
-            // It may have been made through another node a moment ago.
+            // It may have been created through another node a moment ago.
             self.confirmed().await.ok();
         }
         // P22: nodes of the first release would not keep it.
@@ -70,7 +70,7 @@ pub(super) fn notes(state: &State, runners: &[RunnerId]) -> Vec<String> {
         let (name, amount) = (resource.name(), resource.show(amount.into()));
         format!("a runner without {flag} is limited to {amount}, its share of the quota {name}")
     });
-    // The first that is held back stands behind those that are not, and have yet to be placed.
+    // The first runner that is held back comes after those that are not, which have yet to be placed.
     let is_pending = |runner: &&RunnerRecord| runner.state == RunnerState::Pending && runner.admitted;
     let held = runners().filter(is_pending).position(|runner| runner.reason == QUOTA_REACHED);
     let count = |held: usize| if spec.together { runners().count() } else { held + 1 };

@@ -66,7 +66,7 @@ impl Api {
         Ok(answer)
     }
 
-    /// What apply cannot fill in or check; warnings for the person.
+    /// Fills in and checks what apply cannot; returns warnings for the person.
     pub(super) async fn prepare_launch(
         &self,
         who: &Authorized<Operate>,
@@ -103,7 +103,7 @@ impl Api {
         Box::pin(self.read_project_file(who, request)).await
     }
 
-    /// Apply raises a launch to what its project requires. Whoever has asked for less by name is told so instead.
+    /// Apply raises a launch to what its project requires. A caller who explicitly asked for less is told so instead.
     async fn check_isolation(&self, request: &LaunchRunnersRequest) -> Result<(), ApiError> {
         let asked = request.spec.as_ref().map_or(0, |spec| spec.isolation);
         let required = || {

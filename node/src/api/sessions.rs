@@ -1,4 +1,4 @@
-//! `SessionService`, but for the tunnel, which is in `terminal`.
+//! `SessionService`, except for the tunnel, which is in `terminal`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl Api {
         Ok(response)
     }
 
-    /// The last words of a session come a moment after its runner's end, and who has waited for that one asks at once.
+    /// A session's final report comes a moment after its runner's end, and a caller who waited for that end asks immediately.
     async fn await_ends(&self, is_open: impl Fn(&State) -> bool) {
         let closed = async {
             while self.raft.read(&is_open) {
@@ -91,7 +91,7 @@ impl Api {
         tokio::time::timeout(END_TIMEOUT, closed).await.ok();
     }
 
-    /// Who may be meant, with what a search has hit; and how many found ones are left out.
+    /// The sessions that may be meant, with their search hits; and how many found ones are left out.
     async fn candidates(
         &self,
         request: &ListSessionsRequest,
@@ -133,7 +133,7 @@ impl Api {
         Ok(GetSessionResponse { session: Some(self.raft.read(|state| to_proto(&row, state))) })
     }
 
-    /// A found session by a unique beginning of its id; among few also by its name.
+    /// A found session by a unique prefix of its id; if there are few, also by its name.
     async fn find(&self, text: &str) -> Result<Option<SessionRecord>, ApiError> {
         let ids = self.sessions.found_ids().await?;
         let begun: Vec<_> =
@@ -157,7 +157,7 @@ impl Api {
     ) -> Result<AdoptSessionResponse, ApiError> {
         let id = id_of(&request.session_id)?;
         let mut session = self.sessions.found(id).await?.ok_or_else(|| not_found(&request.session_id))?;
-        // An imported one names nobody.
+        // An imported session names no creator.
         if session.created_by == Actor::System {
             session.created_by = who.actor().clone();
         }
@@ -198,7 +198,7 @@ impl Api {
         .await
     }
 
-    /// People read everything of their projects, and write what a session begins with.
+    /// People may read everything in their projects, and write a session's initial content.
     pub(crate) async fn use_store(
         &self,
         who: Authorized<Operate>,

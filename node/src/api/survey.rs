@@ -1,5 +1,5 @@
-//! What the other nodes say about themselves: asked of each at once, and never waited for longer than a person would
-//! notice. A node that says nothing in time is shown as not reachable, with what its record tells.
+//! Asks all other nodes for their status concurrently, never waiting longer than a person would notice. A node that does not answer in
+//! time is shown as unreachable, with the data from its record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,12 +36,12 @@ impl Survey {
         survey
     }
 
-    /// What a node said about itself.
+    /// What a node reported about itself.
     pub(super) fn node(&self, id: NodeId) -> Option<&v1::Node> {
         self.nodes.get(&id)
     }
 
-    /// What is left of a host's lease, as its leader said: nobody else knows.
+    /// What is left of a host's lease, as the leader reported: no other node knows.
     pub(super) fn lease_ms_left(&self, host: HostId) -> Option<i64> {
         self.lease_ms_left.get(host.as_str()).copied()
     }
@@ -79,7 +79,7 @@ pub(super) struct Own {
     pub(super) alarms: Vec<String>,
 }
 
-/// A node as it is shown: what it says about itself, else what its record and the configuration say.
+/// A node as it is shown: its own report, else what its record and the configuration say.
 pub(super) fn shown(
     record: &NodeRecord,
     own: Option<Own>,
@@ -117,8 +117,8 @@ pub(super) fn shown(
     }
 }
 
-/// P13: how long, at the least, until the first runner stops by itself when nobody grants leases any more; `None` when
-/// no host's lease is bounded or every runner is kept. `unheard` = since this node last knew that the leader had a quorum.
+/// P13: the minimum time until the first runner stops on its own if no more leases are granted; `None` when no host's lease is bounded
+/// or every runner is kept. `unheard` = time since this node last knew that the leader had a quorum.
 pub(super) fn self_stop_ms(state: &State, unheard: Option<Duration>) -> Option<i64> {
     let bounded = state.hosts().filter(|host| host.lease.bound == LeaseBound::Bounded);
     let runners = bounded.flat_map(|host| state.runners_on(host.id));

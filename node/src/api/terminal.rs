@@ -23,13 +23,13 @@ use crate::link::relay::{self, RelayError};
 use crate::peer::terminal::HostRoute;
 use crate::server::tasks::TaskKind;
 
-/// A client that attaches says what it wants at once.
+/// A client that attaches sends its request immediately.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a call waits for a runner that is about to start: placement and start take milliseconds.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How soon a stream notices that its host has connected anew.
+/// How soon a stream notices that its host has reconnected.
 const MOVE_LOOK: Duration = Duration::from_millis(500);
 
 /// Bytes typed in one call.
@@ -40,7 +40,7 @@ struct Target {
     runner: String,
     epoch: v1::Epoch,
     host: HostId,
-    /// Of the host, when this was looked up (P14).
+    /// The host's connection number when this was looked up (P14).
     connection: u64,
     way: HostRoute,
 }
@@ -177,7 +177,7 @@ impl Api {
         };
         let (up, down) =
             target.way.open(target.host, who.actor(), stream_header::Request::Input(header)).await?;
-        // Not after the answer, which a caller need not wait for.
+        // Recorded before the answer, since a caller need not wait for that.
         audit.record(how);
         up.finish();
         match down.one().await? {
@@ -187,8 +187,8 @@ impl Api {
     }
 }
 
-/// Whoever looked at a session when its host died follows it, and does not wait for that host's last output.
-/// Says whether the runner has a session.
+/// A viewer of a session whose host died follows the session, and does not wait for that host's last output. Returns whether the runner
+/// has a session.
 fn check_not_left(state: &State, open: &AttachOpen) -> Result<bool, Rejected> {
     let runner =
         query::resolve_runner(state, &open.runner).ok().filter(|runner| runner.spec.session.is_some());
@@ -239,7 +239,7 @@ async fn first_open(
     }
 }
 
-/// How far a runner must be before a call goes on.
+/// How far a runner must be before a call proceeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wait {
     /// Known to its host, even if the start is held there.
@@ -248,14 +248,14 @@ enum Wait {
     Started,
 }
 
-/// What a look at the state says about the wait.
+/// The state of the wait at one check.
 enum WaitState {
     Ready { runner: String, epoch: Epoch, host: HostId },
     NotYet,
 }
 
 impl Api {
-    /// The runner's host and connection, waiting for a start that is under way.
+    /// The runner's host and connection, waiting for a start that is in progress.
     async fn target(
         &self,
         who: &Authorized<Operate>,
@@ -288,8 +288,8 @@ impl Api {
         self.raft.read(|state| HostRoute::to(state.host(host)?, self.node, &self.hub, &self.channels))
     }
 
-    /// Serves a stream for as long as the host has the connection that it was opened on. Whoever reads it goes on over
-    /// the next one. A session has other ways on, so its streams end as soon as the host counts as silent.
+    /// Serves a stream for as long as the host has the connection that it was opened on. The reader then resumes over the next
+    /// connection. A session can continue in other ways, so its streams end as soon as the host counts as unresponsive.
     fn serve_viewer<T: Send + 'static>(
         &self,
         host: HostId,
@@ -344,7 +344,7 @@ fn look(record: &RunnerRecord, epoch: Option<Epoch>, wait: Wait) -> Result<WaitS
     if let Some(start) = record.earlier.iter().chain(before).find(|start| Some(start.epoch) == epoch) {
         return Ok(WaitState::Ready { runner: id, epoch: start.epoch, host: start.host });
     }
-    // The stream could overtake the order to start, and the host would know no such runner.
+    // The stream could overtake the start request, and the host would know no such runner.
     let is_on_its_way =
         record.state == RunnerState::Starting && record.reason.is_empty() && record.lost.is_none();
     if is_on_its_way && (epoch.is_none() || epoch == record.epoch) {
@@ -355,7 +355,7 @@ fn look(record: &RunnerRecord, epoch: Option<Epoch>, wait: Wait) -> Result<WaitS
     {
         return Ok(WaitState::Ready { runner: id, epoch, host });
     }
-    // While it backs off, what there is to read is what the last start wrote.
+    // While the runner backs off, the output to read is that of its last start.
     if let (Wait::Placed, RunnerState::Pending, Some(last)) = (wait, record.state, before) {
         return Ok(WaitState::Ready { runner: id, epoch: last.epoch, host: last.host });
     }

@@ -21,7 +21,7 @@ fn shown(state: &State, reply: &Reply) -> Option<TokenInfo> {
     state.token(*id).map(|record| token::to_proto(record, state.now()))
 }
 
-/// What the join line needs beside the token.
+/// What the join command needs beside the token.
 fn created(state: &State, reply: &Reply) -> Option<CreateTokenResponse> {
     let cluster = state.cluster()?;
     let pin = SpkiHash::of_certificate(&cluster.ca_cert_der.as_slice().into()).ok()?;
@@ -34,10 +34,10 @@ fn created(state: &State, reply: &Reply) -> Option<CreateTokenResponse> {
     })
 }
 
-/// After a removal the cluster has another CA in a moment, and tokens from before it are void.
+/// After a removal the cluster gets a new CA in a moment, and earlier tokens become invalid.
 const CA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For the other nodes to show it to whoever joins.
+/// Time for the other nodes to start presenting the new CA to joiners.
 const CA_SPREADS_MS: u64 = 1000;
 
 const LOOK: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ fn ca_is_changing(state: &State, now: Millis) -> bool {
     })
 }
 
-/// Its token would lead to nobody, and its secret perhaps to the removed node.
+/// Such a caller's token would match no node, and its secret might reach the removed node.
 fn too_old() -> Rejected {
     let message = "this program would put the cluster's first CA into the token, and there is another one since a node was \
                    removed";
@@ -57,7 +57,7 @@ fn too_old() -> Rejected {
 }
 
 impl Api {
-    /// Waits until a token that is made now will be good for its whole life.
+    /// Waits until a token created now will be valid for its whole lifetime.
     async fn ca_settles(&self) {
         let give_up = Instant::now() + CA_TIMEOUT;
         let is_changing = |state: &State| ca_is_changing(state, self.raft.stamped(id::now()));

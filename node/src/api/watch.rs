@@ -50,7 +50,7 @@ struct Watch {
     raft: Handle,
     changes: broadcast::Receiver<std::sync::Arc<AppliedBatch>>,
     filter: ResolvedFilter,
-    /// What had ended by then is not part of the whole state.
+    /// Runners that had ended by then are left out of the full state.
     ended_after: Option<Millis>,
     /// What the watcher was shown and not told to forget.
     shown: BTreeSet<RunnerId>,
@@ -78,7 +78,7 @@ impl Watch {
         }
     }
 
-    /// What this batch and those queued behind it touched; `None` when that cannot be told.
+    /// What this batch and those queued after it touched; `None` when that is unknown.
     fn drain(&mut self, first: &AppliedBatch) -> Option<(u64, BTreeSet<RunnerId>)> {
         let mut index = first.index;
         let mut runners: BTreeSet<RunnerId> = first.runners.iter().copied().collect();

@@ -1,4 +1,4 @@
-//! `daemon`: where the node listens and how often it looks at everything again.
+//! `daemon`: where the node listens and how often it reconciles everything.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub const JOIN_PORT: u16 = 50054;
 /// See [`GRPC_PORT`].
 pub const METRICS_PORT: u16 = 9091;
 
-/// Periods above a day are typing errors.
+/// Periods above a day are typos.
 const INTERVAL_SECONDS_MAX: u64 = 86_400;
 
 /// Section `daemon`. Ports that are not set are those that `init` recorded.
@@ -29,9 +29,9 @@ pub struct Daemon {
     pub metrics_port: Option<u16>,
     /// Address to bind instead of the advertised one, for example `0.0.0.0`.
     pub listen: Option<String>,
-    /// How often agents report the load of their machine. Liveness is the lease's matter.
+    /// How often agents report the load of their machine. Liveness is handled by the lease.
     pub heartbeat_interval_seconds: u64,
-    /// How often agents and nodes exchange their full sets, whatever was said before.
+    /// How often agents and nodes exchange their full sets, regardless of what was sent before.
     pub reconcile_interval_seconds: u64,
     /// In a cluster with so many hosts that their renewals would exceed this, those without runners renew less often. 0 = as
     /// seldom as the lease allows, in any cluster. The leader's value counts.

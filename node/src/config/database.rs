@@ -24,7 +24,7 @@ pub struct Postgresql {
     pub password: Secret,
     /// How far the connection is protected.
     pub tls: Tls,
-    /// Certificates to accept the server's by, with `tls: require` or `verify`, beside those of public authorities.
+    /// CA certificates to verify the server's against, with `tls: require` or `verify`, beside those of public authorities.
     pub ca_file: Option<String>,
 }
 

@@ -12,7 +12,7 @@ const KEEP_EVENTS_MAX: u64 = 100_000_000;
 /// A year; longer is what Postgres is for.
 const KEEP_DAYS_MAX: u64 = 366;
 
-/// Some segments of the event log: below it the bound would be reached by what is being written.
+/// A few segments of the event log: below it, the events being written would already reach the limit.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 /// Every node holds them on its disk.
 const BACKLOG_BYTES_MAX: u64 = 1 << 40;

@@ -5,7 +5,7 @@ use stratavore_model::LeaseNumbers;
 
 use crate::config::Problem;
 
-/// Shorter leases would call a busy machine dead.
+/// Shorter leases would declare a busy machine dead.
 const TTL_MS_MIN: u64 = 1_000;
 /// Longer ones are what `hold_ms` is for.
 const TTL_MS_MAX: u64 = 300_000;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::Problem;
 use crate::config::secret::Secret;
 
-/// AMQP 0-9-1 carries names of at most so many bytes.
+/// AMQP 0-9-1 carries names of at most this many bytes.
 const SHORT_TEXT_BYTES_MAX: usize = 255;
 
 const AMQP_PORT: u16 = 5672;
@@ -32,12 +32,12 @@ pub struct Rabbitmq {
     pub exchange: String,
     /// Whether the connection is TLS.
     pub tls: bool,
-    /// Certificates to accept the broker's by, beside those of public authorities.
+    /// CA certificates to verify the broker's against, beside those of public authorities.
     pub ca_file: Option<String>,
     /// Without confirms a message could be lost, so this can only be true.
     pub publisher_confirms: bool,
-    /// Whether every load report of a host also says, with the key `runner.heartbeat.RUNNER`, that each of its runners
-    /// lives: unconfirmed and not kept, so for dashboards and not for records.
+    /// Whether every load report of a host also publishes, with the key `runner.heartbeat.RUNNER`, that each of its runners is alive:
+    /// unconfirmed and not persistent, so for dashboards and not for records.
     pub heartbeats: bool,
 }
 
@@ -65,7 +65,7 @@ impl Rabbitmq {
         self.host.is_some()
     }
 
-    /// The ports to try. With TLS the default stands for the usual port of TLS, and then for itself, as in the first release.
+    /// The ports to try. With TLS the default port means the usual TLS port first and then itself, as in the first release.
     pub(crate) fn ports(&self) -> Vec<u16> {
         if self.tls && self.port == AMQP_PORT { vec![AMQPS_PORT, AMQP_PORT] } else { vec![self.port] }
     }

@@ -50,7 +50,7 @@ pub struct Config {
     pub web: Web,
 }
 
-/// A key with a value that cannot be.
+/// A key with an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub key: &'static str,
@@ -97,7 +97,7 @@ impl Config {
     }
 }
 
-/// Checks the sections of the agent, which a node passes over. Returns their warnings.
+/// Checks the agent's sections, which a node skips. Returns their warnings.
 ///
 /// # Errors
 /// As [`Config::load`].

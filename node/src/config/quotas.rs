@@ -1,4 +1,4 @@
-//! `quotas`: the global ones, which a leader takes over whenever the section has changed.
+//! `quotas`: the global quotas, which a leader applies whenever the section has changed.
 
 use serde::{Deserialize, Serialize};
 use stratavore_model::command::SetResourceQuotas;

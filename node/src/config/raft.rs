@@ -1,4 +1,4 @@
-//! `raft`: how soon a silent leader is replaced, and how much of the log a node keeps (P19).
+//! `raft`: how soon an unresponsive leader is replaced, and how much of the log a node keeps (P19).
 
 use std::ops::RangeInclusive;
 
@@ -7,9 +7,9 @@ use stratavore_raft::{HEARTBEAT_MS, KEPT_LOG_ENTRIES, RaftTimings};
 
 use crate::config::Problem;
 
-/// Fewer, and a follower that was away for a moment under load is fed a whole snapshot.
+/// With fewer, a follower that was away for a moment under load is sent a whole snapshot.
 const KEPT_LOG_ENTRIES_MIN: u64 = 1_000;
-/// More is what the bound of 1 GiB would cut.
+/// The limit of 1 GiB would trim any more.
 const KEPT_LOG_ENTRIES_MAX: u64 = 10_000_000;
 
 /// Shorter ones make a busy machine look dead.
@@ -21,9 +21,9 @@ const HEARTBEAT_MS_MAX: u64 = 1_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Raft {
-    /// Between two heartbeats of a leader; five to ten that are missing make an election.
+    /// Between two heartbeats of a leader; five to ten missed ones trigger an election.
     pub heartbeat_ms: u64,
-    /// Entries kept behind a snapshot; at most 1 GiB of them, whichever is reached first.
+    /// Entries kept before a snapshot's position; at most 1 GiB of them, whichever is reached first.
     pub kept_log_entries: u64,
 }
 

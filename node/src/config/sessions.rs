@@ -1,4 +1,4 @@
-//! `sessions`: the store, its archive, and how long sessions wait for a silent host.
+//! `sessions`: the store, its archive, and how long sessions wait for an unresponsive host.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ const BYTES_MIN: u64 = 1 << 20;
 pub struct Sessions {
     /// How long a session lives on a host without contact; at most `lease.hold_max_ms`.
     pub hold: String,
-    /// Sessions that have rested so long are deleted; empty = never.
+    /// Sessions that have rested this long are deleted; empty = never.
     pub keep: String,
-    /// Of the store on this node.
+    /// Size limit of the store on this node.
     pub bytes_max: u64,
     /// `s3://bucket/prefix`, `gs://`, `az://` or `file://`; empty = none.
     pub archive: String,
-    /// Of S3. What is empty comes from the provider's usual environment variables.
+    /// For S3. Empty values come from the provider's usual environment variables.
     pub archive_endpoint: String,
     pub archive_region: String,
     pub archive_access_key: Secret,

@@ -1,4 +1,4 @@
-//! `web`: the page for browsers that have no certificate, such as a telephone's.
+//! `web`: the page for browsers that have no certificate, such as a phone's.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What agents say and what they are told.
+//! Conversions of messages from and to agents.
 
 use stratavore_model::command::{HostConnect, Observation};
 use stratavore_model::host::{Fence, HostFacts};

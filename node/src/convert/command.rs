@@ -67,7 +67,7 @@ pub(crate) fn launch_of(request: v1::LaunchRunnersRequest) -> Result<Launch, Rej
     })
 }
 
-/// Several runners get numbers behind the name.
+/// Several runners get numbers after the name.
 fn runner_name(name: &str, count: usize) -> Result<Option<RunnerName>, Rejected> {
     if name == "all" && count == 1 {
         let message = "a runner cannot have the name \"all\": to kill, that word means every runner";

@@ -1,4 +1,4 @@
-//! Where a runner may go, and countable resources.
+//! Conversions of placement constraints and countable resources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ fn condition(text: &str) -> Result<Condition, Rejected> {
     })
 }
 
-/// One that was removed is shown while runners hold some of it.
+/// A resource that was removed is shown while runners hold some of it.
 pub(crate) fn uses(all: &Amounts, used: &Amounts) -> BTreeMap<String, v1::ResourceUse> {
     let of = |name: &String| {
         let [total, used] = [all, used].map(|amounts| amounts.get(name).copied().unwrap_or(0));

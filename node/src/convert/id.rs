@@ -1,4 +1,4 @@
-//! Ids and times: parsed with the field at fault, made from the system's randomness and clock.
+//! Ids and times: parsed with errors that name the field, or generated from the system's randomness and clock.
 
 use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -3,7 +3,7 @@
 use stratavore_certs::Identity;
 use stratavore_model::{Actor, ClusterId, NodeId};
 
-/// Who a certificate speaks for. `None` cannot happen for one that the handshake has verified: the rules are equal.
+/// The actor of a certificate's identity. Never `None` for one that the handshake has verified: the rules are the same.
 pub(crate) fn actor(identity: &Identity) -> Option<Actor> {
     match identity {
         Identity::Node { id, .. } => Some(Actor::Node(NodeId(*id))),

@@ -1,4 +1,4 @@
-//! As which user of its host a runner runs.
+//! Conversions of isolation: which user account a runner runs as on its host.
 
 use stratavore_model::isolation::ALWAYS_FEATURE;
 use stratavore_model::{HostRecord, Isolation, Rejected, RunnerSpec};

@@ -13,7 +13,7 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
     let [slots, cpu_milli, memory_bytes] = state.reserved(name).map(narrow);
     let runners = narrow(state.quota_use(Some(name))[Resource::Runners as usize]);
     let mut own = quotas(state, "project", Some(name), record.quotas());
-    // Its places are taken at admission.
+    // The runner quota's places are taken at admission.
     own.iter_mut().take(1).for_each(|runners| runners.used = state.admitted(name).into());
     own.extend(tokens(state, "project", &format!("project:{name}")));
     own.extend(quotas(state, "file", Some(name), file.quotas));

@@ -62,7 +62,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
 /// Commands and environments in one page: gRPC clients take 4 MiB unless they are told otherwise.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// At most `size` runners behind `after`, and the last of them if more follow.
+/// At most `size` runners after `after`, and the last of them if more follow.
 pub(crate) fn page(
     filter: &ResolvedFilter,
     state: &State,
@@ -80,7 +80,7 @@ pub(crate) fn page(
     (page.iter().map(|record| to_proto(record, state)).collect(), last)
 }
 
-/// For an answer that has no pages: behind its first megabytes, long commands are cut to their program.
+/// For an answer that has no pages: after its first megabytes, long commands are cut to their program.
 pub(crate) fn many<'a>(
     records: impl IntoIterator<Item = &'a RunnerRecord>,
     state: &State,
@@ -106,15 +106,15 @@ fn start_to_proto(start: &LastStart, state: &State) -> v1::LastStart {
     }
 }
 
-/// What it was placed under, before that what was asked for, else the cluster's.
+/// The hold that it was placed with; before placement the requested one, else the cluster's.
 fn hold_ms(record: &RunnerRecord, state: &State) -> u64 {
     let default = || state.cluster().map_or(0, |cluster| cluster.lease.hold_ms);
     let fixed = [record.hold_ms, record.spec.hold_ms].into_iter().find(|ms| *ms != 0);
     fixed.unwrap_or_else(default)
 }
 
-/// Of one that is placed what its host can hold to (P11), before that what was asked for. What only passes, a first
-/// start (P10) or a host that is still alone (P13), is not shown.
+/// For a placed runner, the policy that its host can enforce (P11); before that, the requested one. Temporary exceptions, a first start
+/// (P10) or a host that is still alone (P13), are not shown.
 fn policy(record: &RunnerRecord) -> OnDisconnect {
     if record.host.is_some() { record.on_disconnect } else { record.spec.on_disconnect }
 }
@@ -289,7 +289,7 @@ pub(super) fn unknown_choice(field: &str, number: i32) -> Rejected {
     )
 }
 
-/// Everything a host needs to start one epoch (P10: the order carries the host epoch).
+/// Everything a host needs to start one epoch (P10: the start request carries the host epoch).
 pub(crate) fn start(
     record: &RunnerRecord,
     state: &State,

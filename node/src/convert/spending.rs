@@ -31,7 +31,7 @@ pub(crate) fn budget(budget: &Budget) -> v1::Budget {
     }
 }
 
-/// Without what has passed at `now`.
+/// Omits what has expired at `now`.
 pub(crate) fn limit(limit: &Limit, now: Millis) -> v1::RateLimit {
     let windows = limit.windows.iter().filter(|window| window.resets_at.0 == 0 || window.resets_at > now);
     let window = |it: &LimitWindow| v1::RateWindow {

@@ -6,7 +6,7 @@ use stratavore_proto::v1;
 
 use crate::convert::id;
 
-/// As somebody with the roles `caller` may see them.
+/// The user as a caller with the roles `caller` may see them.
 pub(crate) fn to_proto(record: &UserRecord, caller: &Roles) -> v1::User {
     let mut roles = record.roles().clone();
     roles.projects.retain(|project, _| caller.has(UserRole::Viewer, Some(project)));

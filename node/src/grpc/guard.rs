@@ -1,4 +1,5 @@
-//! In front of every service of the API port: who calls is known, and a call that no service has gets an answer which says so.
+//! Middleware in front of every service of the API port: requires a known caller, and gives a call to an unknown method an answer that
+//! says so.
 
 use std::task::{Context, Poll};
 
@@ -65,7 +66,7 @@ where
     }
 }
 
-/// What tonic says of a method that it does not have: a code, and not a word. Our own refusals say what to do.
+/// Whether this is tonic's answer for an unknown method: a code without a message. Our own refusals say what to do.
 fn is_unknown(answer: &http::Response<Body>) -> bool {
     let says = |name: &str| answer.headers().get(name);
     let code = says("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok());
@@ -88,7 +89,7 @@ mod tests {
         request
     }
 
-    /// The code and the words of what a call gets from services that have no method at all.
+    /// The code and message that a call gets from services that have no method at all.
     async fn refusal(request: http::Request<Body>) -> (Code, String) {
         let services = tonic::service::Routes::builder().routes().prepare();
         let answer = GuardLayer.layer(services).call(request).await.unwrap();

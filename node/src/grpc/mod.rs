@@ -1,4 +1,4 @@
-//! The gRPC servers of the three TLS ports, with the bounds of HTTP/2 that their peers deserve.
+//! The gRPC servers of the three TLS ports, with HTTP/2 limits suited to their peers.
 
 pub(crate) mod from_runner;
 mod guard;
@@ -29,7 +29,7 @@ use crate::web::Web;
 
 /// Calls in flight on one connection; more wait in the client.
 pub(crate) const STREAMS_MAX: u32 = 256;
-/// Calls in flight on a stranger's connection: it has one thing to ask.
+/// Calls in flight on an unauthenticated connection: it has one thing to ask.
 const JOIN_STREAMS_MAX: u32 = 2;
 /// Headers of one call: ours are below one KiB, details of errors below twelve.
 pub(crate) const HEADERS_BYTES_MAX: u32 = 16 * 1024;
@@ -50,7 +50,7 @@ fn builder(streams_max: u32) -> Server {
         .initial_connection_window_size(window::of_connection(streams_max))
 }
 
-/// The API port: whoever calls is known, and may look whether anybody is there.
+/// The API port: every caller is authenticated, and may use probes.
 pub(crate) async fn api(
     routes: Routes,
     web: Web,
@@ -74,7 +74,7 @@ pub(crate) async fn raft(routes: Routes, incoming: Incoming, stop: CancellationT
         .await
 }
 
-/// A request with the node whose certificate the connection has shown.
+/// Adds to a request the node whose certificate the connection presented.
 fn named(mut request: Request<()>) -> Result<Request<()>, Status> {
     let connection = request.extensions().get::<ConnectionInfo>();
     let Some(Actor::Node(node)) = connection.and_then(|connection| Some(&connection.peer.as_ref()?.actor))

@@ -1,5 +1,5 @@
-//! The API as gRPC has it: each method hands its request to the function of [`Api`] that has its name.
-//! The list of methods comes from the .proto files, so a new one changes nothing here.
+//! The API over gRPC: each method hands its request to the function of [`Api`] with the same name. The list of methods comes from the
+//! .proto files, so a new one changes nothing here.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::peer::service::Peers;
 #[derive(Clone)]
 struct Grpc(Arc<Api>);
 
-/// What fills by and by, with the errors of gRPC.
+/// A stream of responses, with gRPC errors.
 struct Statuses<T>(Answers<T>);
 
 impl<T> Stream for Statuses<T> {
@@ -30,7 +30,7 @@ impl<T> Stream for Statuses<T> {
     }
 }
 
-/// Implements every service for [`Grpc`], and makes `SERVICES` and `add_services`.
+/// Implements every service for [`Grpc`], and generates `SERVICES` and `add_services`.
 macro_rules! services {
     ($($module:ident::$service:ident in $server:ident
         unary { $($method:ident($request:ident) -> $response:ident,)* }
@@ -55,7 +55,7 @@ macro_rules! services {
 
             async fn $both(&self, request: Request<Streaming<v1::$up>>) -> Result<Response<Self::$duplex>, Status> {
                 let who = self.0.authorize(caller(request.extensions())?, stringify!($both)).await?;
-                // A client that is cut off says no more.
+                // A client that is cut off sends no more.
                 let requests = request.into_inner().map_while(Result::ok);
                 Ok(Response::new(Statuses(self.0.$both(who, requests).await?)))
             })*

@@ -1,6 +1,6 @@
-//! P4: the time that this node stamps while it leads. Every node asks the voters for their clocks, so that whoever begins
-//! to lead knows already whether its own can be believed. A leader whose clock is off their median lets another node lead,
-//! and stamps the median as long as none can. No safety decision depends on any of it.
+//! P4: the time that this node stamps while it leads. Every node polls the voters' clocks, so that a new leader already knows whether
+//! its own can be trusted. A leader whose clock is off their median hands over leadership, and stamps the median while no node can take
+//! over. No safety decision depends on any of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -22,13 +22,13 @@ use crate::peer::channels::Channels;
 /// P4: farther than this from the voters' median a clock is off.
 pub(crate) const OFF_MS: u64 = 5_000;
 
-/// P4: a median of fewer says nothing.
+/// P4: a median of fewer clocks is meaningless.
 const KNOWN_MIN: usize = 3;
 
 /// A voter's clock counts as known for this long after its last answer: clocks drift by milliseconds a minute.
 const KNOWN_FOR: Duration = Duration::from_secs(600);
 
-/// Between two rounds of questions.
+/// Pause between two polling rounds.
 const PERIOD: Duration = Duration::from_secs(5);
 
 /// Until the next round while fewer voters than needed have answered.
@@ -53,7 +53,7 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Of the node `me`, before it knows any other.
+    /// For the node `me`, before it knows any other.
     #[must_use]
     pub const fn new(me: NodeId) -> Self {
         Self { me, voters: BTreeSet::new(), heard: BTreeMap::new() }
@@ -64,7 +64,7 @@ impl Clocks {
         self.heard.insert(node, ClockSample { wall, at });
     }
 
-    /// Whose clocks count; what others said is forgotten.
+    /// Sets the voters whose clocks count; samples of other nodes are forgotten.
     pub fn set_voters(&mut self, voters: BTreeSet<NodeId>) {
         self.heard.retain(|node, _| voters.contains(node));
         self.voters = voters;
@@ -84,8 +84,8 @@ impl Clocks {
         self.voters.iter().filter_map(shown).collect()
     }
 
-    /// The median of the voters' clocks, once three or more are known. Of an even number the lower one: a time that is
-    /// behind does no harm, one that is ahead stays.
+    /// The median of the voters' clocks, once three or more are known. With an even number, the lower one: a time that is behind does no
+    /// harm, while one that is ahead persists.
     fn median(&self, own: Millis, now: Instant) -> Option<Millis> {
         let mut times: Vec<Millis> = self.shown(own, now).into_iter().map(|(_, shown)| shown).collect();
         if times.len() < KNOWN_MIN {
@@ -95,7 +95,7 @@ impl Clocks {
         times.get((times.len() - 1) / 2).copied()
     }
 
-    /// How far this node's clock is ahead of the median, or behind it when negative; none while nobody can say.
+    /// How far this node's clock is ahead of the median, or behind it when negative; none while unknown.
     #[must_use]
     pub fn ahead_ms(&self, own: Millis, now: Instant) -> Option<i64> {
         self.median(own, now).map(|median| signed(own).saturating_sub(signed(median)))
@@ -150,18 +150,18 @@ impl Clock {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time as far as it can be believed.
+    /// The most trustworthy current time.
     pub(crate) fn now(&self) -> Millis {
         self.lock().stamp(id::now(), Instant::now())
     }
 
-    /// How far this node's clock is ahead of the voters' median; none while nobody can say.
+    /// How far this node's clock is ahead of the voters' median; none while unknown.
     pub(crate) fn ahead_ms(&self) -> Option<i64> {
         self.lock().ahead_ms(id::now(), Instant::now())
     }
 }
 
-/// The loop that asks, and that lets another node lead.
+/// The loop that polls the clocks and hands over leadership.
 pub(crate) struct ClockWatch {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
@@ -218,11 +218,11 @@ impl ClockWatch {
         let asked = Instant::now();
         let answer = tokio::time::timeout(ANSWER_WITHIN, client.clock(ClockRequest {})).await.ok()?.ok()?;
         let wall = u64::try_from(answer.into_inner().unix_ms).ok()?;
-        // It was read between question and answer.
+        // The clock was read between request and response.
         Some((voter, Millis(wall), asked + asked.elapsed() / 2))
     }
 
-    /// Says what has changed, and hands leadership over while this clock is off. Whether it is.
+    /// Reports changes, and hands over leadership while this clock is off. Returns whether it is off.
     async fn judge(&self, was_off: bool, notes: &mut NodeNotes) -> bool {
         let off = self.clock.ahead_ms().filter(|ahead| is_off(*ahead));
         match off {
@@ -304,7 +304,7 @@ mod tests {
         for clocks in [clocks(2, &[RIGHT], now), clocks(3, &[RIGHT], now), clocks(1, &[], now)] {
             assert_eq!((clocks.stamp(own, now), clocks.ahead_ms(own, now)), (own, None));
         }
-        // What was heard long ago is not known any more.
+        // Old samples expire.
         let late = now + KNOWN_FOR;
         assert_eq!(clocks(3, &[RIGHT, RIGHT], now).ahead_ms(own, late), None);
     }

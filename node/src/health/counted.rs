@@ -91,7 +91,7 @@ impl Counted {
                     self.starts.observe(since.elapsed().as_secs_f64());
                 }
             }
-            // So short that its end was the first that was heard of it.
+            // The run was so short that its end was its first report.
             EventKind::RunnerStopped => {
                 if let Some(since) = placed.remove(&runner) {
                     self.brief.fetch_add(1, Ordering::Relaxed);

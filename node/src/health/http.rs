@@ -1,5 +1,5 @@
-//! The HTTP port for machines that watch machines: `/metrics`, `/healthz`, `/readyz`. No TLS, so loopback by default, and
-//! whoever connects is a stranger: there are few places, and the longest silent gives way.
+//! The HTTP port for monitoring: `/metrics`, `/healthz`, `/readyz`. No TLS, so loopback by default, and every connection is
+//! unauthenticated: there are few slots, and the longest idle connection is evicted.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -30,11 +30,11 @@ use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 /// Below this a database may fail at any write. What the reserve file holds is not counted as free.
 const DISK_FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
-/// Scrapers and probes are a handful. Each connection may hold 20 KiB and a descriptor, and the more there are, the longer a
-/// new one has before others that come can send it away.
+/// Scrapers and probes are a handful. Each connection may hold 20 KiB and a descriptor, and the more slots there are, the longer a new
+/// connection has before later ones can evict it.
 const SLOTS: usize = 256;
 
-/// A request is a few hundred bytes. A connection that is kept for the next one ends with it too; who scrapes opens another.
+/// A request is a few hundred bytes. A kept-alive connection is closed after this time too; a scraper opens another.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the probes look at.
@@ -77,7 +77,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Answers the requests of one connection until it ends or has to give way.
+/// Answers the requests of one connection until it ends or is evicted.
 async fn converse(tcp: TcpStream, slot: PreauthSlot, app: Router) {
     let answer = service_fn(|request: Request<Incoming>| {
         slot.heard();

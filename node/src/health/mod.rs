@@ -1,4 +1,4 @@
-//! What this node finds wrong with itself, and whom it tells.
+//! This node's checks of its own health, and how it reports problems.
 
 pub(crate) mod clock;
 pub(crate) mod counted;

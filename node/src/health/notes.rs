@@ -1,4 +1,4 @@
-//! What this node wants history to have about itself. It is told when there is a leader to tell it to; meanwhile it waits.
+//! Notes that this node wants recorded in the history about itself. They are queued until there is a leader to send them to.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use stratavore_raft::Handle;
 
 use crate::convert::id;
 
-/// Notes that wait; more than a quarantine has.
+/// Maximum queued notes; more than a quarantine produces.
 const PENDING_MAX: usize = 8;
 
-/// An attempt must not hold up whoever makes it.
+/// An attempt must not hold up its caller.
 const ATTEMPT: Duration = Duration::from_secs(2);
 
 /// The notes of one loop.
@@ -34,7 +34,7 @@ impl NodeNotes {
         }
     }
 
-    /// Tells what waits, in order, as far as that succeeds now. An answer that is lost is told twice.
+    /// Sends the queued notes, in order, as far as that succeeds now. A note whose answer is lost is sent twice.
     pub(crate) async fn tell(&mut self) {
         while let Some((what, text)) = self.pending.front().cloned() {
             let command = Command::NoteNode(NoteNode { node: self.node, what, text });

@@ -1,5 +1,5 @@
-//! P24: a node whose state differs from the majority's serves nothing until it has taken a peer's. Its log and its votes
-//! go on. Where no majority says who is right there is an alarm and nothing else.
+//! P24: a node whose state differs from the majority's serves nothing until it has copied a peer's. Its log and its votes continue. If
+//! no majority says who is right, there is only an alarm.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -25,19 +25,19 @@ const RETRY: Duration = Duration::from_secs(2);
 /// The slow scrub reads every row from disk.
 const SCRUB_EVERY: u32 = 60;
 
-/// Whether this node is quarantined, for whoever serves.
+/// Whether this node is quarantined, for the code that serves requests.
 #[derive(Debug, Clone)]
 pub(crate) struct Quarantine {
     why: watch::Sender<Option<String>>,
     rebuilds: Arc<AtomicU64>,
-    /// States differ and nobody knows who is right.
+    /// States differ and no majority says which is right.
     dispute: watch::Sender<Option<String>>,
     /// A host has seen more than the cluster has.
     surpassed: watch::Sender<Option<String>>,
 }
 
 impl Quarantine {
-    /// `damage` is what the start found: known before the first request is served.
+    /// `damage` is what startup found: known before the first request is served.
     pub(crate) fn new(damage: Option<String>) -> Self {
         Self {
             why: watch::Sender::new(damage),
@@ -72,9 +72,9 @@ impl Quarantine {
         self.dispute.borrow().clone().or_else(|| self.surpassed.borrow().clone())
     }
 
-    /// A host knows of this cluster, in this incarnation, what the cluster knows no more: the directories of its nodes are
-    /// copies from before. What is placed now has numbers that the host has seen, so it starts none of it (P2). Told until
-    /// this process ends: only a recovery helps.
+    /// A host has seen more of this cluster, in this incarnation, than the cluster now has: the nodes' directories are older copies. New
+    /// placements get numbers that the host has already seen, so it starts none of them (P2). The alarm lasts until this process ends:
+    /// only a recovery helps.
     pub(crate) fn alarm_if_behind_host(&self, host: &str, seen: u64, ends_at: u64, voters: usize) {
         let alone =
             "stop this node, run `stratavored recover --accept-loss --data-dir DIR`, and start it again";
@@ -90,7 +90,7 @@ impl Quarantine {
         }
     }
 
-    /// How often this process took a peer's state.
+    /// How often this process copied a peer's state.
     pub(crate) fn rebuilds(&self) -> u64 {
         self.rebuilds.load(Ordering::Relaxed)
     }
@@ -147,8 +147,8 @@ impl DigestSample {
         if report.agree.contains(&self.me) { DigestCheck::Sound } else { DigestCheck::Unknown }
     }
 
-    /// The rows are not those that this node wrote, whatever others have. Any peer's state is better: one whose own rows
-    /// are damaged cannot give them away, because they do not have their digest.
+    /// The rows are not those that this node wrote, whatever other nodes have. Any peer's state is better: a peer whose own rows are
+    /// damaged cannot pass them on, because they do not match their digest.
     fn damaged(&self, why: String) -> DigestCheck {
         if self.sole_voter && self.report.differ.is_empty() {
             return DigestCheck::Alarm(format!("{why}; no other node can give its state"));
@@ -157,7 +157,7 @@ impl DigestSample {
         DigestCheck::Quarantine { why, from: self.sources().chain(others).collect() }
     }
 
-    /// Whose state the majority has.
+    /// The nodes that have the majority's state.
     fn sources(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.report.agree.iter().copied().filter(|node| *node != self.me)
     }
@@ -190,7 +190,7 @@ impl Guard {
                 () = stop.cancelled() => return Ok(()),
                 pause = self.look(looks, &mut notes) => pause,
             };
-            // The hurried looks in between do not bring the scrub forward.
+            // The quick retries in between do not bring the scrub forward.
             looks = looks.wrapping_add(u32::from(pause == PERIOD));
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),

@@ -24,15 +24,15 @@ use crate::history::envelope::{message_id, rfc3339};
 use crate::history::error::HistoryError;
 use crate::history::key_queues::Message;
 
-/// A broker on the network answers within this time or counts as away.
+/// A broker on the network answers within this time or counts as unavailable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SECTION: &str = "messaging.rabbitmq";
 
-/// A confirm takes milliseconds; so long without any is reported.
+/// A confirm takes milliseconds; this long without any is reported.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(30);
 
-/// A blocked connection never answers a goodbye.
+/// A blocked connection never answers a close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Seconds between heartbeats: a broker that hangs is noticed within two of them.
@@ -57,7 +57,7 @@ pub(crate) struct Broker {
     queue: Option<String>,
 }
 
-/// A message that is on its way, until the broker has confirmed it.
+/// A message in flight, until the broker has confirmed it.
 type Unconfirmed = Pin<Box<dyn Future<Output = Result<Confirmed, lapin::Error>> + Send>>;
 
 struct Confirmed {
@@ -66,7 +66,7 @@ struct Confirmed {
     confirmation: Confirmation,
 }
 
-/// What became of a message.
+/// The outcome of a message.
 #[derive(Debug)]
 pub(crate) struct Settled {
     pub(crate) message: Message,
@@ -80,7 +80,7 @@ pub(crate) enum PublishOutcome {
     Routed,
     /// No queue wants it.
     Unrouted,
-    /// A queue has not taken it (nack); others may have.
+    /// A queue has not accepted it (nack); others may have.
     Refused,
 }
 
@@ -115,7 +115,7 @@ impl Broker {
         Self { exchange: "".into(), queue: Some(queue.to_owned()), ..self }
     }
 
-    /// Why messages do not get through although the connection stands.
+    /// Why messages do not get through although the connection is up.
     pub(crate) fn blocked_reason(&self) -> Option<HistoryError> {
         if self.connection.status().blocked() {
             return Some(HistoryError::stalled(
@@ -126,8 +126,8 @@ impl Broker {
         (!self.is_idle() && self.awaited.elapsed() > CONFIRM_WITHIN).then(no_confirms_error)
     }
 
-    /// Sends a message as soon as [`Self::settled`] is waited for, which also says what became of it. Messages do not wait
-    /// for each other: the client is through with one only when its bytes are written.
+    /// Sends a message as soon as [`Self::settled`] is awaited, which also returns its outcome. Messages do not wait for each other: the
+    /// client finishes one only when its bytes are written.
     pub(crate) fn publish(&mut self, message: Message) {
         if self.is_idle() {
             self.awaited = Instant::now();
@@ -180,7 +180,7 @@ impl Broker {
             .with_headers(headers)
     }
 
-    /// Waits for messages whose fate is known.
+    /// Waits for messages whose outcome is known.
     ///
     /// # Errors
     /// The channel is gone, and with it everything that is unconfirmed.
@@ -188,9 +188,8 @@ impl Broker {
         poll_fn(|context| self.poll_settled(context)).await
     }
 
-    /// P28: the broker confirms a message that it has returned, too. The client hands a returned message
-    /// to whichever confirm of the same frame it comes to, so it is matched by its id here, and only when the frame is
-    /// through and has brought nothing new.
+    /// P28: the broker also confirms a message that it has returned. The client attaches a returned message to an arbitrary confirm of
+    /// the same frame, so it is matched by its id here, and only once the frame is fully processed and has brought nothing new.
     fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<Settled>, lapin::Error>> {
         let mut known = Vec::new();
         loop {
@@ -218,13 +217,13 @@ impl Broker {
         Poll::Ready(Ok(settled.collect()))
     }
 
-    /// Waits until the client is through with the confirms of one frame: it holds a lock meanwhile, which the first look of
-    /// this call takes, too.
+    /// Waits until the client has processed the confirms of one frame: it holds a lock meanwhile, which the first poll of this call
+    /// takes too.
     fn finish_frame(&self) {
         drop(self.channel.wait_for_confirms().now_or_never());
     }
 
-    /// Notes which message came back with this confirmation; whether it was a refusal.
+    /// Records which message was returned with this confirmation, and whether it was a refusal.
     fn note(&mut self, confirmed: Confirmed) -> (String, Message, bool) {
         let Confirmed { id, message, confirmation } = confirmed;
         let refused = confirmation.is_nack();
@@ -284,7 +283,7 @@ pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connect
     Err(absent.unwrap_or_else(|| away(settings, "it does not answer")))
 }
 
-/// Nobody listens there; a failed handshake is invalid data.
+/// Nothing listens there; a failed handshake shows as invalid data.
 fn is_absence(error: &lapin::Error) -> bool {
     matches!(error.kind(), ErrorKind::IOError(error) if error.kind() != std::io::ErrorKind::InvalidData)
 }

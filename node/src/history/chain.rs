@@ -19,7 +19,7 @@ enum Predecessor {
     /// Verification begins in the middle.
     Anything,
     Link(Link),
-    /// The first event of an incarnation: it goes on from where its backup was made.
+    /// The first event of an incarnation: it continues from where its backup was made.
     OneOf(Vec<Link>),
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// From an event on that follows this link, or whose chain has not begun.
+    /// Starts at an event that follows this link, or whose chain has not begun.
     pub(crate) fn after(
         link: Option<Link>,
         known: impl IntoIterator<Item = (EventId, Option<Link>)>,
@@ -67,7 +67,7 @@ impl Chain {
         self.incarnation < id.incarnation
     }
 
-    /// The next event goes on from one of these, or begins the chain.
+    /// The next event continues from one of these links, or begins the chain.
     pub(crate) fn branches(&mut self, mut links: Vec<Link>) {
         // An incarnation that was over before Postgres saw it has no cursor to name its end.
         if let Predecessor::Link(last) = self.before {
@@ -76,7 +76,7 @@ impl Chain {
         self.before = Predecessor::OneOf(links);
     }
 
-    /// What stood here was lost, and the cluster said so.
+    /// The events here were lost, and the cluster recorded that.
     ///
     /// # Errors
     /// A gap without link where the chain had begun.
@@ -123,7 +123,7 @@ impl Chain {
     /// There are no more.
     ///
     /// # Errors
-    /// One that must be there has not come.
+    /// An expected event has not come.
     pub(crate) fn end(&self) -> Result<(), Break> {
         match self.known.back() {
             Some((missing, _)) => Err(Break::Missing { after: self.last, before: *missing }),

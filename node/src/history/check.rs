@@ -1,4 +1,4 @@
-//! Looks at Postgres and RabbitMQ from this node, now: for `stratavore test` and `stratavore health`.
+//! Checks Postgres and RabbitMQ from this node, now: for `stratavore test` and `stratavore health`.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::history::schema::{self, NEWEST};
 use crate::history::store;
 use crate::program::exit::{Code, Failure};
 
-/// Somebody waits for the answer, so a lock on a table is not waited out.
+/// A caller is waiting for the answer, so a lock on a table is not waited out.
 const WITHIN: Duration = Duration::from_secs(8);
 
 /// What a look found.
@@ -26,7 +26,7 @@ pub(crate) enum Finding {
     Bad(HistoryError),
 }
 
-/// Looks at the servers that a configuration names, for `--config-check`; what was found, a line each.
+/// Checks the servers that a configuration names, for `--config-check`; returns one line per finding.
 ///
 /// # Errors
 /// [`Code::Usage`] with everything that is wrong with them.
@@ -63,7 +63,7 @@ pub(crate) async fn unused_incarnation(config: &Config, cluster: &str) -> u64 {
 }
 
 impl History {
-    /// Connects to Postgres, asks for its schema, and goes.
+    /// Connects to Postgres, queries its schema, and disconnects.
     pub(crate) async fn check_database(&self) -> Finding {
         let settings = &self.settings.postgresql;
         if !settings.is_configured() {
@@ -91,7 +91,7 @@ impl History {
         }
     }
 
-    /// Connects to RabbitMQ, declares the exchange, and goes.
+    /// Connects to RabbitMQ, declares the exchange, and disconnects.
     pub(crate) async fn check_messaging(&self) -> Finding {
         let settings = &self.settings.rabbitmq;
         if !settings.is_configured() {

@@ -1,4 +1,4 @@
-//! The steps between an event and its mark, so that tests of real processes can end the node between any two of them.
+//! Crash points between an event and its delivered mark, so that tests of real processes can kill the node between any two steps.
 
 /// What has just been done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ mod death {
     pub(super) fn at(step: CrashPoint) {
         let Some((wanted, times)) = WANTED.as_ref() else { return };
         if format!("{step:?}") == *wanted && REACHED.fetch_add(1, Ordering::Relaxed) + 1 == *times {
-            // Nothing can be done about a refusal, and there is none for one's own process.
+            // Nothing can be done about a failure, and killing one's own process does not fail.
             kill_process(getpid(), Signal::KILL).ok();
         }
     }

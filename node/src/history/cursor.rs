@@ -1,10 +1,10 @@
-//! P27: where projection goes on, from what Postgres and the event log say. Pure; every doubt stops, nothing is skipped.
+//! P27: decides where projection resumes, from the state of Postgres and the event log. Pure; it stops on any doubt and never skips.
 
 use stratavore_model::{EventId, Link};
 
 use crate::history::error::HistoryError;
 
-/// A projector touches its cursor every five seconds. One that has not for so long is taken to be gone.
+/// A projector touches its cursor every five seconds. One that has not for this long is taken to be gone.
 const GONE_AFTER_MS: u64 = 20_000;
 
 /// The next step wherever two copies of a cluster meet in one database.
@@ -18,9 +18,9 @@ pub(crate) struct CursorRow {
     pub(crate) incarnation: u64,
     /// The last event in Postgres.
     pub(crate) at: EventId,
-    /// Of that event: the head of the audit chain that Postgres has come to.
+    /// That event's link: the head of the audit chain in Postgres.
     pub(crate) link: Option<Link>,
-    /// Of a branch that was left: the last index that is still part of this history.
+    /// For an abandoned branch: the last index that is still part of this history.
     pub(crate) abandoned_after: Option<u64>,
     /// Somebody asked for the tables to be seeded again.
     pub(crate) rebuild_requested: bool,
@@ -34,22 +34,22 @@ pub(crate) struct LogFacts {
     pub(crate) incarnation: u64,
     /// The oldest kept event.
     pub(crate) oldest: EventId,
-    /// The last one that was cut, if any was.
+    /// The last trimmed event, if any.
     pub(crate) cut_upto: Option<EventId>,
     /// Since this incarnation began.
     pub(crate) age_ms: u64,
     /// Whether the event that the cursor names is on this history.
     pub(crate) has_cursor: bool,
-    /// Whether it is there under another link: the histories parted before it.
+    /// Whether it is there under another link: the histories diverged before it.
     pub(crate) other_link: bool,
     /// Whether everything up to the cursor's index is applied here.
     pub(crate) applied_cursor: bool,
-    /// P26: a person gave up what was not projected up to here.
+    /// P26: a person discarded the unprojected events up to here.
     pub(crate) dropped: Option<EventId>,
 }
 
 impl LogFacts {
-    /// Whether events behind `at` are gone.
+    /// Whether events after `at` are gone.
     pub(crate) fn is_cut_behind(&self, at: EventId) -> bool {
         self.cut_upto.is_some_and(|cut| at < cut)
     }
@@ -63,11 +63,11 @@ pub(crate) enum Begin {
 
     /// An empty history: seed it and begin with the oldest kept event.
     First,
-    /// Somebody asked for new tables, or gave up events; `gap`: events behind the cursor are gone.
+    /// A person asked for new tables, or discarded events; `gap`: events after the cursor are gone.
     Rebuild { gap: bool },
-    /// The incarnation was raised, and the cluster of before is gone.
+    /// The incarnation was raised, and the previous cluster is gone.
     TakeOver,
-    /// Not now; if it is stalled, somebody has to decide.
+    /// Not now; if it is stalled, a person has to decide.
     Stop(HistoryError),
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn begin(rows: &[CursorRow], cluster: &str, log: &LogFacts) -> Begin 
     }
 }
 
-/// After a restore. A cluster that has outlived it may be production, and this one a trial.
+/// After a restore. An original cluster that is still running may be production, and this one a trial.
 fn succeed(row: &CursorRow, log: &LogFacts) -> Begin {
     let old = row.incarnation;
     if row.silent_ms < log.age_ms {
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(begin(&[asked], "c", &whole()), Begin::Rebuild { gap: false });
         let given_up = LogFacts { dropped: Some(id(1, 49)), ..cut };
         assert_eq!(begin(&[row(1, id(1, 7))], "c", &given_up), Begin::Rebuild { gap: true }, "P26");
-        // The cursor's own event may go: nothing behind it is missing.
+        // The cursor's own event may be trimmed: nothing after it is missing.
         let just = LogFacts { has_cursor: true, ..cut };
         assert_eq!(begin(&[row(1, id(1, 49))], "c", &just), Begin::Resume);
     }

@@ -1,4 +1,4 @@
-//! The connection to Postgres: made with every doubt about the server resolved, or refused with the reason.
+//! The connection to Postgres: opened only after the server has passed all checks, or refused with the reason.
 //!
 //! Nothing is kept in the session, since a pooler may give each transaction another one: every statement is unnamed and runs
 //! in a transaction, which brings its own settings.
@@ -16,7 +16,7 @@ use crate::history::{endpoint, sql};
 
 const SECTION: &str = "database.postgresql";
 
-/// A server on the network answers within this time or counts as away.
+/// A server on the network answers within this time or counts as unavailable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A transaction that takes longer has lost its server.
@@ -38,7 +38,7 @@ pub(crate) struct Database {
     connection: PgConnection,
     /// What begins each transaction.
     begin: String,
-    /// Why `tls: prefer` went on without TLS although the server offers it.
+    /// Why `tls: prefer` continued without TLS although the server offers it.
     pub(crate) without_tls: Option<HistoryError>,
 }
 
@@ -58,14 +58,14 @@ impl Database {
         }
     }
 
-    /// With whether it is a primary.
+    /// Also returns whether the server is a primary.
     async fn open(options: PgConnectOptions, settings: &Postgresql) -> Result<(Self, bool), sqlx::Error> {
         static WARNED: Once = Once::new();
         let (connection, without_tls) = match PgConnection::connect_with(&options).await {
             Err(error) if settings.tls == Tls::Prefer && is_of_tls(&error) => {
                 let why = explain(&error, settings);
                 let plain = PgConnection::connect_with(&options.ssl_mode(PgSslMode::Disable)).await;
-                // Where the server insists on TLS, the first error is the one to mend.
+                // Where the server insists on TLS, the first error is the one to fix.
                 let plain =
                     plain.map_err(|second| if has_code(&second, "28000") { error } else { second })?;
                 WARNED.call_once(|| tracing::warn!("going on without TLS, as `tls: prefer` allows: {why}"));
@@ -81,7 +81,7 @@ impl Database {
         Ok((database, server.try_get(0)?))
     }
 
-    /// For what may be forgotten when the server dies: commits do not wait for the disk.
+    /// For writes that may be lost when the server dies: commits do not wait for the disk.
     pub(crate) fn without_sync(mut self) -> Self {
         self.begin.push_str("SET LOCAL synchronous_commit = off;");
         self
@@ -108,13 +108,13 @@ impl Database {
         self.rows(statement).await?.pop().ok_or(sqlx::Error::RowNotFound)
     }
 
-    /// Says goodbye, which spares the server's log a line.
+    /// Closes cleanly, which spares the server's log a line.
     pub(crate) async fn close(self) {
         tokio::time::timeout(CONNECT_TIMEOUT, self.connection.close()).await.ok();
     }
 }
 
-/// Gives up on a server that has died without a word: the driver sets no keepalive.
+/// Times out on a server that has died silently: the driver sets no keepalive.
 pub(crate) async fn bounded<T>(
     asking: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, sqlx::Error> {
@@ -165,7 +165,7 @@ async fn options(settings: &Postgresql) -> Result<PgConnectOptions, HistoryError
         (Tls::Prefer, _) => (PgSslMode::Prefer, None),
         (Tls::Off, _) => (PgSslMode::Disable, None),
         (Tls::Require, None) => (PgSslMode::Require, None),
-        // As libpq: whoever names a CA expects it to be used.
+        // As in libpq: a user who names a CA expects it to be used.
         (Tls::Require, Some(file)) => (PgSslMode::VerifyCa, Some(file)),
         (Tls::Verify, file) => (PgSslMode::VerifyFull, file.as_ref()),
     };

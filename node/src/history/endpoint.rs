@@ -1,11 +1,11 @@
-//! What can be wrong with the address and the certificate of either server. `section` is its part of the configuration.
+//! Checks the address and the certificate of either server. `section` is that server's part of the configuration.
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::history::error::HistoryError;
 
-/// Refuses a URL or a connection string without repeating it: it may hold a password.
+/// Refuses a URL or a connection string without echoing it: it may hold a password.
 pub(crate) fn check_host(section: &str, host: &str) -> Result<(), HistoryError> {
     let is_socket = host.starts_with('/');
     let has_port = host.matches(':').count() == 1;

@@ -1,13 +1,13 @@
-//! What a message about an event looks like: routing key, order key, stable id, CloudEvents attributes, body. Pure, and
-//! the same bytes at every attempt.
+//! Builds the message for an event: routing key, order key, stable id, CloudEvents attributes, body. Pure, and the same bytes at every
+//! attempt.
 
 use serde::Serialize;
 use stratavore_model::{ClusterId, EventId, EventKind, Millis, RecordedEvent};
 
-/// Severity of an alert whose event names none: somebody should look, nothing is lost.
+/// Severity of an alert whose event names none: it needs attention, but nothing is lost.
 const ALERT_SEVERITY: &str = "warning";
 
-/// One message, as it lies in the outbox.
+/// One message, as stored in the outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) routing_key: String,
@@ -64,12 +64,12 @@ impl Envelope {
     }
 }
 
-/// Stable over every attempt, node and restart: what consumers tell duplicates by (P28).
+/// Stable over every attempt, node and restart: consumers detect duplicates by it (P28).
 pub(crate) fn message_id(cluster: &str, id: EventId) -> String {
     format!("{cluster}/{}/{}/{}", id.incarnation, id.index, id.ordinal)
 }
 
-/// CloudEvents `source` of everything that this cluster says.
+/// CloudEvents `source` of all this cluster's messages.
 pub(crate) fn source(cluster: ClusterId) -> String {
     format!("/stratavore/{cluster}")
 }

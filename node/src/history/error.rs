@@ -1,4 +1,4 @@
-//! What stands between the cluster and a server, said so that somebody can act on it. Never contains a password.
+//! Errors in talking to Postgres or RabbitMQ, worded so that an operator can act on them. They never contain a password.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use std::fmt;
 pub(crate) struct HistoryError {
     pub(crate) what: String,
     pub(crate) next: String,
-    /// Waiting does not help: somebody has to decide.
+    /// Waiting does not help: a person has to decide.
     pub(crate) stalled: bool,
 }
 
@@ -16,7 +16,7 @@ impl HistoryError {
         Self { what: what.into(), next: next.into(), stalled: false }
     }
 
-    /// One that only a person ends.
+    /// An error that only a person can resolve.
     pub(crate) fn stalled(what: impl Into<String>, next: impl Into<String>) -> Self {
         Self { stalled: true, ..Self::new(what, next) }
     }

@@ -1,4 +1,4 @@
-//! P27: where this cluster's history and the one in Postgres part, and how the database becomes this cluster's from there.
+//! P27: finds where this cluster's history and the one in Postgres diverge, and takes over the database from there.
 
 use sqlx::PgConnection;
 use stratavore_model::{EventId, Link, RecordedEvent};
@@ -68,7 +68,7 @@ pub(crate) struct Fork {
     /// Whether rows have ids that this history needs.
     pub(crate) displaces: bool,
     incarnation: u64,
-    /// Earlier incarnations in which this history goes on after the fork.
+    /// Earlier incarnations in which this history continues after the fork.
     continued: Vec<i64>,
     /// Earlier incarnations with a cursor, and the last index that this history has of each.
     left: Vec<(u64, u64)>,
@@ -96,7 +96,7 @@ impl Fork {
             let index = match raft.newest_event_upto(end_of(row.incarnation))? {
                 Some(last) if last.incarnation == row.incarnation => last.index,
                 Some(_) => 0,
-                // Even later events were cut: the entry that raised the incarnation is the nearest that is known.
+                // Even later events were trimmed: the entry that raised the incarnation is the nearest known one.
                 None => row.abandoned_after.unwrap_or_else(|| raised_at.saturating_sub(1)),
             };
             left.push((row.incarnation, index));
@@ -117,7 +117,8 @@ impl Fork {
             .bind(&self.continued)
     }
 
-    /// Leaves the other branch; the caller holds the cursor. False: the other has written since, and it must be found again.
+    /// Abandons the other branch; the caller holds the cursor. False: the other copy has written since, and the fork must be found
+    /// again.
     pub(crate) async fn leave(&self, tx: &mut PgConnection) -> Result<bool, sqlx::Error> {
         if self.displaces {
             statement(sql::ALLOW_DISPLACING).execute(&mut *tx).await?;

@@ -1,5 +1,5 @@
-//! Heartbeats of runners at the broker, for whoever wants to see them move: from the load reports of this node's agents,
-//! unconfirmed, not persistent, and part of no promise. Off unless configured.
+//! Publishes runners' heartbeats to the broker, for consumers that want to watch activity. They come from the load reports of this
+//! node's agents, and are unconfirmed, not persistent, and without any guarantee. Off unless configured.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::history::progress::Pause;
 use crate::history::{History, broker};
 use crate::link::hub::Hub;
 
-/// Between two looks for new load reports, which come every `daemon.heartbeat_interval_seconds`.
+/// Pause between two checks for new load reports, which come every `daemon.heartbeat_interval_seconds`.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// A queue that nobody reads forgets them after so many milliseconds.
+/// A queue that is not read drops them after this many milliseconds.
 const EXPIRES_MS: &str = "60000";
 
 /// AMQP: not kept on disk.
@@ -35,7 +35,7 @@ struct Heartbeat {
     host: String,
     state: &'static str,
     time: String,
-    /// Of the host, like the rest.
+    /// The host's value, like the following fields.
     load1: f64,
     memory_available_bytes: u64,
     disk_available_bytes: u64,

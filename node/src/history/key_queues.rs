@@ -1,5 +1,5 @@
-//! P28: what may be sent when. One unconfirmed message per key and many keys in flight; a message that fails holds back
-//! its own key and no other. No I/O and no clock: time is what the caller says has passed.
+//! P28: decides which message may be sent when. One unconfirmed message per key and many keys in flight; a message that fails holds back
+//! only its own key. No I/O and no clock: the caller passes in the time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::history::envelope::Envelope;
 /// Messages of different keys that may be unconfirmed: where a broker's throughput stops rising.
 pub(crate) const IN_FLIGHT_MAX: usize = 1_000;
 
-/// Messages held for keys that flow, about 4 MiB; the database keeps the others.
+/// Messages held in memory for keys that are not blocked, about 4 MiB; the database keeps the others.
 pub(crate) const HELD_MAX: usize = 8_192;
 
 /// Keys that wait to try again, each with one message held, about 10 MiB. Beyond it nothing new is read until some of
 /// them get through.
 pub(crate) const WAITING_MAX: usize = 20_000;
 
-/// Rows of one key read at once after it was held back.
+/// Rows of one key read at a time after it was held back.
 pub(crate) const REFILL_ROWS: usize = 256;
 
 /// The first pause after a failure; each further one is twice as long …
@@ -31,7 +31,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Refusals after which a message is parked: 7.5 s of trying, enough for a queue to elect a leader.
 const PARK_AFTER: u32 = 5;
 
-/// A queue counts as full until nothing was refused for so long.
+/// A queue counts as full until nothing was refused for this long.
 const FULL_FOR: Duration = Duration::from_secs(120);
 
 /// What waits.
@@ -57,7 +57,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// Straight from the log: the same bytes as by way of the outbox.
+    /// Straight from the log: the same bytes as through the outbox.
     pub(crate) fn of(event: &RecordedEvent) -> Self {
         let Envelope { routing_key, order_key, kind, subject, payload } = Envelope::of(event);
         let (id, occurred_at_ms) = (event.id, event.at.0);
@@ -81,24 +81,24 @@ enum Phase {
 struct KeyQueue {
     queue: VecDeque<Message>,
     phase: Phase,
-    /// Rows of this key were passed over: they are read again when the head is through.
+    /// Rows of this key were skipped: they are read again when the head is delivered.
     spilled: bool,
     /// The broker has refused the key once, and it has not caught up since.
     late: bool,
-    /// The last message of this key that is through, as far as is remembered.
+    /// The last delivered message of this key, as far as it is remembered.
     through: EventId,
 }
 
-/// How far the broker has everything.
+/// The position up to which the broker has everything.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reached {
-    /// Every message up to here is through, or its key waits: the broker was asked for each of them.
+    /// Every message up to here is delivered, or its key waits: each of them was offered to the broker.
     pub(crate) tried: EventId,
-    /// Where another relay goes on.
+    /// Where another relay resumes.
     pub(crate) cursor: RelayCursor,
 }
 
-/// A failed message, to be written down.
+/// A failed message, to be recorded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failed {
     pub(crate) id: EventId,
@@ -114,19 +114,19 @@ pub(crate) struct KeyQueues {
     refill: VecDeque<String>,
     in_flight: usize,
     held: usize,
-    /// Keys that were late when this memory began.
+    /// Keys that were late when these queues were created.
     late_before: BTreeSet<String>,
-    /// When the last message was parked, and how many were since a queue has been full.
+    /// When the last message was parked, and how many were parked since a queue became full.
     full: Option<(Duration, u64)>,
 }
 
 impl KeyQueues {
-    /// A memory that begins behind a cursor.
+    /// Queues that begin after a cursor.
     pub(crate) fn behind(cursor: &RelayCursor) -> Self {
         Self { late_before: cursor.held.iter().map(|held| held.key.clone()).collect(), ..Self::default() }
     }
 
-    /// How far everything has come, when the log was read up to `read_upto`.
+    /// The delivery progress, given that the log was read up to `read_upto`.
     pub(crate) fn reached(&self, read_upto: EventId) -> Reached {
         let mut upto = read_upto;
         let mut held = Vec::new();
@@ -147,7 +147,7 @@ impl KeyQueues {
         Reached { tried, cursor: RelayCursor { upto, held } }
     }
 
-    /// What waits here, at this time in milliseconds.
+    /// The depth of these queues, at this time in milliseconds.
     pub(crate) fn depth(&self, now_ms: u64) -> Depth {
         let heads = self.key_queues.values().filter_map(|key_queue| key_queue.queue.front());
         let oldest = heads.map(|head| head.occurred_at_ms).min();
@@ -155,7 +155,7 @@ impl KeyQueues {
         Depth { depth: self.held as u64, oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)) }
     }
 
-    /// Whether messages of this key are on their way.
+    /// Whether messages of this key are pending.
     pub(crate) fn has(&self, key: &str) -> bool {
         self.key_queues.contains_key(key)
     }
@@ -174,7 +174,7 @@ impl KeyQueues {
         self.held < HELD_MAX && self.waiting.len() < WAITING_MAX
     }
 
-    /// Takes a page in, in the order of the ids.
+    /// Adds a page, in the order of the ids.
     pub(crate) fn add_page(&mut self, page: Vec<Message>) {
         for message in page {
             let key = message.order_key.clone();
@@ -226,8 +226,8 @@ impl KeyQueues {
         }
     }
 
-    /// A queue has refused the head of this key: it waits, and with it its key. None: it is parked and the key goes on, since
-    /// the other queues have it and wait for the next. While a queue is full, that happens at the first refusal.
+    /// A queue has refused the head of this key: the message waits, and its key with it. None: the message is parked and the key
+    /// continues, since the other queues have it and wait for the next. While a queue is full, that happens at the first refusal.
     pub(crate) fn failed(&mut self, key: &str, now: Duration) -> Option<Failed> {
         let parked = self.parked(now);
         let key_queue = self.key_queues.get_mut(key)?;
@@ -250,7 +250,7 @@ impl KeyQueues {
         Some(Failed { id: head.id, attempts: head.attempts })
     }
 
-    /// Lets those try again whose pause is over.
+    /// Lets the keys whose pause is over try again.
     pub(crate) fn wake(&mut self, now: Duration) {
         while self.waiting.first().is_some_and(|(until, _)| *until <= now) {
             let Some((_, key)) = self.waiting.pop_first() else { return };
@@ -266,7 +266,7 @@ impl KeyQueues {
         self.waiting.first().map(|(until, _)| *until)
     }
 
-    /// A key whose rows were passed over and can be read now, and the last of its messages that is through.
+    /// A key whose rows were skipped and can be read now, and its last delivered message.
     pub(crate) fn wants_refill(&mut self) -> Option<(String, EventId)> {
         let key = self.refill.pop_front()?;
         let through = self.key_queues.get(&key)?.through;
@@ -440,7 +440,7 @@ mod tests {
         key_queues.confirmed("a");
         assert_eq!(key_queues.wants_refill().unwrap().0, "a");
         key_queues.refill("a", (1..=REFILL_ROWS as u64).map(|n| message("a", n)).collect());
-        // There may be more of them in the database, so what comes later is passed over until then.
+        // There may be more of them in the database, so later messages are skipped until then.
         key_queues.add_page(vec![message("a", 10_000)]);
         assert_eq!(key_queues.held, REFILL_ROWS);
     }

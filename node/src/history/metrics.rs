@@ -1,4 +1,4 @@
-//! The figures of projection and relay. Without Postgres and RabbitMQ none of them is there.
+//! Metrics of projection and relay. Without Postgres and RabbitMQ none of them is exported.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,7 +17,7 @@ use crate::history::progress_notes::Destination;
 /// Seconds from the event to the broker's confirm: milliseconds while everything is up, hours after an outage.
 const CONFIRM_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0, 3600.0];
 
-/// What can only be counted while it happens.
+/// Metrics that can only be counted as things happen.
 pub(crate) struct Counted {
     events: AtomicU64,
     delivered: AtomicU64,

@@ -1,6 +1,6 @@
-//! History: events and tables in Postgres, messages through RabbitMQ. Projections of the replicated state, never its
-//! authority: nothing on the path of a command waits for anything here. The leader projects and relays; what makes it
-//! exactly once in and at least once out is the cursor in Postgres (P27) and the outbox (P28), not leadership.
+//! History: events and tables in Postgres, messages through RabbitMQ. These are projections of the replicated state, never its
+//! authority: no command waits for anything here. The leader projects and relays. Exactly-once projection and at-least-once delivery
+//! come from the cursor in Postgres (P27) and the outbox (P28), not from leadership.
 
 mod broker;
 mod chain;
@@ -59,7 +59,7 @@ use crate::server::tasks::{TaskKind, Tasks};
 /// Bytes of events kept without Postgres.
 const EMBEDDED_BYTES: u64 = 1 << 30;
 
-/// The history as the parts of a node know it. Cheap to clone.
+/// The handle to the history for the rest of the node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct History {
     settings: Arc<Settings>,
@@ -93,22 +93,22 @@ impl History {
         Ok(Self { settings: Arc::new(settings), shared: Shared::new()? })
     }
 
-    /// Whether Postgres serves; else the event log of the cluster does.
+    /// Whether Postgres serves queries; otherwise the cluster's event log does.
     pub(crate) fn is_projected(&self) -> bool {
         self.settings.postgresql.is_configured()
     }
 
-    /// Whether this node is told of a broker.
+    /// Whether this node has a broker configured.
     pub(crate) fn is_relayed(&self) -> bool {
         self.settings.rabbitmq.is_configured()
     }
 
-    /// What answers questions about the past.
+    /// The source that answers history queries.
     pub(crate) fn source(&self) -> &'static str {
         if self.is_projected() { "postgres" } else { "embedded" }
     }
 
-    /// Where events are wanted outside of the cluster, and how far they have come.
+    /// Where events are exported to, and how far that has progressed.
     pub(crate) fn wanted(&self) -> Destination {
         let now = self.shared.now();
         if self.is_projected() {
@@ -120,7 +120,7 @@ impl History {
         }
     }
 
-    /// P26: bytes of events that may wait until they are there.
+    /// P26: bytes of events that may wait for export.
     pub(crate) fn bytes_max(&self) -> u64 {
         self.settings.bytes_max
     }
@@ -134,7 +134,7 @@ impl History {
         EventRetention { age_ms: keep.age_ms, count: keep.count, bytes: EMBEDDED_BYTES }
     }
 
-    /// What somebody should act on; the leader knows.
+    /// Problems that need action; known on the leader.
     pub(crate) fn alarms(&self) -> Vec<String> {
         self.shared.now().alarms()
     }
@@ -154,8 +154,8 @@ impl History {
     }
 }
 
-/// Drops `task` where it stands when the term ends: a transaction that is not committed is undone by the server, and
-/// one that is says so in the cursor.
+/// Drops `task` wherever it is when the term ends: the server rolls back an uncommitted transaction, and a committed one shows in the
+/// cursor.
 async fn ended_by(stop: CancellationToken, task: impl Future<Output = ()>) {
     tokio::select! {
         () = stop.cancelled() => {}

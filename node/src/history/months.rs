@@ -14,7 +14,7 @@ pub(crate) struct Month {
 }
 
 impl Month {
-    /// The month in which `at` lies; the last one that Postgres takes for later times.
+    /// The month that contains `at`; for later times, the last one that Postgres accepts.
     pub(crate) fn of(at: Millis) -> Self {
         let time = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let day = time.map_or(Date::MAX, |time| time.to_zoned_datetime(TimeZone::UTC).date());
@@ -34,13 +34,13 @@ impl Month {
         }
     }
 
-    /// What the name of its partition begins with.
+    /// The prefix of its partition's name.
     pub(crate) fn name(self) -> String {
         format!("events_{:04}_{:02}", self.year, self.month)
     }
 
-    /// The statements that make its partition, under a name that is not `taken` by one that was detached. Unlike
-    /// `PARTITION OF`, attaching neither waits for readers nor holds them up.
+    /// The statements that create its partition, under a name that is not `taken` by a detached one. Unlike `PARTITION OF`, attaching
+    /// neither waits for readers nor blocks them.
     pub(crate) fn partition(self, taken: &[String]) -> String {
         let Self { year, month } = self;
         let first = date(year, month, 1);

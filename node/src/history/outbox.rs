@@ -1,5 +1,5 @@
-//! Where messages wait until the broker has them: in Postgres, written with their events; without Postgres in the event
-//! log itself, behind a replicated cursor (P28).
+//! Where messages wait until the broker has them: in Postgres, written with their events; without Postgres in the event log itself,
+//! after a replicated cursor (P28).
 
 use stratavore_model::{EventId, RecordedEvent, RelayCursor, RunnerId};
 use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
@@ -22,7 +22,7 @@ pub(crate) struct Page {
     pub(crate) more: bool,
 }
 
-/// One of the two places.
+/// Either of the two outboxes.
 pub(crate) enum Outbox {
     Postgres { connection: Box<Database>, settings: Postgresql },
     Log { raft: Handle, cursor: RelayCursor },
@@ -34,12 +34,12 @@ impl Outbox {
     /// # Errors
     /// What is wrong with the settings or the server.
     pub(crate) async fn in_postgres(settings: &Postgresql) -> Result<Self, HistoryError> {
-        // A mark that is forgotten repeats a message, which P28 allows.
+        // A lost mark repeats a message, which P28 allows.
         let connection = Box::new(Database::connect(settings).await?.without_sync());
         Ok(Self::Postgres { connection, settings: settings.clone() })
     }
 
-    /// What the relay shall remember from before.
+    /// The key queues that the relay starts with.
     pub(crate) fn key_queues(&self) -> KeyQueues {
         match self {
             Self::Postgres { .. } => KeyQueues::default(),
@@ -47,10 +47,10 @@ impl Outbox {
         }
     }
 
-    /// The next undelivered messages behind `after`; none = from the first.
+    /// The next undelivered messages after `after`; none = from the first.
     ///
     /// # Errors
-    /// The place cannot be read.
+    /// The outbox cannot be read.
     pub(crate) async fn page(&mut self, after: Option<EventId>) -> Result<Page, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
@@ -71,7 +71,7 @@ impl Outbox {
     /// delivered.
     ///
     /// # Errors
-    /// The place cannot be read.
+    /// The outbox cannot be read.
     pub(crate) async fn of_key(
         &mut self,
         key: &str,
@@ -86,10 +86,10 @@ impl Outbox {
         }
     }
 
-    /// Writes down what became of messages. In the log the cursor says it.
+    /// Records the outcome of messages. For the event log, the cursor records it.
     ///
     /// # Errors
-    /// The place cannot be written: the messages go out once more.
+    /// The outbox cannot be written: the messages are sent again.
     pub(crate) async fn mark(&mut self, confirmed: &[Done], failed: &[Failed]) -> Result<(), HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(()) };
         if !confirmed.is_empty() {
@@ -101,10 +101,10 @@ impl Outbox {
         Ok(())
     }
 
-    /// What waits; in the log as far as the relay has read.
+    /// The waiting messages; for the event log, only as far as the relay has read.
     ///
     /// # Errors
-    /// The place cannot be asked.
+    /// The outbox cannot be queried.
     pub(crate) async fn depth(&mut self, key_queues: &KeyQueues) -> Result<Depth, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => ask(settings, outbox_table::depth(connection)).await,
@@ -112,7 +112,7 @@ impl Outbox {
         }
     }
 
-    /// Whether an undelivered row up to `read_upto` is in no lane: somebody has set it back.
+    /// Whether an undelivered row up to `read_upto` is in no per-key queue: someone has reset it to undelivered.
     pub(crate) async fn has_skipped_rows(
         &mut self,
         read_upto: Option<EventId>,
@@ -123,10 +123,10 @@ impl Outbox {
         Ok(oldest.is_some_and(|oldest| Some(oldest.id) <= read_upto && !key_queues.has(&oldest.order_key)))
     }
 
-    /// Forgets some of what was delivered long ago; whether there may be more.
+    /// Deletes some messages that were delivered long ago; returns whether there may be more.
     ///
     /// # Errors
-    /// The place cannot be written.
+    /// The outbox cannot be written.
     pub(crate) async fn prune(&mut self) -> Result<bool, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => ask(settings, outbox_table::prune(connection)).await,
@@ -143,7 +143,7 @@ async fn ask<T>(
 }
 
 impl History {
-    /// What the broker has according to the cluster, where no outbox table says it.
+    /// The broker's progress according to the replicated state, used when there is no outbox table.
     pub(crate) fn relay_cursor(&self, raft: &Handle) -> RelayCursor {
         let noted = raft.read(|state| state.history().map(|row| row.relay.clone().unwrap_or_default()));
         noted.unwrap_or_else(|| RelayCursor { upto: self.before_messaging(raft), held: Vec::new() })
@@ -182,7 +182,7 @@ fn is_wanted(cursor: &RelayCursor, message: &Message) -> bool {
     message.id > cursor.upto || cursor.held.iter().any(is_held)
 }
 
-/// Events behind `after`. What was cut before it was delivered was given up by a person.
+/// Events after `after`. Any that were trimmed before delivery were discarded by a person.
 fn read(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
     let events = match raft.events_after(after, PAGE) {
         Err(EventError::Trimmed { .. }) => raft.events_after(None, PAGE),
@@ -210,7 +210,7 @@ async fn of_key_in_log(
         let Some(last) = events.last() else { break };
         at = last.id;
         found.extend(events.iter().map(Message::of).filter(is_missing));
-        // The log may be long, and reading it does not wait by itself.
+        // The log may be long, and reading it never yields on its own.
         tokio::task::yield_now().await;
     }
     found.truncate(REFILL_ROWS);

@@ -9,10 +9,10 @@ use crate::history::key_queues::{Depth, Failed, Message, REFILL_ROWS};
 use crate::history::store::{self, event_id, inserting, number, unsigned};
 use crate::history::{sql, verify};
 
-/// A message that the relay is through with, and why a queue did not get it, if so.
+/// A message that the relay has finished with, and why a queue did not get it, if so.
 pub(crate) type Done = (EventId, Option<&'static str>);
 
-/// Puts messages in; `overlaps`: some may be there.
+/// Inserts messages; `overlaps`: some may already exist.
 pub(crate) fn insert(messages: &[Message], overlaps: bool) -> Statement {
     let column = |of: fn(&Message) -> &str| messages.iter().map(of).collect::<Vec<_>>();
     let times: Vec<_> = messages.iter().map(|message| store::ms(message.occurred_at_ms)).collect();
@@ -32,12 +32,12 @@ fn with_ids(statement: Statement, ids: impl Iterator<Item = EventId>) -> Stateme
     statement.bind(incarnations).bind(indexes).bind(ordinals)
 }
 
-/// The last event for which a message was made.
+/// The last event for which a message was created.
 pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
     database.rows(statement(sql::NEWEST_MESSAGE)).await?.first().map(event_id).transpose()
 }
 
-/// Notes where messaging begins, as a row that is not sent.
+/// Records where messaging begins, as a row that is not sent.
 pub(crate) async fn begin_after(database: &mut Database, event: &RecordedEvent) -> Result<(), sqlx::Error> {
     let mut tx = database.begin("").await?;
     if insert(&[Message::of(event)], true).execute(&mut *tx).await?.rows_affected() > 0 {
@@ -46,7 +46,7 @@ pub(crate) async fn begin_after(database: &mut Database, event: &RecordedEvent) 
     tx.commit().await
 }
 
-/// Makes the messages of events that were projected without them.
+/// Creates the messages of events that were projected without them.
 pub(crate) async fn backfill(
     database: &mut Database,
     after: EventId,
@@ -66,7 +66,7 @@ pub(crate) async fn backfill(
     Ok(())
 }
 
-/// Undelivered messages behind `after`, oldest first, at most `limit`.
+/// Undelivered messages after `after`, oldest first, at most `limit`.
 pub(crate) async fn page(
     database: &mut Database,
     after: Option<EventId>,
@@ -124,7 +124,7 @@ pub(crate) async fn depth(database: &mut Database) -> Result<Depth, sqlx::Error>
     Ok(Depth { depth: unsigned(&row, 0)?, oldest_ms: u64::try_from(age.unwrap_or(0)).unwrap_or(0) })
 }
 
-/// Forgets some of the messages that were delivered long ago; whether there were any.
+/// Deletes some of the messages that were delivered long ago; returns whether there were any.
 pub(crate) async fn prune(database: &mut Database) -> Result<bool, sqlx::Error> {
     Ok(!database.rows(statement(sql::PRUNE_OUTBOX)).await?.is_empty())
 }

@@ -24,7 +24,7 @@ pub(crate) fn fits(event: &RecordedEvent, patterns: &[String]) -> bool {
     topics.any(|pattern| topic(&pattern.split('.').collect::<Vec<_>>(), &words))
 }
 
-/// Whether any event could fit: otherwise it is a typing error.
+/// Whether any event could match: otherwise the pattern is a typo.
 pub(crate) fn can_fit(pattern: &String) -> bool {
     let words: Vec<&str> = pattern.split('.').collect();
     let fits_key = |kind: &str| {

@@ -1,4 +1,4 @@
-//! How far projection and relay have come, for metrics, health, trimming, and for the one to wake the other.
+//! The progress of projection and relay, for metrics, health and trimming, and so that one can wake the other.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -29,7 +29,7 @@ struct Inner {
 /// One look.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
-    /// This node leads, so what stands here is about it.
+    /// This node leads, so these values are its own.
     pub(crate) leads: bool,
     pub(crate) projected: Option<Projected>,
     pub(crate) projector: Option<HistoryError>,
@@ -37,11 +37,11 @@ pub(crate) struct Progress {
     pub(crate) outbox: Depth,
     /// What will stop the projector when the month ends.
     pub(crate) next_month: Option<HistoryError>,
-    /// Messages that were given up for a queue that is still full.
+    /// Messages that were dropped for a queue that is still full.
     pub(crate) parked: u64,
     /// How many messages of this term no queue wanted, and the last one's routing key.
     pub(crate) unrouted: Option<(u64, String)>,
-    /// Without Postgres: how far the broker has everything.
+    /// Without Postgres: the position up to which the broker has everything.
     pub(crate) relayed: Option<Reached>,
 }
 
@@ -52,7 +52,7 @@ impl Progress {
  "find it with `rabbitmqctl list_queues`, make room, then `stratavore history replay --queue NAME --since TIME`"))
     }
 
-    /// What does not end by waiting (P27), and what the broker keeps refusing (P28).
+    /// Problems that waiting does not fix (P27), and messages that the broker keeps refusing (P28).
     pub(crate) fn alarms(&self) -> Vec<String> {
         let stalled = |what: &str, problem: &Option<HistoryError>| {
             problem
@@ -110,7 +110,7 @@ impl Shared {
         self.0.committed.subscribe()
     }
 
-    /// Notes what stands in the projector's way, and says it once.
+    /// Records the problem that blocks the projector, and logs it once.
     pub(crate) fn projector_is_held(&self, problem: HistoryError) {
         let mut now = self.lock();
         if now.projector.as_ref() != Some(&problem) {
@@ -119,7 +119,7 @@ impl Shared {
         }
     }
 
-    /// The same of the relay.
+    /// The same for the relay.
     pub(crate) fn relay_is_held(&self, problem: HistoryError) {
         let mut now = self.lock();
         if now.relay.as_ref() != Some(&problem) {
@@ -163,7 +163,7 @@ impl Shared {
         self.lock().outbox = depth;
     }
 
-    /// What the broker has, when messages come straight from the log.
+    /// Records the broker's progress, when messages come straight from the log.
     pub(crate) fn relayed(&self, reached: Reached) {
         self.lock().relayed = Some(reached);
     }

@@ -1,5 +1,5 @@
-//! Says to the replicated state how far events have come to where they are wanted (P26, P28). Each word is an entry of the
-//! log, so it is said when something depends on it, and otherwise seldom.
+//! Records in the replicated state how far events have been exported to Postgres or RabbitMQ (P26, P28). Each note is a log entry, so
+//! one is written when something depends on it, and otherwise seldom.
 
 use std::time::{Duration, Instant};
 
@@ -11,17 +11,17 @@ use crate::history::crash_point::{self, CrashPoint};
 use crate::history::retention::Projected;
 use crate::leader::Term;
 
-/// What the relay has got through since is sent again by the next leader: a few seconds of it, and one entry for all that
-/// happened meanwhile.
+/// Messages relayed since the last note are sent again by the next leader: a few seconds' worth, with one entry for all that happened
+/// meanwhile.
 const RELAYED_EVERY: Duration = Duration::from_secs(10);
 
-/// The place in Postgres is in Postgres; here it only bounds what may be forgotten.
+/// Postgres stores its own position; the note only limits what may be trimmed.
 const PROJECTED_EVERY: Duration = Duration::from_secs(3600);
 
-/// A backlog of one part in so many of the bound is worth a look at how large it really is.
+/// A backlog of one part in this many of the limit is worth checking for its real size.
 const CLOSE_TO_BOUND: u64 = 8;
 
-/// Where events are wanted, and how far they have come as this term knows.
+/// Where events are exported to, and the progress as this term knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Destination {
     Nowhere,
@@ -29,14 +29,14 @@ pub(crate) enum Destination {
     AtBroker(Option<(EventId, RelayCursor)>),
 }
 
-/// The leader's memory of what it said.
+/// The leader's memory of its last note.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressNotes {
     last: Option<Instant>,
 }
 
 impl ProgressNotes {
-    /// Says what has to be said. `at_once`: also what could wait.
+    /// Proposes a note if one is due. `at_once`: even one that could wait.
     pub(crate) async fn look(&mut self, history: &History, term: &Term, at_once: bool) {
         let since = self.last.filter(|_| !at_once).map(|last| last.elapsed());
         let (wanted, bytes_max) = (history.wanted(), history.bytes_max());
@@ -65,10 +65,10 @@ impl ProgressNotes {
     }
 }
 
-/// What to say now, if anything; `since` the last word, none when nothing was said or it may not wait.
+/// The note to propose now, if any. `since`: time since the last note; none if there was none, or the note may not wait.
 fn due(state: &State, wanted: Destination, bytes_max: u64, since: Option<Duration>) -> Option<NoteHistory> {
     let Some(row) = state.history() else {
-        // From now on nothing is forgotten that is not there yet.
+        // From now on no event is trimmed before it is exported.
         return next(None, wanted, bytes_max);
     };
     let backlog = state.backlog();
@@ -87,16 +87,16 @@ fn is_close(backlog: Backlog) -> bool {
     backlog.bytes >= backlog.bytes_max / CLOSE_TO_BOUND
 }
 
-/// The row as it should be. What this term does not know stays as it was said, unless events are wanted elsewhere now:
-/// then none of those that are kept is known to be there.
+/// The row as it should be. Values that this term does not know stay as recorded, unless the destination has changed: then none of the
+/// kept events is known to be there.
 fn next(row: Option<&HistoryRecord>, wanted: Destination, bytes_max: u64) -> Option<NoteHistory> {
     let same = |relay: bool| row.filter(|row| row.relay.is_some() == relay);
     let said = |row: &HistoryRecord| (row.upto, row.at, row.relay.clone());
     let (upto, at, relay) = match wanted {
-        // What a person wanted elsewhere is given up by a person only.
+        // Only a person may discard events that a person wanted exported.
         Destination::Nowhere => said(row?),
         Destination::InPostgres(Some(Projected { upto, at })) => (upto, at, None),
-        // What the broker has is remembered until the outbox table takes over.
+        // The broker's progress is remembered until the outbox table takes over.
         Destination::InPostgres(None) => same(false)
             .map_or_else(|| (EventId::default(), Millis(0), row.and_then(|row| row.relay.clone())), said),
         Destination::AtBroker(Some((upto, cursor))) => (upto, Millis(0), Some(cursor)),
@@ -104,7 +104,7 @@ fn next(row: Option<&HistoryRecord>, wanted: Destination, bytes_max: u64) -> Opt
             same(true).map_or_else(|| (EventId::default(), Millis(0), Some(RelayCursor::default())), said)
         }
     };
-    // Below what a person gave up there is nothing to wait for.
+    // There is nothing to wait for among the events that a person discarded.
     let upto = row.and_then(|row| row.dropped).map_or(upto, |dropped| dropped.max(upto));
     Some(NoteHistory { upto, at, bytes_max, relay })
 }

@@ -1,6 +1,5 @@
-//! Event log to Postgres (P27). Level-triggered: whenever the applied index has moved, the log is read on from the
-//! cursor; one transaction per page. The compare-and-swap on the cursor makes it exactly once, whoever else believes to
-//! lead.
+//! Projects the event log into Postgres (P27). Level-triggered: whenever the applied index has moved, reading continues from the cursor,
+//! with one transaction per page. The compare-and-swap on the cursor makes it exactly once, even if another node thinks that it leads.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,11 +24,11 @@ use crate::history::rows::Batch;
 use crate::history::store::{self, CursorMove, Write};
 use crate::history::{History, outbox, outbox_table, schema, sql};
 
-/// The cursor row is touched this often although nothing happens.
+/// The cursor row is touched this often even when nothing happens.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// What is new waits so long for more: a launch has begun by then and need not share the processor with its history, and
-/// one transaction has the events of several. The broker's confirm is due within 50 ms.
+/// New events wait this long for more: a launch has begun by then and need not share the processor with its history, and one transaction
+/// has the events of several. The broker's confirm is due within 50 ms.
 const LINGER: Duration = Duration::from_millis(10);
 
 /// The loop of one term.
@@ -40,12 +39,12 @@ pub(crate) struct Projector {
     shared: Shared,
 }
 
-/// A connection and where it stands.
+/// A connection and its position.
 pub(crate) struct Attempt {
     database: Database,
     /// As they were when the attempt began.
     cursors: Vec<CursorRow>,
-    /// Of this incarnation, just before those were read.
+    /// The age of this incarnation, just before those were read.
     age_ms: u64,
     months: BTreeSet<Month>,
     cluster: String,
@@ -80,11 +79,11 @@ impl Projector {
         }
     }
 
-    /// Connects, finds the place, and follows.
+    /// Connects, finds the position, and follows the log.
     async fn follow(&self, pause: &mut Pause) -> Result<std::convert::Infallible, Fault> {
         let mut attempt = self.connect().await?;
         self.begin(&mut attempt).await?;
-        // Without the event nothing is known of its age, and nothing is cut by age.
+        // Without the event its age is unknown, and nothing is trimmed by age.
         let time = fork::event_at(&self.raft, attempt.at)?.map_or(Millis(0), |event| event.at);
         self.shared.committed(attempt.at, time);
         let mut applied = self.raft.applied();
@@ -113,7 +112,7 @@ impl Projector {
         }
     }
 
-    /// Connects, makes the tables, and reads the cursor.
+    /// Connects, creates the tables, and reads the cursor.
     pub(crate) async fn connect(&self) -> Result<Attempt, Fault> {
         let mut database = Database::connect(&self.settings).await?;
         let (cluster, incarnation, seal, is_revised) = self.raft.read(|state| {
@@ -144,7 +143,7 @@ impl Projector {
         })
     }
 
-    /// Finds where to go on, and writes what has to be written first.
+    /// Finds where to resume, and writes what has to be written first.
     async fn begin(&self, attempt: &mut Attempt) -> Result<(), Fault> {
         let facts = self.facts(attempt)?;
         let opening = match cursor::begin(&attempt.cursors, &attempt.cluster, &facts) {
@@ -207,8 +206,8 @@ impl Projector {
         self.open(attempt, CursorMove::TakeOver(fork), gap).await
     }
 
-    /// P28: the newest row of the outbox says how far messages were made, so those that a leader without a broker left out are
-    /// made now. Without any row messaging is new: the answer is the event after which it begins.
+    /// P28: the newest row of the outbox says how far messages were created, so those that a leader without a broker left out are
+    /// created now. Without any row, messaging is new: returns the event after which it begins.
     async fn catch_up_messages(&self, attempt: &mut Attempt) -> Result<Option<EventId>, Fault> {
         if !self.history.settings.rabbitmq.is_configured() {
             return Ok(None);
@@ -292,8 +291,8 @@ impl Projector {
         Ok(())
     }
 
-    /// Touches the cursor; if somebody has changed it, the attempt begins again. Writes budgets and quotas. Makes the next month
-    /// ahead, so that there are weeks to mend what stands in the way.
+    /// Touches the cursor; if another writer has changed it, the attempt restarts. Writes budgets and quotas. Creates the next month's
+    /// partition in advance, which leaves weeks to fix any obstacle.
     async fn look(&self, attempt: &mut Attempt) -> Result<(), Fault> {
         let at = store::id(attempt.at);
         let touch = statement(sql::TOUCH_CURSOR)
@@ -326,7 +325,7 @@ impl Projector {
         let cut_upto = self.raft.events_cut_upto()?;
         let applied_cursor = *self.raft.applied().borrow() >= attempt.at.index;
         let link = if cut_upto == Some(attempt.at) {
-            // The state may be ahead of the log on disk, and then says nothing about this place.
+            // The state may be ahead of the log on disk, and then says nothing about this position.
             Some(self.raft.read(|state| state.link_before(oldest)).or(attempt.link))
         } else {
             fork::event_at(&self.raft, attempt.at)?.map(|event| event.link)

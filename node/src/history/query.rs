@@ -1,4 +1,4 @@
-//! Questions about the past, and how the answers of Postgres and of the event log become one page. Pure.
+//! History queries, and how the results from Postgres and from the event log are merged into one page. Pure.
 
 use stratavore_model::{EventId, EventKind, Link, RecordedEvent};
 use stratavore_proto::v1;
@@ -60,10 +60,10 @@ pub(crate) struct Page {
     pub(crate) stopped: Option<EventId>,
 }
 
-/// The type of the rows for what was lost, which no event has.
+/// The type of the rows that stand for lost events; no event has it.
 const GAP: &str = "history.gap";
 
-/// What people call the type of events that want somebody's eye.
+/// The user-facing name for the type of events that need attention.
 const ALERTS: &str = "alerts";
 
 /// Whether an event's type fits one of the patterns: exact names, prefixes ending in `.*`, or `alerts`; none = all.

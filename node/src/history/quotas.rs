@@ -1,4 +1,4 @@
-//! The table `token_budgets`, and `resource_quotas` but for the projects' runners. What is spent changes without an event, so
+//! Writes the table `token_budgets`, and `resource_quotas` except for the projects' runner counts. Spending changes without an event, so
 //! the rows are compared with the state every few seconds.
 
 use stratavore_model::State;
@@ -9,7 +9,7 @@ use crate::history::database::{Database, statement};
 use crate::history::sql;
 use crate::history::store::{ms, number};
 
-/// In place of a project, which cannot have this name.
+/// Used in place of a project name; no project can have this name.
 const ALL_PROJECTS: &str = "*";
 
 /// Both tables as they should be.

@@ -1,4 +1,4 @@
-//! What the next transaction writes: the events behind a place in the log, and the rows that they touched.
+//! Reads what the next transaction writes: the events after a position in the log, and the rows that they touched.
 
 use stratavore_model::{EventId, RecordedEvent};
 use stratavore_raft::{EventError, Handle};
@@ -20,8 +20,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// The next events with all that belongs to them, read beside whatever this task waits for; none when the log has no
-    /// more for now.
+    /// The next events with their rows, read concurrently with whatever this task waits for; none when the log has no more for now.
     ///
     /// # Errors
     /// The log begins later, or cannot be read.
@@ -34,7 +33,7 @@ impl Reader {
         reading.await.unwrap_or_else(|error| Err(unreadable(&error)))
     }
 
-    /// Events behind `after`, from the oldest kept one for none.
+    /// Events after `after`, from the oldest kept one for none.
     ///
     /// # Errors
     /// The log begins later, or cannot be read.
@@ -49,7 +48,7 @@ impl Reader {
         }
     }
 
-    /// What belongs to events; `with_seed`: also every row of the state, which is not older than they are.
+    /// The rows for these events; `with_seed`: also every row of the state, which is not older than the events.
     pub(crate) fn rows(&self, events: Vec<RecordedEvent>, with_seed: bool) -> (Batch, Option<Batch>) {
         let (batch, seed) = self.raft.read_with_index(|state, index| {
             (Batch::of(state, index, &events), with_seed.then(|| Batch::seed(state, index)))

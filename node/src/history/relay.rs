@@ -26,7 +26,7 @@ const MARKS: usize = 500;
 /// … and how long a confirm waits for others before it is marked.
 const MARK_LINGER: Duration = Duration::from_millis(20);
 
-/// The outbox is looked at this often although nothing said so.
+/// The outbox is polled this often even without a wake-up.
 const POLL: Duration = Duration::from_secs(2);
 
 /// Between two counts of what waits.
@@ -44,16 +44,16 @@ pub(crate) struct Relay {
     shared: Shared,
 }
 
-/// Both connections and what is between them.
+/// Both connections and the state between them.
 struct Attempt {
     outbox: Outbox,
     broker: Broker,
     key_queues: KeyQueues,
     /// The newest row read so far.
     read_upto: Option<EventId>,
-    /// Whether there may be rows behind it.
+    /// Whether there may be rows after it.
     more: bool,
-    /// Rows were set back: reading begins again when the lanes are empty.
+    /// Rows were reset: reading starts over when the per-key queues are empty.
     rewinds: bool,
     /// A message has gone all the way, or none waited. A connection alone proves nothing.
     works: bool,
@@ -92,7 +92,7 @@ impl Relay {
 
     async fn attempt(&self, pause: &mut Pause) -> Result<std::convert::Infallible, HistoryError> {
         let (mut outbox, mut news) = self.open().await?;
-        // The backlog is worth a look however long the broker is away.
+        // The backlog is worth measuring however long the broker is down.
         self.shared.outbox(outbox.depth(&KeyQueues::default()).await?);
         let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
         let cluster = cluster.ok_or_else(|| HistoryError::new("there is no cluster here yet", "run init"))?;
@@ -111,7 +111,7 @@ impl Relay {
         end
     }
 
-    /// The outbox, and what says that there is more in it.
+    /// The outbox, and the watch that signals more messages in it.
     async fn open(&self) -> Result<(Outbox, watch::Receiver<u64>), HistoryError> {
         if !self.postgresql.is_configured() {
             let known = self.shared.now().relayed.map(|reached| reached.cursor);
@@ -119,7 +119,7 @@ impl Relay {
             return Ok((Outbox::Log { raft: self.raft.clone(), cursor }, self.raft.applied()));
         }
         let mut commits = self.shared.commits();
-        // The projector makes the tables; without its first word there is nothing to relay.
+        // The projector creates the tables; until it first reports progress there is nothing to relay.
         while self.shared.projected().is_none() {
             if commits.changed().await.is_err() {
                 std::future::pending::<()>().await;
@@ -134,7 +134,7 @@ impl Relay {
         news: &mut watch::Receiver<u64>,
     ) -> Result<std::convert::Infallible, HistoryError> {
         loop {
-            // The outbox is the other copy's then, whose broker may be another.
+            // The outbox then belongs to the other copy, which may use a different broker.
             if let Some(lost) =
                 self.shared.now().projector.filter(|problem| problem.next == cursor::TAKE_OVER)
             {
@@ -168,7 +168,7 @@ impl Relay {
         }
     }
 
-    /// Marks, counts, forgets, and wakes what has waited long enough.
+    /// Marks, counts and prunes messages, and wakes the keys that have waited long enough.
     async fn upkeep(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
         let now = Instant::now();
         if attempt.marks_are_due(now) {
@@ -194,7 +194,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Fills the lanes from the outbox. Marks go first, so that what was just confirmed is not read again.
+    /// Fills the per-key queues from the outbox. Marks go first, so that just-confirmed messages are not read again.
     async fn read(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
         while let Some((key, through)) = attempt.key_queues.wants_refill() {
             self.mark(attempt).await?;
@@ -251,8 +251,8 @@ impl Relay {
         Ok(())
     }
 
-    /// Without Postgres the replicated cursor follows what is said here: nothing, until the keys that it names are read
-    /// again.
+    /// Without Postgres the replicated cursor follows what is reported here; nothing is reported until the keys that it names have been
+    /// read again.
     fn say_reached(&self, attempt: &Attempt) {
         if let (Outbox::Log { cursor, .. }, Some(upto)) = (&attempt.outbox, attempt.read_upto)
             && upto >= cursor.upto
@@ -288,7 +288,7 @@ impl Attempt {
         self.broker.is_idle() || self.confirmed.len() >= MARKS || now >= since + MARK_LINGER
     }
 
-    /// When something has to be done although nothing happens.
+    /// The next time that work is due even if nothing happens.
     fn next_due(&self) -> Instant {
         let marks = self.unmarked_since.map(|since| since + MARK_LINGER);
         let wake = self.key_queues.next_wake().map(|after| self.began + after);

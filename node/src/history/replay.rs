@@ -1,4 +1,4 @@
-//! `history replay`: the messages of past events once more, for one queue that has missed them.
+//! `history replay`: resends the messages of past events to one queue that has missed them.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::history::key_queues::Message;
 use crate::history::query::Found;
 use crate::history::{History, envelope};
 
-/// Somebody waits for the answer.
+/// A caller is waiting for the answer.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
 
 impl History {
-    /// Sends them one by one, so that a queue which fills up has a beginning without holes. How many were sent.
+    /// Sends them one by one, so that a queue which fills up has a prefix without holes. Returns how many were sent.
     ///
     /// # Errors
     /// What is wrong with the settings, the broker or the queue.

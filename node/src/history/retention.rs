@@ -1,10 +1,10 @@
-//! P27: how much of the event log may be cut while it is projected. The bounds that apply cuts by are made such that
-//! nothing behind the committed cursor goes, and a keep window before it stays for a database that is found older.
+//! P27: how much of the event log may be trimmed while it is projected. The limits that apply trims by are chosen so that nothing after
+//! the committed cursor is trimmed, and a keep window before it stays in case the database turns out to be older.
 
 use stratavore_model::command::EventRetention;
 use stratavore_model::{EventId, Millis, SegmentRecord, State};
 
-/// Nothing is cut: what was projected is not known.
+/// Nothing is trimmed, since it is not known what was projected.
 pub(crate) const NOTHING: EventRetention = EventRetention { age_ms: 0, count: 0, bytes: 0 };
 
 /// What the committed cursor says.
@@ -24,7 +24,7 @@ pub(crate) struct KeepWindow {
     pub(crate) recovery_ms: u64,
 }
 
-/// Bounds for the next trim. Apply cuts while any of them is exceeded, so each of them alone spares what must stay.
+/// Limits for the next trim. Apply trims while any of them is exceeded, so each one alone must spare what has to stay.
 pub(crate) fn behind(state: &State, projected: Option<Projected>, keep: KeepWindow) -> EventRetention {
     let Some(projected) = projected else { return NOTHING };
     let now = state.now();
@@ -38,7 +38,7 @@ pub(crate) fn behind(state: &State, projected: Option<Projected>, keep: KeepWind
     EventRetention {
         age_ms: keep.age_ms.max(keep.recovery_ms).max(behind_ms),
         count: backlog.saturating_add(keep.count).max(recent),
-        // The count bounds the bytes as well; apply's own bound stands behind it (P26).
+        // The count limits the bytes as well; apply's own limit is the backstop (P26).
         bytes: 0,
     }
 }

@@ -7,7 +7,7 @@ use stratavore_model::{EventId, Link, Millis, RecordedEvent, State, canonical};
 /// What the key is for, and its version.
 const PURPOSE: &[u8] = b"stratavore history rows, 1";
 
-/// Of SHA-256: a shorter key counts as filled up with zeros.
+/// SHA-256's block size: a shorter key counts as padded with zeros.
 const BLOCK_BYTES: usize = 64;
 
 /// A stretch of history that is lost.
@@ -16,7 +16,7 @@ pub(crate) struct Gap {
     pub(crate) before: EventId,
     pub(crate) at: Millis,
     pub(crate) reason: String,
-    /// What the first event behind it follows.
+    /// The link before the first event after the gap.
     pub(crate) link: Option<Link>,
 }
 
@@ -25,8 +25,8 @@ pub(crate) struct Gap {
 pub(crate) struct RowHmac(Hmac<Sha256>);
 
 impl RowHmac {
-    /// Derived from the key of the cluster's first CA, so it is the same on every node and after every restore, and no export
-    /// shows it. It stays when the CA changes: what is written must go on to verify.
+    /// Derived from the key of the cluster's first CA, so it is the same on every node and after every restore, and no export shows it.
+    /// It stays when the CA changes: existing rows must still verify.
     pub(crate) fn of(state: &State) -> Self {
         let secret = state.cluster().map_or(&[][..], |cluster| cluster.first_ca().1.reveal());
         let mut key = [0; BLOCK_BYTES];
@@ -34,12 +34,12 @@ impl RowHmac {
         Self(Mac::new(&key.into()))
     }
 
-    /// Of an event that has a link.
+    /// The HMAC of an event that has a link.
     pub(crate) fn event(&self, event: &RecordedEvent) -> Option<Vec<u8>> {
         event.link.map(|link| self.sealed(&link, &event.canonical()).finalize().into_bytes().to_vec())
     }
 
-    /// Of a gap row, if what follows it has a link.
+    /// The HMAC of a gap row, if the event after it has a link.
     pub(crate) fn gap(&self, gap: &Gap) -> Option<Vec<u8>> {
         gap.link.map(|link| self.sealed(&link, &canonical_gap(gap)).finalize().into_bytes().to_vec())
     }
@@ -49,7 +49,7 @@ impl RowHmac {
         event.link.is_some_and(|link| self.sealed(&link, &event.canonical()).verify_slice(hmac).is_ok())
     }
 
-    /// The same of a gap row.
+    /// The same for a gap row.
     pub(crate) fn proves_gap(&self, gap: &Gap, hmac: &[u8]) -> bool {
         gap.link.is_some_and(|link| self.sealed(&link, &canonical_gap(gap)).verify_slice(hmac).is_ok())
     }

@@ -1,5 +1,5 @@
-//! What a batch of events means for the tables. Pure: the events say which rows changed, the state says what they are
-//! now, so a row is never computed twice by two different rules.
+//! Computes the table rows for a batch of events. Pure: the events say which rows changed and the state says what they are now, so a row
+//! is never computed by two different rules.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(crate) struct ProjectRow {
     pub(crate) created_at_ms: u64,
 }
 
-/// A row of `runners`. What is none is not known any more, or not yet.
+/// A row of `runners`. A field is none if it is no longer known, or not yet.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct RunnerRow {
     pub(crate) id: String,
@@ -74,7 +74,7 @@ impl Batch {
                 Some((id, Some(runner))) => {
                     runners.entry(id).or_insert_with(|| runner_row(state, runner));
                 }
-                // The cluster has forgotten it, so it has ended: what the event says of it must do.
+                // The cluster has forgotten the runner, so it has ended: the event's data has to be enough.
                 Some((id, None)) => forgotten(runners.entry(id).or_default(), id, event),
                 None => {}
             }
@@ -89,8 +89,8 @@ impl Batch {
         }
     }
 
-    /// The same with the events themselves, sealed, and their messages if somebody wants them. Needs no state, which is
-    /// locked while it is read.
+    /// Adds the events themselves, with their HMACs, and their messages if those are needed. Needs no state, which is locked while it is
+    /// read.
     pub(crate) fn with(
         self,
         events: Vec<RecordedEvent>,

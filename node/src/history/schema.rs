@@ -25,7 +25,7 @@ pub(crate) const NEWEST: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
 /// The first release refuses a newer schema than this, and may lead again until the cluster is finalized.
 pub(crate) const OF_FIRST_RELEASE: i64 = 3;
 
-/// The table of sqlx's migrator, which the first release used. That one needs a session of its own, so no pooler.
+/// The table of sqlx's migrator, which the first release used. That migrator needs its own session, so it cannot work through a pooler.
 const LEDGER: &str = "CREATE TABLE IF NOT EXISTS _sqlx_migrations (version bigint PRIMARY KEY, \
     description text NOT NULL, installed_on timestamptz NOT NULL DEFAULT now(), success boolean NOT NULL, \
     checksum bytea NOT NULL, execution_time bigint NOT NULL)";
@@ -36,7 +36,7 @@ const LIMITS: &str = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 
 /// Between two checks that the server still works on a migration.
 const PROBE_EVERY: Duration = Duration::from_secs(10);
 
-/// So many of them fail in a row before the migration is given up.
+/// The migration is abandoned after this many consecutive failed checks.
 const PROBES_MISSED_MAX: u32 = 3;
 
 /// Whether a table of the history exists.

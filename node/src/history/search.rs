@@ -1,4 +1,4 @@
-//! Reads a page of history: from Postgres as far as it has come, and the rest from the event log.
+//! Reads a page of history: from Postgres as far as it has been projected, and the rest from the event log.
 
 use std::time::{Duration, Instant};
 
@@ -15,14 +15,14 @@ use crate::history::query::{Found, Page, Query, fitting};
 use crate::history::reader::unreadable;
 use crate::history::{History, cursor, fork, schema, sql, store, verify};
 
-/// The log is searched so long for one page, well within a caller's timeout. Then the answer says where to go on.
+/// The log is searched this long for one page, well within a caller's timeout. Then the answer says where to continue.
 const SCAN_FOR: Duration = Duration::from_secs(3);
 
 /// Rows read beyond the limit: a gap and displaced events share their id with another row.
 const SPARE_ROWS: usize = 32;
 
 impl History {
-    /// `is_current`: this node has applied everything that was committed when the question came.
+    /// `is_current`: this node has applied everything that was committed when the query arrived.
     ///
     /// # Errors
     /// What is wrong with the settings, the server or the log.
@@ -87,7 +87,7 @@ async fn in_postgres(
     let newest = raft.newest_event()?.unwrap_or_default();
     let is_ahead = |one: &Found| one.id.incarnation == newest.incarnation && one.id > newest;
     if is_current {
-        // Such a row is younger than the question, or of another copy of the cluster. The next page must not begin beyond it.
+        // Such a row is newer than the query, or from another copy of the cluster. The next page must not begin beyond it.
         page.found.retain(|one| !is_ahead(one));
         page.stopped =
             page.stopped.filter(|at| query.backwards || *at <= newest || at.incarnation > newest.incarnation);
@@ -172,7 +172,7 @@ fn in_log(raft: &Handle, query: &Query) -> Result<Page, EventError> {
             false => raft.events_after(Some(at), EVENTS_READ_MAX),
         };
         let mut events = match read {
-            // What is older than what is kept is not there, and the page begins with what is.
+            // Older events have been trimmed, so the page begins with the oldest kept one.
             Err(EventError::Trimmed { .. }) => raft.events_after(None, EVENTS_READ_MAX)?,
             read => read?,
         };

@@ -1,4 +1,4 @@
-//! The table `sessions`. Nothing that was said is in it: `transcript` names where that is in the store.
+//! The table `sessions`. It holds no conversation content: `transcript` names where that is in the store.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ pub(crate) struct SessionRows {
 }
 
 impl SessionRows {
-    /// Those that the events concern.
+    /// The sessions that the events concern.
     pub(crate) fn of(state: &State, events: &[RecordedEvent]) -> Self {
         let id = |event: &RecordedEvent| match event.kind.as_str().starts_with("session.") {
             true => event.reason.parse().ok(),

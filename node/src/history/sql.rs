@@ -1,7 +1,7 @@
-//! Every statement of the history, in one place. A test prepares each of them against a migrated server. Only what makes
-//! tables stands elsewhere: `migrations/`, `schema.rs` and `months.rs`.
+//! Every statement of the history, in one place. A test prepares each of them against a migrated server. Only the statements that create
+//! tables are elsewhere: `migrations/`, `schema.rs` and `months.rs`.
 
-/// Whether it takes writes, and the schema of the tables: where they are counts, whatever has come first in the search path since.
+/// Whether the server accepts writes, and the schema that holds the tables, even if another has since come first in the search path.
 pub(crate) const SERVER: &str = "\
 SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off',
        quote_ident(coalesce((
@@ -20,19 +20,19 @@ pub(crate) const MIGRATIONS: &str =
 pub(crate) const NOTE_MIGRATION: &str = "\
 INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time) VALUES ($1, $2, true, $3, $4)";
 
-/// One at a time makes tables or cursors. The key is "stratavo" in ASCII.
+/// Only one session at a time creates tables or cursors. The key is "stratavo" in ASCII.
 pub(crate) const LOCK_SCHEMA: &str =
     "SELECT pg_backend_pid() FROM pg_advisory_xact_lock(8319400174550087279)";
 
 pub(crate) const HOLDS_SCHEMA: &str = "SELECT 1 FROM pg_locks WHERE pid = $1 AND locktype = 'advisory'";
 
-/// Whether tables may be made, and who owns `events` if this user does not.
+/// Whether tables may be created, and who owns `events` if this user does not.
 pub(crate) const RIGHTS: &str = "\
 SELECT coalesce(has_schema_privilege(current_schema(), 'CREATE'), false),
        (SELECT pg_get_userbyid(relowner)::text FROM pg_class
         WHERE oid = to_regclass('events') AND NOT pg_has_role(relowner, 'USAGE'))";
 
-/// Tables whose names begin so, and whether each is a partition of `events`.
+/// Tables with this name prefix, and whether each is a partition of `events`.
 pub(crate) const MONTH_TABLES: &str = "\
 SELECT relname::text, EXISTS (SELECT 1 FROM pg_inherits WHERE inhrelid = c.oid AND inhparent = 'events'::regclass)
 FROM pg_class c WHERE relkind IN ('r', 'p') AND starts_with(relname, $1)";
@@ -44,7 +44,7 @@ SELECT cluster, incarnation, at_incarnation, at_index, at_ordinal,
        (extract(epoch FROM clock_timestamp() - updated_at) * 1000)::bigint
 FROM projection_cursor ORDER BY incarnation DESC";
 
-/// P27: compare-and-swap. One row, or somebody else has written.
+/// P27: compare-and-swap. Updates one row, unless another writer has moved the cursor.
 pub(crate) const MOVE_CURSOR: &str = "\
 UPDATE projection_cursor
 SET at_incarnation = $3, at_index = $4, at_ordinal = $5, rebuild_requested = rebuild_requested AND NOT $9, link = $10,
@@ -52,7 +52,7 @@ SET at_incarnation = $3, at_index = $4, at_ordinal = $5, rebuild_requested = reb
 WHERE cluster = $1 AND incarnation = $2 AND state = 'active'
   AND at_incarnation = $6 AND at_index = $7 AND at_ordinal = $8 AND link IS NOT DISTINCT FROM $11";
 
-/// Shows a restored copy that this cluster lives. No row: the cursor was changed.
+/// Shows a restored copy that this cluster is running. No row: the cursor was changed.
 pub(crate) const TOUCH_CURSOR: &str = "\
 UPDATE projection_cursor SET updated_at = now()
 WHERE incarnation = $1 AND state = 'active' AND NOT rebuild_requested
@@ -67,7 +67,7 @@ pub(crate) const INSERT_CURSOR: &str = "\
 INSERT INTO projection_cursor (cluster, incarnation, at_incarnation, at_index, at_ordinal, state, link)
 VALUES ($1, $2, $3, $4, $5, 'active', $6)";
 
-/// P27: this history leaves an earlier incarnation behind an index.
+/// P27: this history abandons an earlier incarnation after an index.
 pub(crate) const ABANDON_CURSOR: &str = "\
 UPDATE projection_cursor SET state = 'abandoned', abandoned_after = $2, updated_at = now() WHERE incarnation = $1";
 
@@ -173,7 +173,7 @@ ON CONFLICT (scope, period) DO UPDATE SET
 WHERE (token_budgets.amount, token_budgets.used, token_budgets.period_started_at)
       <> (excluded.amount, excluded.used, excluded.period_started_at)";
 
-/// What a forgotten runner's row lacks stays as it was.
+/// Columns that a forgotten runner's row lacks keep their values.
 pub(crate) const UPSERT_RUNNERS: &str = "\
 INSERT INTO runners (id, project, name, state, epoch, host_id, host, command, on_disconnect, restart, reason,
                      exit_code, exit_signal, exit_reason, restarts, created_by,
@@ -228,13 +228,13 @@ UPDATE runners SET abandoned = NOT EXISTS (SELECT 1 FROM current_events e WHERE 
     seen_incarnation = $1, seen_index = $2
 WHERE abandoned OR (seen_incarnation, seen_index) > ($1, $2)";
 
-/// A row for what is not known: it stands just before the first event that is.
+/// A row for unknown events: it is placed just before the first known one.
 pub(crate) const INSERT_GAP: &str = "\
 INSERT INTO events (occurred_at, incarnation, log_index, ordinal, type, actor, reason, link, hmac)
 VALUES ('epoch'::timestamptz + $1 * interval '1 millisecond', $2, $3, -1, 'history.gap', 'system', $4, $5, $6)
 ON CONFLICT DO NOTHING";
 
-/// The next page of undelivered messages behind an id.
+/// The next page of undelivered messages after an id.
 pub(crate) const OUTBOX_PAGE: &str = "\
 SELECT incarnation, log_index, ordinal, order_key, routing_key, type, subject, payload, attempts,
        (extract(epoch FROM occurred_at) * 1000)::bigint AS at
@@ -251,7 +251,7 @@ ORDER BY incarnation, log_index, ordinal LIMIT $5";
 pub(crate) const NEWEST_MESSAGE: &str = "\
 SELECT incarnation, log_index, ordinal FROM outbox ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1";
 
-/// The relay is through with them; `last_error` says if a queue did not get one.
+/// The relay has finished with them; `last_error` says if a queue did not get one.
 pub(crate) const MARK_DELIVERED: &str = "\
 UPDATE outbox SET delivered = true, delivered_at = now(), parked = t.error IS NOT DISTINCT FROM 'refused', last_error = t.error
 FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::text[]) AS t(incarnation, log_index, ordinal, error)
@@ -263,14 +263,14 @@ FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[]) AS t(incarna
 WHERE outbox.incarnation = t.incarnation AND outbox.log_index = t.log_index AND outbox.ordinal = t.ordinal
   AND NOT outbox.delivered";
 
-/// Counting millions would hold up the relay that is to send them: from 100,000 on the server's estimate does.
+/// Counting millions would delay the relay that has to send them: from 100,000 on, the server's estimate is used.
 pub(crate) const OUTBOX_DEPTH: &str = "\
 SELECT CASE WHEN count(*) < 100000 THEN count(*)
             ELSE greatest(count(*), (SELECT reltuples::bigint FROM pg_class WHERE oid = to_regclass('outbox_undelivered'))) END,
        (extract(epoch FROM now() - min(occurred_at)) * 1000)::bigint
 FROM (SELECT occurred_at FROM outbox WHERE NOT delivered ORDER BY incarnation, log_index, ordinal LIMIT 100000) AS oldest";
 
-/// Delivered messages leave after a week, a few thousand at a time. The newest stays: it says how far messages were made.
+/// Delivered messages are deleted after a week, a few thousand at a time. The newest stays: it says how far messages were created.
 pub(crate) const PRUNE_OUTBOX: &str = "\
 DELETE FROM outbox USING (
     SELECT incarnation, log_index, ordinal FROM outbox
@@ -280,7 +280,7 @@ DELETE FROM outbox USING (
 WHERE outbox.incarnation = aged.incarnation AND outbox.log_index = aged.log_index AND outbox.ordinal = aged.ordinal
 RETURNING 1";
 
-/// Every column of the rows between two ids, branches that were left included.
+/// Every column of the rows between two ids, including abandoned branches.
 pub(crate) const EVENT_ROWS: &str = "\
 SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint,
        type, actor, project, runner, epoch, host_id, host, reason, verb, arguments, outcome, link, hmac
@@ -299,7 +299,7 @@ pub(crate) const LINKS_UPTO: &str = "\
 SELECT link FROM events WHERE incarnation = $1 AND log_index <= $2 AND link IS NOT NULL
 ORDER BY log_index DESC, ordinal DESC LIMIT 64";
 
-/// A page of events: the columns of [`EVENT_ROWS`], whether its branch was left, and the runner's name.
+/// A page of events: the columns of [`EVENT_ROWS`], whether its branch was abandoned, and the runner's name.
 pub(crate) const HISTORY_PAGE: &str = "\
 SELECT incarnation, log_index, ordinal, (extract(epoch FROM occurred_at) * 1000)::bigint, type, actor, project, runner,
        epoch, host_id, host, reason, verb, arguments, outcome, link, hmac,

@@ -1,4 +1,4 @@
-//! What is written to Postgres, and read back: each method is one transaction.
+//! Writes to and reads from Postgres: each method is one transaction.
 
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Executor, Row, SqlSafeStr, SqlStr};
@@ -16,11 +16,11 @@ use crate::history::{outbox_table, sql};
 /// How the cursor changes in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CursorMove {
-    /// From one event to a later one; `rebuilt`: a wish for new tables is fulfilled with it.
+    /// From one event to a later one; `rebuilt`: this also fulfils a request to rebuild the tables.
     Forward { from: EventId, rebuilt: bool },
     /// The first row of a new history.
     First,
-    /// P27: another branch is left, and a new row begins.
+    /// P27: another branch is abandoned, and a new row begins.
     TakeOver(Fork),
 }
 
@@ -33,21 +33,21 @@ pub(crate) struct Write {
     pub(crate) upto: EventId,
     /// Of that event.
     pub(crate) link: Option<Link>,
-    /// Of the event where it is now.
+    /// The link of the event where the cursor is now.
     pub(crate) from_link: Option<Link>,
     /// Rows of the whole state, for a new or rebuilt history.
     pub(crate) seed: Option<Batch>,
     /// Events before this one are not known; with its HMAC.
     pub(crate) gap: Option<(Gap, Option<Vec<u8>>)>,
-    /// Some of the events may be there, as after a rebuild.
+    /// Some of the events may already exist, as after a rebuild.
     pub(crate) overlaps: bool,
     pub(crate) batch: Batch,
 }
 
-/// Writes everything or nothing. False: somebody else has moved the cursor, and nothing was written.
+/// Writes everything or nothing. False: another writer has moved the cursor, and nothing was written.
 ///
 /// # Errors
-/// Those of the server; whether the transaction is there is then unknown, and the cursor says it.
+/// Server errors; whether the transaction committed is then unknown, and the cursor will tell.
 pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool, sqlx::Error> {
     let mut tx = database.begin("").await?;
     if !move_cursor(&mut tx, write).await? {
@@ -135,8 +135,7 @@ async fn insert_cursor(
     Ok(true)
 }
 
-/// A statement that inserts: told to pass over what is there only where something may be, since that costs half as much
-/// again for each row.
+/// An insert statement that skips existing rows only if there may be some, since that costs half as much again for each row.
 pub(crate) fn inserting(statement: &'static str, overlaps: bool) -> SqlStr {
     if overlaps {
         AssertSqlSafe(format!("{statement} ON CONFLICT DO NOTHING")).into_sql_str()
@@ -250,7 +249,7 @@ async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<
     Ok(())
 }
 
-/// Makes a month's partition, if it is not there.
+/// Creates a month's partition, if it does not exist.
 ///
 /// # Errors
 /// Those of the server.
@@ -264,7 +263,7 @@ pub(crate) async fn make_month(database: &mut Database, month: Month) -> Result<
         }
         taken.push(table.try_get(0)?);
     }
-    // The connection is used on after a failure, so its lock must go now.
+    // The connection is reused after a failure, so its lock must be released now.
     match (&mut *tx).execute(AssertSqlSafe(month.partition(&taken))).await {
         Ok(_) => tx.commit().await,
         Err(error) => tx.rollback().await.and(Err(error)),
@@ -306,7 +305,7 @@ pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, s
     database.rows(statement(sql::NEWEST)).await?.first().map(event_id).transpose()
 }
 
-/// Postgres counts to half of what we count to; no index or time gets there.
+/// Postgres integers have half our range; no index or time gets that high.
 pub(crate) fn number(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
@@ -322,7 +321,7 @@ pub(crate) fn text(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
 }
 
-/// The same in a JSON document, where it is spelled out.
+/// The same in a JSON document, where the character is escaped.
 fn json(text: &str) -> String {
     text.replace("\\u0000", "\\ufffd")
 }
@@ -332,10 +331,10 @@ pub(crate) fn id(id: EventId) -> (i64, i64, i64) {
     (number(id.incarnation), number(id.index), i64::from(id.ordinal))
 }
 
-/// The event that the first three columns name; a gap row has that of the first event behind it.
+/// The event that the first three columns name; a gap row has the id of the first event after it.
 ///
 /// # Errors
-/// They are of another kind.
+/// The columns have a different type.
 pub(crate) fn event_id(row: &PgRow) -> Result<EventId, sqlx::Error> {
     let ordinal = u32::try_from(unsigned(row, 2)?).unwrap_or(u32::MAX);
     Ok(EventId { incarnation: unsigned(row, 0)?, index: unsigned(row, 1)?, ordinal })
@@ -344,15 +343,15 @@ pub(crate) fn event_id(row: &PgRow) -> Result<EventId, sqlx::Error> {
 /// A link of the audit chain; none also for bytes that cannot be one.
 ///
 /// # Errors
-/// The column is of another kind.
+/// The column has a different type.
 pub(crate) fn link(row: &PgRow, column: usize) -> Result<Option<Link>, sqlx::Error> {
     Ok(row.try_get::<Option<Vec<u8>>, _>(column)?.and_then(|bytes| bytes.try_into().ok()))
 }
 
-/// A number of a column that counts.
+/// The value of an unsigned column.
 ///
 /// # Errors
-/// The column is of another kind.
+/// The column has a different type.
 pub(crate) fn unsigned(row: &PgRow, column: usize) -> Result<u64, sqlx::Error> {
     Ok(u64::try_from(row.try_get::<i64, _>(column)?).unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! `audit verify`: the chain through this node's event log, then through the rows in Postgres.
+//! `audit verify`: verifies the chain in this node's event log, then in the rows in Postgres.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -19,7 +19,7 @@ use crate::history::error::HistoryError;
 use crate::history::row_hmac::{Gap, RowHmac};
 use crate::history::{History, schema, sql, store};
 
-/// Events looked at between two words about how far it is.
+/// Events checked between two progress reports.
 const PAGE: usize = 1_000;
 
 pub(crate) type VerifyResult = Result<v1::VerifyAuditResponse, ApiError>;
@@ -32,7 +32,7 @@ pub(crate) struct Verification {
     pub(crate) out: mpsc::Sender<VerifyResult>,
 }
 
-/// How far one source is.
+/// The progress of one source.
 struct SourceProgress {
     source: &'static str,
     chain: Chain,
@@ -40,9 +40,9 @@ struct SourceProgress {
     broken: Option<Break>,
 }
 
-/// Why it could not be gone to the end.
+/// Why verification did not reach the end.
 enum Stop {
-    /// Whoever asked is not there any more.
+    /// The caller has gone.
     Gone,
     HistoryError(HistoryError),
     Postgres(sqlx::Error),
@@ -61,7 +61,7 @@ impl From<sqlx::Error> for Stop {
 }
 
 impl Verification {
-    /// Says how it goes until both are through.
+    /// Reports progress until both sources are done.
     pub(crate) async fn run(self) {
         let log = self.event_log().await;
         if self.finish(log).await.is_ok() && self.history.is_projected() {
@@ -70,7 +70,7 @@ impl Verification {
         }
     }
 
-    /// The last word about a source.
+    /// Sends the final result for a source.
     async fn finish(&self, result: Result<SourceProgress, Stop>) -> Result<(), Stop> {
         let problem = match result {
             Ok(course) => {
@@ -92,13 +92,13 @@ impl Verification {
         self.out.send(said).await.map_err(|_| Stop::Gone)
     }
 
-    /// The log against the links in its events and those in the replicated state.
+    /// Verifies the log against the links in its events and those in the replicated state.
     async fn event_log(&self) -> Result<SourceProgress, Stop> {
         loop {
             let segments = self.segments().await;
             let old = segments.iter().take_while(|segment| segment.newest.0 < self.since_ms).count();
             let course = self.follow_log(&segments, old.min(segments.len().saturating_sub(1))).await?;
-            // What is cut meanwhile looks like something missing.
+            // Events trimmed meanwhile look like missing ones.
             let oldest = self.raft.read(|state| state.segments().next().map(|segment| segment.first));
             if course.broken.is_none() || oldest == segments.first().map(|segment| segment.first) {
                 return Ok(course);
@@ -106,7 +106,7 @@ impl Verification {
         }
     }
 
-    /// Those whose events can be read: the state is ahead of what is on disk.
+    /// The segments whose events can be read: the state is ahead of what is on disk.
     async fn segments(&self) -> Vec<SegmentRecord> {
         let (index, segments) = self.raft.read_at(|state| state.segments().copied().collect());
         // The sender lives as long as the node.
@@ -137,7 +137,7 @@ impl Verification {
         Ok(course.ended())
     }
 
-    /// The rows against their seals, the chain, and the cursor.
+    /// Verifies the rows against their HMACs, the chain, and the cursor.
     async fn postgres(&self) -> Result<SourceProgress, Stop> {
         let mut connection = Database::connect(&self.history.settings.postgresql).await?;
         let cursors = store::cursors(&mut connection).await?;
@@ -173,7 +173,7 @@ impl Verification {
         }
     }
 
-    /// Displaced events are listed too, so each must bear its seal. They form no single chain.
+    /// Displaced events are listed too, so each must have its HMAC. They form no single chain.
     async fn displaced(
         &self,
         connection: &mut Database,
@@ -204,7 +204,7 @@ impl Verification {
         }
     }
 
-    /// The place before the first row that is asked for; none when there is no such row.
+    /// The position before the first requested row; none when there is no such row.
     async fn begin(&self, connection: &mut Database) -> Result<Option<(i64, i64, i64)>, sqlx::Error> {
         if self.since_ms == 0 {
             return Ok(Some((-1, -1, -1)));
@@ -213,7 +213,7 @@ impl Verification {
         row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get::<i64, _>(2)? - 1))).transpose()
     }
 
-    /// The first bad event. Of what is missing in Postgres the event log often still knows the name.
+    /// The first bad event. The event log can often still name an event that is missing in Postgres.
     fn named(&self, found: &Break) -> v1::AuditBreak {
         let (at, what) = match *found {
             Break::Altered(at) => (at, "it is not as it was written".to_owned()),
@@ -364,8 +364,8 @@ fn between(sql: String, after: (i64, i64, i64), upto: EventId) -> database::Stat
         .bind(PAGE as i64)
 }
 
-/// What the first event of an incarnation may follow: the newest links of each older one, before its own index and where
-/// that one is left today. The first of these is what it follows unless later backups were restored after it.
+/// The links that an incarnation's first event may follow: the newest links of each older incarnation, before this one's index and where
+/// that one is now abandoned. It follows the first of these unless later backups were restored after it.
 async fn links_before(
     connection: &mut Database,
     cursors: &[CursorRow],

@@ -1,5 +1,5 @@
-//! Desired state, from this node's own applied state down to its own agents (P16). Level-triggered: what an agent was
-//! sent is remembered per connection, and only what differs goes down; every new connection begins with the full set.
+//! Sends desired state from this node's applied state to its own agents (P16). Level-triggered: what an agent was sent is remembered per
+//! connection, and only differences are sent; every new connection begins with the full set.
 //!
 //! One task owns all of it, so the frames of a connection are in the order of the state indexes they were read at, and
 //! a frame at index S covers every change of its host up to S.
@@ -28,14 +28,14 @@ const REQUEST_QUEUE: usize = 256;
 /// processor from renewals and launches.
 const RESYNC_PARTS: u32 = 32;
 
-/// How soon after contact is back what was held back goes out.
+/// How soon after contact returns the withheld updates are sent.
 const STALE_LOOK: Duration = Duration::from_millis(100);
 
 /// A link whose hello is committed.
 pub(crate) struct Connected {
     pub(crate) link: LinkHandle,
     pub(crate) host_epoch: Epoch,
-    /// Runners that the hello listed: the host has their start orders.
+    /// Runners that the hello listed: the host has their start requests.
     pub(crate) known: BTreeSet<(RunnerId, Epoch)>,
     /// Observations of the hello that are committed now.
     pub(crate) acknowledged: Vec<ObservedKey>,
@@ -75,7 +75,7 @@ pub(crate) struct Dispatch {
     requests: mpsc::Receiver<Request>,
     sent_state: SentState,
     links: BTreeMap<HostId, LinkHandle>,
-    /// P17: something was not pushed because what is applied here may be old; all of it is due.
+    /// P17: something was not pushed because the applied state may be stale; everything is due.
     stale: bool,
     /// Which part of the agents had its full set last.
     part: u32,
@@ -136,7 +136,7 @@ impl Dispatch {
         self.links.insert(host, link);
     }
 
-    /// One applied batch and those that queued up behind it.
+    /// One applied batch and those that queued up after it.
     fn changed(&mut self, first: Arc<AppliedBatch>, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
         let mut touched = Touched::default();
         add(&mut touched, &first);
@@ -162,7 +162,7 @@ impl Dispatch {
         }
     }
 
-    /// The full set to everybody: after a jump of the applied index, or after lagging behind.
+    /// Sends the full set to every agent: after a jump of the applied index, or after lagging behind.
     fn everything(&mut self) {
         self.stale = true;
         self.full_sets(|_| true);
@@ -176,7 +176,7 @@ impl Dispatch {
     }
 
     fn full_sets(&mut self, due: impl Fn(&LinkHandle) -> bool) {
-        // Once it is fresh again everybody is due.
+        // Once the state is fresh again, every agent is due.
         let everybody = std::mem::replace(&mut self.stale, !self.raft.is_fresh());
         if self.stale {
             return;

@@ -1,5 +1,5 @@
-//! Hosts that show a certificate of the cluster and that nobody here has heard of. Behind a recovery such a host joined in the
-//! history that is lost, and goes on with what it runs: it stays out, and the cluster is told to wait for it (P30).
+//! Handles unknown hosts that present a certificate of the cluster. After a recovery, such a host joined after the restored state, and
+//! keeps running its runners: it is not admitted, and the cluster is told to wait for it (P30).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,7 +18,7 @@ use crate::identity::admission::Registry;
 /// Between two attempts to tell the cluster.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Those that this node has refused and the cluster does not wait for yet.
+/// Hosts that this node has refused and the cluster does not wait for yet.
 #[derive(Debug, Default)]
 pub(crate) struct Forgotten {
     refused: Mutex<BTreeMap<HostId, SpkiHash>>,
@@ -26,7 +26,7 @@ pub(crate) struct Forgotten {
 }
 
 impl Forgotten {
-    /// From a handshake. One that is waited for already, which knocks every few seconds, costs a look into memory.
+    /// Called from a handshake. A host that is already waited for, which retries every few seconds, costs only a memory lookup.
     pub(crate) fn refused(&self, raft: &Handle, host: HostId, spki: SpkiHash) {
         if !raft.read(|state| state.has_forgotten(host, &spki)) {
             return;
@@ -58,8 +58,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Waits for somebody, and has him noted, again where that fails: what he may run waits only for a while for his next knock
-/// (`leader/planning_input.rs`).
+/// Waits for a refused host and has it recorded, retrying on failure: the runners that it may have wait only a limited time for its next
+/// attempt (`leader/planning_input.rs`).
 async fn tell(forgotten: &Forgotten, raft: &Handle, node: NodeId) {
     forgotten.some.notified().await;
     for (host, spki) in forgotten.take() {

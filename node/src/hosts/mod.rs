@@ -1,4 +1,4 @@
-//! What the agents of this node are told, and who of them is missing.
+//! What this node's agents are sent, and which hosts are missing.
 
 pub(crate) mod dispatch;
 pub(crate) mod forgotten;

@@ -1,5 +1,5 @@
-//! What the agents of one node were told, and what has to be said next (P14, P16). No I/O: the applied state comes in,
-//! frames come out, in the order in which they have to be sent.
+//! Tracks what one node's agents have been sent, and computes what to send next (P14, P16). No I/O: the applied state comes in, frames
+//! come out, in the order in which they have to be sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use stratavore_proto::v1::{self, node_message};
 use crate::convert::agent;
 use crate::hosts::welcome::{self, Periods};
 
-/// Of the periodic sets of a host without runners one in so many is sent: the first has said it all.
+/// For a host without runners, only one in this many periodic sets is sent: they repeat the first.
 const EMPTY_SETS_PER_SENT: u32 = 20;
 
 /// A connection whose hello is committed.
@@ -20,13 +20,13 @@ pub struct Arrival {
     /// Names the connection among those of this process.
     pub serial: u64,
     pub host_epoch: Epoch,
-    /// Runners that the hello listed: the host has their start orders.
+    /// Runners that the hello listed: the host has their start requests.
     pub known: BTreeSet<(RunnerId, Epoch)>,
     /// Observations of the hello that are committed now.
     pub acknowledged: Vec<ObservedKey>,
 }
 
-/// What the agent of one connection was told.
+/// What the agent of one connection has been sent.
 #[derive(Debug)]
 struct AgentView {
     serial: u64,
@@ -92,7 +92,7 @@ impl SentState {
         messages
     }
 
-    /// The connection is gone; one that took its place stays. Whether it was the present one.
+    /// The connection is gone; one that replaced it stays. Returns whether it was the current one.
     pub fn leave(&mut self, host: HostId, serial: u64) -> bool {
         let present = self.hosts.get(&host).is_some_and(|told| told.serial == serial);
         if present {
@@ -107,8 +107,8 @@ impl SentState {
         }
     }
 
-    /// What each host has to be told of what was touched. A frame carries the index of the newest batch looked at, not
-    /// that of the state it was read from: whatever happened above it comes with its own batch.
+    /// The updates for each host about what was touched. A frame carries the index of the newest batch examined, not that of the state
+    /// it was read from: later changes come with their own batch.
     pub fn delta(&mut self, state: &State, touched: &Touched) -> Vec<(HostId, Vec<v1::Desired>)> {
         let mut lines: BTreeMap<HostId, Vec<v1::DesiredRunner>> = BTreeMap::new();
         for runner in &touched.runners {
@@ -127,7 +127,7 @@ impl SentState {
         frames
     }
 
-    /// What the host of `runner` has to be told about it, if that differs from what it was told.
+    /// The update for the host of `runner`, if it differs from what that host was sent.
     fn delta_of(
         &mut self,
         state: &State,
@@ -139,7 +139,7 @@ impl SentState {
         if let Some(before) = before
             && desired.as_ref().is_none_or(|(host, _)| *host != before)
         {
-            // Its end is known there, so nothing is left to order.
+            // The host knows of its end, so there is nothing left to send.
             self.sent_to.remove(&runner);
             if let Some(told) = self.hosts.get_mut(&before) {
                 told.sent.remove(&runner);
@@ -189,13 +189,13 @@ impl SentState {
     }
 }
 
-/// P8: whether the host has had a later host epoch than that of a connection. Orders are for the later one only: it may be
-/// a copy of the machine, which is told to have nothing of the runners that live on the original.
+/// P8: whether the host has had a later host epoch than that of a connection. Commands go only to the later one: it may be a clone of
+/// the machine, which is told to remove the runners that run on the original.
 fn is_superseded(state: &State, host: HostId, host_epoch: Epoch) -> bool {
     state.host(host).and_then(|host| host.host_epoch.or(host.fenced)) > Some(host_epoch)
 }
 
-/// Takes out what was sent to `host`; a runner that another one was sent since stays.
+/// Forgets what was sent to `host`; a runner that has since been sent to another host stays.
 fn forget(sent_to: &mut SentTo, host: HostId, sent: &BTreeMap<RunnerId, DesiredRunner>) {
     for runner in sent.keys() {
         if sent_to.get(runner) == Some(&host) {
@@ -204,7 +204,7 @@ fn forget(sent_to: &mut SentTo, host: HostId, sent: &BTreeMap<RunnerId, DesiredR
     }
 }
 
-/// The full set of a host, read in one look at the state.
+/// The full set of a host, from one read of the state.
 struct FullSet {
     incarnation: u64,
     lines: Vec<v1::DesiredRunner>,
@@ -224,7 +224,7 @@ impl FullSet {
         Self { incarnation: state.incarnation(), lines, desired }
     }
 
-    /// As at least one frame, and as what is remembered of it.
+    /// Converts to at least one frame, and to the record of what was sent.
     fn at(self, index: u64) -> (Vec<v1::Desired>, BTreeMap<RunnerId, DesiredRunner>) {
         let index = Epoch { incarnation: self.incarnation, index };
         let sent = self.desired.into_iter().map(|line| (line.runner, line)).collect();

@@ -1,5 +1,5 @@
-//! The frames that desired state travels in. A set that does not fit one frame comes in several (`more`); a start
-//! order is only in it for epochs that the host cannot know yet.
+//! The frames in which desired state is sent. A set that does not fit one frame is split (`more`); it includes a start request only for
+//! epochs that the host cannot know yet.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use stratavore_proto::{AGENT_PROTOCOL_MAX, frame};
 
 use crate::convert::{id, runner};
 
-/// Lines of one frame together; what is around them and the lengths fit into the rest.
+/// Limit on all lines of one frame; the envelope and the lengths fit into the rest.
 const LINES_BYTES_MAX: usize = frame::FRAME_BYTES_MAX - 64 * 1024;
 
 /// How often agents and nodes talk when nothing happens.
@@ -87,7 +87,7 @@ pub(crate) fn chunks(lines: Vec<v1::DesiredRunner>, index: Epoch, full: bool) ->
     frames
 }
 
-/// What a new connection is told first, but for the set.
+/// The first message of a new connection, without the set.
 pub(crate) fn message(state: &State, host: HostId, host_epoch: Epoch, periods: Periods) -> v1::Welcome {
     let cluster = state.cluster();
     let lease = cluster.map(|cluster| cluster.lease).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The registry is the authority: it is asked in every handshake, and connections that are open are closed when it
-//! changes its mind (P18).
+//! Admission by the registry, which is the authority: it is checked in every handshake, and open connections are closed when it no
+//! longer admits them (P18).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -45,18 +45,18 @@ impl Peer {
     }
 }
 
-/// The replicated registry, as handshakes ask it. It exists before raft does, because raft dials through it.
+/// The replicated registry, as handshakes query it. It exists before raft does, because raft dials through it.
 pub(crate) struct Registry {
     /// Taken out again at the end, so that a late handshake cannot keep the databases open.
     raft: Mutex<Option<Handle>>,
     trust: Trust,
-    /// Keys of nodes that registered ones vouch for.
+    /// Keys of nodes that registered nodes have attested.
     introduced: Mutex<BTreeMap<NodeId, Vec<u8>>>,
     forgotten: Forgotten,
 }
 
 impl Registry {
-    /// Knows nobody but `trust` until [`Registry::attach`].
+    /// Knows only the nodes in `trust` until [`Registry::attach`].
     pub(crate) fn new(trust: Trust) -> Self {
         let (raft, introduced) = (Mutex::new(None), Mutex::default());
         Self { raft, trust, introduced, forgotten: Forgotten::default() }
@@ -67,7 +67,7 @@ impl Registry {
         *self.raft.lock().unwrap_or_else(PoisonError::into_inner) = Some(raft);
     }
 
-    /// The end of it: everybody is unknown.
+    /// Detaches from the applied state: from now on every key is unknown.
     pub(crate) fn detach(&self) {
         self.raft.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
@@ -96,23 +96,23 @@ impl Registry {
         &self.forgotten
     }
 
-    /// A registered node says who the others are. It is believed where the applied state does not know them, which it will
-    /// once it is up to date.
+    /// A registered node reports the other nodes. It is trusted for nodes that the applied state does not know yet, but will once it is
+    /// up to date.
     pub(crate) fn introduce(&self, nodes: Vec<v1::TrustedNode>) {
         let keys = nodes.into_iter().map(|node| (NodeId(node.id), node.spki_sha256.to_vec()));
         self.introduced.lock().unwrap_or_else(PoisonError::into_inner).extend(keys);
     }
 
-    /// By whoever let this node join, or by a registered one since. While the log is caught up with from its beginning, the
-    /// applied state knows hardly anybody, and whoever leads must get through all the same.
+    /// Whether the key was attested by the node that let this one join, or by a registered node since. While the log is replayed from
+    /// its beginning, the applied state knows hardly any node, and the leader must still get through.
     fn is_vouched_for(&self, node: NodeId, spki: &[u8; 32]) -> bool {
         let introduced = self.introduced.lock().unwrap_or_else(PoisonError::into_inner);
         self.trust.holds(node.0, spki) || introduced.get(&node).is_some_and(|known| known == spki)
     }
 
-    /// Whether a node may speak raft with this one. Wider than the registry in two ways: a node that this one cannot
-    /// know yet, because it lags, must be able to bring it up to date, when a registered one vouches for it; and a removed
-    /// one stays until it has left the configuration, or its last acknowledgements would be missing.
+    /// Whether a node may use raft with this one. More permissive than the registry in two ways. A node that this one cannot know yet,
+    /// because this one lags, must be able to bring it up to date if a registered node attests it. And a removed node is admitted until
+    /// it has left the configuration, or its last acknowledgements would be missing.
     pub(crate) fn judge_node(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
         let Actor::Node(node) = actor else { return KeyStatus::Unknown };
         let Some(raft) = self.raft() else { return self.judge_by_trust(*node, spki) };
@@ -126,8 +126,8 @@ impl Registry {
             query::Admission::Removed if is_member(&raft, *node) => KeyStatus::Admit,
             query::Admission::Removed => KeyStatus::Revoked,
             query::Admission::Unknown if self.is_vouched_for(*node, spki) => KeyStatus::Admit,
-            // Nodes of the first release vouch for nobody. Ids count up, so this one was registered after what is applied
-            // here; or it holds the CA's key, as every removed node does.
+            // Nodes of the first release attest no one. Ids increase, so this node was registered after what is applied here; or it
+            // holds the CA's key, as every removed node does.
             query::Admission::Unknown if !all_vouch && next.is_some_and(|next| *node >= next) => {
                 KeyStatus::Admit
             }
@@ -140,7 +140,7 @@ impl Registry {
         if newer || self.trust.holds(node.0, spki) { KeyStatus::Admit } else { KeyStatus::Unknown }
     }
 
-    /// For open connections: nodes are judged as on the raft port, since both of their ports end together.
+    /// For open connections: nodes are checked as on the raft port, since both of their ports end together.
     fn judge_open(&self, peer: &Peer) -> KeyStatus {
         match peer.actor {
             Actor::Node(_) => self.judge_node(&peer.actor, &peer.spki),
@@ -216,7 +216,7 @@ impl Connections {
         Self { open: Arc::default(), next: Arc::default(), stop }
     }
 
-    /// A place for one more connection, or `None` when the node is full.
+    /// A slot for one more connection, or `None` when the node is full.
     pub(crate) fn enter(&self, peer: Option<&Peer>) -> Option<ConnectionPlace> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if open.len() >= PLACES_MAX {
@@ -233,8 +233,8 @@ impl Connections {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Closes those whose identity or key is no longer admitted, and those of people who have lost a role: their streams
-    /// are authorized anew when they come back.
+    /// Closes connections whose identity or key is no longer admitted, and those of people who have lost a role: their streams are
+    /// authorized again when they reconnect.
     fn sweep(&self, registry: &Registry, is_demoted: impl Fn(&Actor) -> bool) {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         for connection in open.values() {

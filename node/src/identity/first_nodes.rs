@@ -41,7 +41,7 @@ impl Trust {
         self.keys.iter().any(|key| key.node == node && key.spki_sha256 == spki)
     }
 
-    /// The highest node id in it, 0 for none. Ids are counted up and never used again.
+    /// The highest node id in it, 0 for none. Ids increase and are never reused.
     pub(crate) fn highest(&self) -> u64 {
         self.keys.iter().map(|key| key.node).max().unwrap_or(0)
     }

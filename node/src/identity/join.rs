@@ -66,7 +66,7 @@ impl Join {
         let key = PublicKey::from_csr(&request.csr_der).map_err(|error| {
             Rejected::bad_argument("csr_der", error.to_string(), "join with stratavore-agent or stratavore")
         })?;
-        // A secret of another length cannot be right: its hash is that of nothing.
+        // A secret of the wrong length cannot be right: it gets a hash that matches nothing.
         let secret_sha256 = Secret::from_bytes(&request.secret).map_or([0; 32], |secret| secret.hash());
         let command = command::redeem(request, secret_sha256, key.hash().0)?;
         self.check_reachable(&command, from)?;
@@ -80,7 +80,7 @@ impl Join {
         }
     }
 
-    /// P21. The same key that asks again has a record of its own by now, which agrees with itself.
+    /// P21. A key that retries already has its own record, which is consistent with itself.
     fn check_reachable(&self, command: &Command, from: Option<IpAddr>) -> Result<(), Rejected> {
         let Command::RedeemToken(redeem) = command else { return Ok(()) };
         let Joiner::Node { addresses, .. } = &redeem.joiner else { return Ok(()) };
@@ -102,7 +102,7 @@ impl Join {
         .field("cluster_id"))
     }
 
-    /// Before the token is spent: a program that cannot say whom it trusts would be shown the first CA, and believe no node.
+    /// Checked before the token is spent: a program that cannot name the CA it trusts would be shown the first CA, and trust no node.
     fn check_program(&self, request: &JoinRequest) -> Result<(), Rejected> {
         if request.names_ca || !self.raft.read(has_changed_ca) {
             return Ok(());
@@ -148,7 +148,7 @@ impl Join {
     }
 }
 
-/// Whether there was another CA before the present one.
+/// Whether there was another CA before the current one.
 pub(crate) fn has_changed_ca(state: &State) -> bool {
     state.cluster().is_some_and(|cluster| !cluster.former_cas.is_empty())
 }

@@ -1,4 +1,4 @@
-//! Who may speak here, and what this node shows of itself.
+//! Which peers are admitted, and the credentials that this node presents.
 
 pub(crate) mod admission;
 pub(crate) mod first_nodes;

@@ -1,6 +1,6 @@
-//! This node's own certificates: the same key, certified again by the replicated CAs when two thirds of their life are over or
-//! there is another CA, stored, and handed to the listeners. New connections use them; open ones go on. Nobody else is needed for
-//! it, so nodes that were all off for longer than a certificate lives come back with new ones.
+//! Renews this node's own certificates: the replicated CAs certify the same key again when two thirds of the lifetime are over or the CA
+//! has changed, and the certificates are stored and handed to the listeners. New connections use them; open ones continue. No other node
+//! is needed, so nodes that were all down for longer than a certificate's lifetime come back with new ones.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use crate::link::certificate::{Issuer, server_names};
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::Failure;
 
-/// Days are what certificates are measured in, but a machine's clock may be set right by years a moment after its start.
+/// Certificate lifetimes are measured in days, but a machine's clock may be corrected by years just after it starts.
 const LOOK: Duration = Duration::from_secs(10);
 
 /// The TLS configurations of all ports, each behind a watch.
@@ -114,7 +114,7 @@ pub(crate) struct OwnCertificate {
 }
 
 impl OwnCertificate {
-    /// Renews the certificates at once if they are due: before anybody is shown them.
+    /// Renews the certificates immediately if they are due, before they are presented to any peer.
     pub(crate) fn begin(node: &NodeFile, data_dir: &Path, raft: Handle, ports: TlsPorts) -> Self {
         let (advertised, pki) = (node.advertise.clone(), data_dir.join("pki"));
         let own = Self { node: NodeId(node.node_id), advertised, pki, raft, ports };
@@ -137,14 +137,14 @@ impl OwnCertificate {
     fn look(&self) {
         let present = self.ports.own.borrow().clone();
         let now_s = self.raft.stamped(id::now()).0 / 1000;
-        // Issued by a clock that was ahead, it is of no use to nodes and agents of the first release.
+        // A certificate issued by a clock that was ahead is useless to nodes and agents of the first release.
         let due = |validity: Validity| validity.renewal_due(now_s) || now_s < validity.not_before_unix_s;
         if self.raft.read(|state| has_every_ca(state, &present)) && !present.validity().is_ok_and(due) {
             return;
         }
         match self.renew(&present) {
             Ok(true) => tracing::info!("this node's certificates were renewed"),
-            // It has no state yet, or was removed: the others will say so.
+            // This node has no state yet, or was removed: the other nodes will tell it.
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "this node's certificates were not renewed"),
         }

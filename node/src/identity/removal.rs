@@ -1,6 +1,6 @@
-//! Whether this node is out of its cluster. Its own configuration says so, or the other nodes do, when they refuse its key.
-//! Their word is not taken from everybody: a member that was only cut off and went on alone (`recover --lost-quorum`) has
-//! removed all others, in an incarnation of its own (P1). So as long as this node has a quorum, it stays.
+//! Detects that this node was removed from its cluster: from its own configuration, or from other nodes refusing its key. A refusal is
+//! not always trusted: a member that was only cut off and continued alone (`recover --lost-quorum`) has removed all others, in its own
+//! incarnation (P1). So as long as this node has a quorum, it stays.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -9,11 +9,11 @@ use stratavore_model::NodeId;
 use stratavore_raft::Handle;
 use tokio::sync::watch;
 
-/// How long a node without a quorum waits for one although it was told that it is out: longer than the other members need
-/// to start again, all at once.
+/// How long a node without a quorum waits for one after being told that it was removed: longer than the other members need to restart,
+/// all at once.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Between two looks while somebody says so.
+/// Pause between two checks while a node reports the removal.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// How this node learnt that it is out.
@@ -21,8 +21,8 @@ const LOOK: Duration = Duration::from_millis(250);
 pub(crate) enum RemovalSource {
     /// For good.
     Removed(String),
-    /// These say so, no quorum is to be had, and the rest of the members is silent: it may be that they went on without it,
-    /// and that only it has what the cluster did before.
+    /// These nodes report the removal, there is no quorum, and the other members are unresponsive: they may have continued without this
+    /// node, and it may hold the only copy of the cluster's earlier state.
     LeftBehind(BTreeSet<NodeId>),
 }
 
@@ -37,12 +37,12 @@ impl Removal {
         Self { told: watch::Sender::new(BTreeSet::new()) }
     }
 
-    /// `node` has proved that it is one, and says so.
+    /// `node` has authenticated as a node, and reports the removal.
     pub(crate) fn told_by(&self, node: NodeId) {
         self.told.send_if_modified(|told| told.insert(node));
     }
 
-    /// Whether anybody has said so.
+    /// Whether any node has reported the removal.
     pub(crate) fn is_told(&self) -> bool {
         !self.told.borrow().is_empty()
     }
@@ -51,7 +51,7 @@ impl Removal {
     pub(crate) async fn happened(&self, raft: Handle) -> RemovalSource {
         let mut left = raft.removed();
         let left = async {
-            // An error means that raft has ended, which is told otherwise.
+            // An error means that raft has ended, which is reported elsewhere.
             if left.wait_for(|left| *left).await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -101,7 +101,7 @@ fn refuted(node: NodeId) {
     );
 }
 
-/// Whether the members that do not say so are too few to decide anything, this node among them.
+/// Whether the members that do not report the removal, including this node, are too few for a quorum.
 pub(crate) fn no_quorum_is_left(voters: &BTreeSet<NodeId>, told: &BTreeSet<NodeId>) -> bool {
     voters.difference(told).count() <= voters.len() / 2
 }

@@ -1,5 +1,5 @@
-//! `removed-keys`: every key that was removed while this node looked, one line each, only ever appended to (P30). A backup
-//! knows nothing of what was removed after it; this file does, and `restore` is given it.
+//! `removed-keys`: an append-only file of every key whose removal this node has seen, one per line (P30). A backup knows nothing of
+//! removals after it; this file does, and is passed to `restore`.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use crate::server::tasks::{TaskKind, Tasks};
 /// Its name in the data directory.
 pub(crate) const FILE: &str = "removed-keys";
 
-/// A line has some hundred bytes; of so many hosts no cluster is made.
+/// A line has on the order of a hundred bytes; no cluster has this many hosts.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// One removed key and whose it was.
@@ -28,7 +28,7 @@ pub(crate) type RemovedKey = (SpkiHash, Actor);
 /// Starts to follow the applied state.
 ///
 /// # Errors
-/// The file of before cannot be read.
+/// The existing file cannot be read.
 pub(crate) fn start(tasks: &Tasks, raft: Handle, data_dir: &Path) -> Result<(), Failure> {
     let removed = RemovedKeys::open(raft, data_dir)
         .map_err(|error| Failure::generic("cannot read the list of removed keys", &error))?;
@@ -57,7 +57,7 @@ impl RemovedKeys {
         Ok(Self { raft, path, written })
     }
 
-    /// Runs until cancelled. What the disk refuses is tried again: nothing of the node depends on it at that moment.
+    /// Runs until cancelled. Failed writes are retried: nothing in the node depends on them at that moment.
     async fn run(mut self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut applied = self.raft.applied();
         loop {
@@ -73,7 +73,7 @@ impl RemovedKeys {
                     Err(error) => tracing::warn!(%error, "a removed key could not be recorded; retrying"),
                 }
             }
-            // What is removed in between, before all disks are lost, is the residue.
+            // The residual risk: keys removed in between, just before all disks are lost.
             if !changes::next(&mut applied, &stop).await {
                 return Ok(());
             }
@@ -84,7 +84,7 @@ impl RemovedKeys {
 /// The keys of such a file, each once.
 ///
 /// # Errors
-/// It cannot be read, or a whole line of it is not one of ours: a wrong file must not pass for an empty list.
+/// The file cannot be read, or a complete line is not in our format: a wrong file must not pass for an empty list.
 pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
     let failed = |error: &io::Error| {
         Failure::saying(

@@ -1,5 +1,5 @@
-//! P18: a removed node keeps the key of the cluster's CA, and could certify whom it likes. So the cluster gets another CA, as soon
-//! as that node is sent nothing any more.
+//! P18: a removed node keeps the key of the cluster's CA, and could issue any certificate. So the CA is rotated as soon as nothing more
+//! is sent to that node.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::leader::Term;
 /// Longer than a removed node keeps its open connections, over which it could ask for the state.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The removal that another CA has to answer, when all `members` are registered.
+/// The removal that requires a new CA, once all `members` are registered.
 fn due(state: &State, mut members: impl Iterator<Item = NodeId>) -> Option<u64> {
     let lost_at = state.cluster()?.ca_lost_at;
     let is_registered = |node: NodeId| state.node(node).is_some_and(|node| !node.removed);

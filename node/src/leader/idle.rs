@@ -2,14 +2,14 @@
 
 use stratavore_model::{HostId, LeaseNumbers, State};
 
-/// What a grant to `host` says of its next renewal; 0 = the usual period. `per_second`: how many renewals the leader would
-/// like to get if all hosts were idle; 0 = as few as the lease allows.
+/// The time until the next renewal, as stated in a grant to `host`; 0 = the usual period. `per_second`: how many renewals the leader
+/// would like to get if all hosts were idle; 0 = as few as the lease allows.
 pub(super) fn renew_ms(state: &State, host: HostId, per_second: u32) -> u32 {
     let Some(cluster) = state.cluster().filter(|_| state.host_load(host).runners == 0) else { return 0 };
     u32::try_from(period_ms(&cluster.lease, state.hosts_present() as u64, per_second)).unwrap_or(0)
 }
 
-/// It grows with the cluster, since a seldom renewal has a price: the host learns later that its gateway is dead.
+/// The period grows with the cluster, since infrequent renewals have a price: the host learns later that its gateway is dead.
 fn period_ms(lease: &LeaseNumbers, hosts: u64, per_second: u32) -> u64 {
     // P17: time for two renewals that stay unanswered, and for the move to another node.
     let reserve = (lease.ttl_ms / 3).max(lease.renew_ms * 5 / 2);

@@ -1,5 +1,5 @@
-//! What a leader answers a renewal (P3, P5, P7), and what its clocks read of the applied state. No I/O and no clock, so
-//! that the simulation asks the same code.
+//! Decides the leader's reply to a renewal (P3, P5, P7), and what its clocks read from the applied state. No I/O and no clock, so that
+//! the simulation runs the same code.
 
 use stratavore_model::command::HostReachable;
 use stratavore_model::query::{self, Coverable, GrantTerms};
@@ -22,13 +22,13 @@ pub enum RenewalReply {
 pub struct RenewalDecision {
     /// To be proposed before the answer goes out: the host was shown as unreachable.
     pub reachable: Option<Command>,
-    /// None: neither yes nor no may be said (P7).
+    /// None: the leader may neither grant nor refuse (P7).
     pub word: Option<RenewalReply>,
     /// To be proposed after the answer.
     pub due: Option<Command>,
 }
 
-/// Judges a renewal on state as of index `at`, applied after a quorum round which began when it had arrived (P5).
+/// Decides a renewal on the state as of index `at`, applied after a quorum round that began after the renewal arrived (P5).
 /// `idle_per_second`: the setting `daemon.idle_renewals_per_second`.
 pub fn judge(
     leases: &mut Leases,
@@ -100,7 +100,7 @@ pub(crate) fn fenced(state: &State, host: HostId) -> v1::Refused {
     }
 }
 
-/// One for the host, and a further one for each earlier boot beyond the first that somebody waits for (P8).
+/// One view for the host, and one more for each earlier boot beyond the first that a runner waits for (P8).
 fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + use<> {
     let boots = query::earlier_boots(state, host);
     let view = HostView {

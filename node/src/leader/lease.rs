@@ -1,8 +1,16 @@
-//! The leader's clocks over hosts (P5, P7, P8, P13), as a pure core: it is told what happens and when, and says what to
-//! answer and what to propose. Time is counted from any fixed moment and never goes back; no clock is read here.
+//! The leader's lease timers: they measure how long each host has been silent. This module does no I/O and reads no clock: it is told
+//! what happens and when, and returns what to answer and what to propose. Time is counted from any fixed moment and never goes back.
+//! Rule numbers (P5, P7, P8, P13, P30) refer to docs/protocol.md.
 //!
-//! A clock belongs to one host epoch and runs from the later of the last renewal received in this term and the term's
-//! own first commit. The whole table dies with the term.
+//! A timer (a "clock" in the code) belongs to one host epoch: the period from a host's admission to its next fence. It runs from the
+//! later of the last renewal received in this Raft term and the term's own first commit. All timers are discarded when the term ends.
+//!
+//! A *hold* is how long a `stop` runner may keep running without contact. A *fence* is the leader's committed declaration that runners
+//! of a silent host are dead; it *covers* the runners that it names.
+//!
+//! An *extended grant* gives runners more time than usual: no deadline on a cluster's only host, or longer holds during maintenance.
+//! When that ends, the leader sends *bounding grants*, which bring the deadlines back to normal. One unbroken series of bounding grants
+//! is a *phase*; the host confirms the normal deadlines by repeating the phase's number in a renewal (P13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,26 +20,27 @@ use stratavore_model::command::{ConfirmReboot, FenceHost, ForgoList, HostUnreach
 use stratavore_model::query::{Coverable, GrantTerms};
 use stratavore_model::{COVERED_MAX, Command, Covered, Epoch, HostId, waited_enough};
 
-/// Since when; see the module.
+/// Time since a fixed moment; see the module.
 pub type Moment = Duration;
 
-/// P13: a leader whose loop rested longer than this part of a lease has no right to judge by what it did not hear.
-const GAP_PART: u32 = 2;
+/// P13: a leader whose loop was paused for longer than a lease divided by this must not conclude anything from missed renewals.
+const STALL_DIVISOR: u32 = 2;
 
 /// What the applied state says about one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostView {
     pub host: HostId,
-    /// It holds this host epoch.
+    /// The host's current host epoch, if it has one.
     pub live: Option<Epoch>,
-    /// Shown as reachable: a silence of 1.01 leases is news.
+    /// Whether the host is shown as reachable. After 1.01 leases of silence it is marked unreachable.
     pub ready: bool,
-    /// P7: the host epoch that a fence or the removal ended; further coverage names it.
+    /// P7: the host epoch that was ended by a fence or by the host's removal. Later fences, for the remaining runners, name it too.
     pub fenced: Option<Epoch>,
-    /// P8: the host epoch of the boot before, not yet waited for.
+    /// P8: the host epoch of the host's previous boot, while the leader still has to wait for the holds of that boot's runners.
     pub rebooted: Option<Epoch>,
-    /// P30: it has not listed what it runs since the incarnation was raised.
+    /// P30: whether the host has yet to send its full list of runners after a restore or a forced recovery.
     pub unlisted: bool,
+    /// The length of the host's lease.
     pub ttl_ms: u64,
 }
 
@@ -41,34 +50,36 @@ impl HostView {
     }
 }
 
-/// The applied state, as the core reads it. What costs a scan is asked for silent hosts only.
+/// The applied state, as this logic reads it. Queries that cost a scan are made for unresponsive hosts only.
 pub trait World {
-    /// Every host that is not done with.
+    /// Every host that still needs tracking.
     fn hosts(&self) -> Vec<HostView>;
-    /// P7: what a fence may cover.
+    /// P7: the host's runners that a fence may declare dead, each with its hold.
     fn coverable(&self, host: HostId) -> Vec<Coverable>;
-    /// P8: what proven reboots would settle.
+    /// P8: the host's runners from earlier boots, which count as dead once the reboot is confirmed.
     fn reboot_waiting(&self, host: HostId) -> Vec<Coverable>;
-    /// P8: of that, what lived under the boot that this host epoch belonged to.
+    /// P8: those of [`World::reboot_waiting`] that ran under the boot to which the given host epoch belonged.
     fn waiting_for_boot(&self, host: HostId, _old: Epoch) -> Vec<Coverable> {
         self.reboot_waiting(host)
     }
-    /// P30: the longest hold that there can be.
+    /// P30: the longest hold that the cluster allows any runner.
     fn hold_max_ms(&self) -> u64;
 }
 
-/// A renewal after the quorum round that followed it (P5), and what the state says about its host by then.
+/// A host's request to renew its lease, with what the state says about the host. The state is read after a majority has confirmed,
+/// since the request arrived, that this node still leads (P5).
 #[derive(Debug, Clone, Copy)]
 pub struct Renewal {
     pub host: HostId,
     pub host_epoch: Epoch,
-    /// P13: of the bounding grant since which every shim holds its own deadline; 0 = not so.
+    /// P13: the number of the phase whose bounding grant the host has carried out: every shim that needs a deadline has had one since
+    /// then. 0 if the host confirms no phase.
     pub bounded_phase: u64,
-    /// The applied index that `terms` were read at.
+    /// The applied log index at which `terms` were read.
     pub at: u64,
     /// When the leader received it.
     pub received: Moment,
-    /// `None`: not the present host epoch or boot of a host that may have one (P3).
+    /// What the host may be granted. `None` if it has no host epoch, or the renewal is not from its current host epoch and boot (P3).
     pub terms: Option<GrantTerms>,
 }
 
@@ -76,31 +87,36 @@ pub struct Renewal {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RenewalAnswer {
     Grant {
+        /// Whether the grant sets no deadlines, as for a cluster's only host.
         unbounded: bool,
-        /// The phase of a bounding grant; 0: it is none.
+        /// The phase number if this is a bounding grant; 0 for any other grant.
         phase: u64,
+        /// By how much maintenance extends the lease and every hold; 0 outside maintenance.
         widen_ms: u64,
     },
     /// The host epoch has ended (P3).
     Fenced,
-    /// P7: a fence is under way and its outcome not known; neither yes nor no may be said.
+    /// No answer. A fence has been proposed and its outcome is unknown, so the leader may neither grant nor refuse (P7).
     Silence,
 }
 
-/// The table of one term.
+/// The lease timers of all hosts, for one Raft term.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Leases {
-    /// The term's own first commit.
+    /// When the term's first entry was committed, or when the timers were last restarted after a stall.
     began: Moment,
-    looked: Moment,
+    /// When [`Leases::on_tick`] last ran.
+    last_tick: Moment,
+    /// For each host epoch, the moment from which its silence is counted.
     clocks: BTreeMap<(HostId, Epoch), Moment>,
-    /// Fences proposed in this term whose fate is not known.
+    /// Fences proposed in this term whose outcome is unknown.
     in_flight: BTreeSet<(HostId, Epoch)>,
-    /// P13: the phase in which a host epoch is being bounded. It is the index at which the phase began here: between two
-    /// phases of a host an entry was applied, so no two have one number, whoever led meanwhile.
+    /// P13: the current phase number of each host epoch that is getting bounding grants. The number is the applied log index at which
+    /// this leader began the phase. An entry is always applied between two phases of a host, so no two of them have the same number,
+    /// even if the leader changed.
     bounding: BTreeMap<(HostId, Epoch), u64>,
-    /// P30: when apply was asked last to wait for a host no longer.
-    forgone: BTreeMap<HostId, Moment>,
+    /// P30: when the leader last proposed `ForgoList` for each host, that is, to stop waiting for the host's list of runners.
+    forgo_proposed_at: BTreeMap<HostId, Moment>,
 }
 
 impl Leases {
@@ -108,11 +124,11 @@ impl Leases {
     pub fn new(began: Moment) -> Self {
         Self {
             began,
-            looked: began,
+            last_tick: began,
             clocks: BTreeMap::new(),
             in_flight: BTreeSet::new(),
             bounding: BTreeMap::new(),
-            forgone: BTreeMap::new(),
+            forgo_proposed_at: BTreeMap::new(),
         }
     }
 
@@ -121,7 +137,7 @@ impl Leases {
         self.clocks.get(&(host, host_epoch)).copied()
     }
 
-    /// Judges one renewal; with what has to be proposed because of it.
+    /// Decides one renewal; also returns what has to be proposed because of it.
     pub fn on_renewal(&mut self, renewal: &Renewal) -> (RenewalAnswer, Option<Command>) {
         let key = (renewal.host, renewal.host_epoch);
         let Some(terms) = renewal.terms.filter(|terms| terms.host_epoch == renewal.host_epoch) else {
@@ -133,7 +149,7 @@ impl Leases {
         let clock = self.clocks.entry(key).or_insert(self.began);
         *clock = (*clock).max(renewal.received);
         let phase = self.phase(key, terms.lower, renewal.at);
-        // A renewal of another phase speaks of deadlines that a wider grant may have raised since.
+        // Only a confirmation of the current phase counts: since an earlier phase, an extended grant may have raised the deadlines.
         let due = (phase != 0 && renewal.bounded_phase == phase).then(|| {
             Command::LeaseBounded(LeaseBounded {
                 host: renewal.host,
@@ -145,7 +161,8 @@ impl Leases {
         (RenewalAnswer::Grant { unbounded, phase, widen_ms: terms.widen_ms }, due)
     }
 
-    /// Of a host epoch that is being bounded; 0 for any other. Wider grants end it, because they come from here too.
+    /// Returns the phase number for a grant. A bounding grant (`lower`) continues the current phase, or begins one numbered `at`. Any
+    /// other grant ends the phase and gets 0. Every grant passes through here, so no phase outlasts an extended grant.
     fn phase(&mut self, key: (HostId, Epoch), lower: bool, at: u64) -> u64 {
         if lower {
             return *self.bounding.entry(key).or_insert(at);
@@ -154,14 +171,15 @@ impl Leases {
         0
     }
 
-    /// Looks at every clock. Hosts that renew cost no lookup here: there may be 20,000 of them, twenty times a lease.
+    /// Checks every timer and returns the commands to propose. Runners are not looked up for hosts that renew in time: there may be
+    /// 20,000 such hosts, and this runs twenty times per lease.
     pub fn on_tick(&mut self, now: Moment, world: &impl World) -> Vec<Command> {
         let hosts = world.hosts();
         let shortest_ms = hosts.iter().map(|view| view.ttl_ms).min().unwrap_or(u64::MAX);
-        let gap = now.saturating_sub(self.looked);
-        self.looked = now;
-        self.follow(now, &hosts);
-        if was_away(gap, shortest_ms) {
+        let gap = now.saturating_sub(self.last_tick);
+        self.last_tick = now;
+        self.sync_clocks(now, &hosts);
+        if was_stalled(gap, shortest_ms) {
             self.restart(now, gap, &hosts);
         }
         let is_late = |since: Moment| waited_enough(shortest_ms, millis(now.saturating_sub(since)));
@@ -169,13 +187,13 @@ impl Leases {
             self.clocks.iter().filter(|(_, since)| is_late(**since)).map(|((host, _), _)| *host).collect();
         let mut due = Vec::new();
         for view in hosts.iter().filter(|view| view.unlisted || late.contains(&view.host)) {
-            self.look_at(now, view, world, &mut due);
+            self.check_host(now, view, world, &mut due);
         }
         due
     }
 
-    /// Keeps clocks for what the state names.
-    fn follow(&mut self, now: Moment, hosts: &[HostView]) {
+    /// Starts a timer for each new host epoch in `hosts`, and forgets the host epochs that are no longer there.
+    fn sync_clocks(&mut self, now: Moment, hosts: &[HostView]) {
         let mut named: Vec<(HostId, Epoch)> =
             hosts.iter().flat_map(|view| view.epochs().map(|epoch| (view.host, epoch))).collect();
         named.sort();
@@ -188,16 +206,18 @@ impl Leases {
         self.bounding.retain(|key, _| named.binary_search(key).is_ok());
     }
 
-    /// Restarts the clocks that this leader was not there to run.
+    /// After this leader was stalled for `gap`, restarts the timers of the hosts whose renewals it may have missed (P13).
     fn restart(&mut self, now: Moment, gap: Duration, hosts: &[HostView]) {
         tracing::warn!(gap_ms = gap.as_millis(), "this leader was stalled; its lease timers restart");
-        for view in hosts.iter().filter(|view| was_away(gap, view.ttl_ms)) {
+        for view in hosts.iter().filter(|view| was_stalled(gap, view.ttl_ms)) {
             self.clocks.extend(view.epochs().map(|epoch| ((view.host, epoch), now)));
         }
         self.began = self.began.max(now);
     }
 
-    fn look_at(&mut self, now: Moment, view: &HostView, world: &impl World, due: &mut Vec<Command>) {
+    /// Adds to `due` the commands that one host's silence calls for: mark it unreachable, fence its runners (P7), confirm its reboot
+    /// (P8), or stop waiting for its list of runners (P30).
+    fn check_host(&mut self, now: Moment, view: &HostView, world: &impl World, due: &mut Vec<Command>) {
         let host = view.host;
         if let Some(host_epoch) = view.live.or(view.fenced) {
             let waited_ms = self.waited(now, host, host_epoch);
@@ -205,9 +225,10 @@ impl Leases {
             if silent && view.ready && view.live.is_some() {
                 due.push(Command::HostUnreachable(HostUnreachable { host, host_epoch }));
             }
-            let runners = if silent { passed(world.coverable(host), waited_ms) } else { Vec::new() };
+            let runners =
+                if silent { with_expired_hold(world.coverable(host), waited_ms) } else { Vec::new() };
             if !runners.is_empty() {
-                // From here on the host hears nothing until the outcome is known.
+                // From here on the host gets no reply until the outcome is known.
                 self.in_flight.insert((host, host_epoch));
                 due.push(Command::FenceHost(FenceHost { host, host_epoch, waited_ms, runners }));
             }
@@ -216,35 +237,38 @@ impl Leases {
             let waited_ms = self.waited(now, host, host_epoch);
             let silent = waited_enough(view.ttl_ms, waited_ms);
             let waiting = if silent { world.waiting_for_boot(host, host_epoch) } else { Vec::new() };
-            let runners = passed(waiting, waited_ms);
+            let runners = with_expired_hold(waiting, waited_ms);
             if !runners.is_empty() {
                 due.push(Command::ConfirmReboot(ConfirmReboot { host, host_epoch, waited_ms, runners }));
             }
         }
         let waited_ms = millis(now.saturating_sub(self.began));
-        if view.unlisted && waited_enough(world.hold_max_ms(), waited_ms) && self.may_forgo(host, now, world)
+        if view.unlisted
+            && waited_enough(world.hold_max_ms(), waited_ms)
+            && self.forgo_is_due(host, now, world)
         {
             due.push(Command::ForgoList(ForgoList { host, waited_ms }));
         }
     }
 
-    /// Apply refuses while something kept may be there (P30). An operator may settle that meanwhile, so it is asked
-    /// again, as seldom as costs nothing.
-    fn may_forgo(&mut self, host: HostId, now: Moment, world: &impl World) -> bool {
+    /// Whether to propose `ForgoList` for the host now; if so, records the time. The command is refused while the host may have a
+    /// `keep` runner (P30). An operator may resolve that later, so it is proposed again, at most once per longest hold.
+    fn forgo_is_due(&mut self, host: HostId, now: Moment, world: &impl World) -> bool {
         let pause = Duration::from_millis(world.hold_max_ms());
-        let due = self.forgone.get(&host).is_none_or(|asked| now.saturating_sub(*asked) >= pause);
+        let due = self.forgo_proposed_at.get(&host).is_none_or(|asked| now.saturating_sub(*asked) >= pause);
         if due {
-            self.forgone.insert(host, now);
+            self.forgo_proposed_at.insert(host, now);
         }
         due
     }
 
+    /// How long the host epoch has been silent, in ms; 0 if it has no timer.
     fn waited(&self, now: Moment, host: HostId, host_epoch: Epoch) -> u64 {
         self.since(host, host_epoch).map_or(0, |since| millis(now.saturating_sub(since)))
     }
 
-    /// What became of a proposal. `applied`: its entry, or a later one of this term, is known to be applied; anything
-    /// else says nothing about the entry, which may still come (P7: unknown is not no).
+    /// Records the outcome of a proposal. `applied` is true if its entry, or a later one of this term, is known to be applied. False
+    /// does not mean that it failed: the entry may still be committed, so a host with a proposed fence still gets no answer (P7).
     pub fn on_proposed(&mut self, command: &Command, applied: bool) {
         if let (Command::FenceHost(fence), true) = (command, applied) {
             self.in_flight.remove(&(fence.host, fence.host_epoch));
@@ -252,14 +276,18 @@ impl Leases {
     }
 }
 
-fn was_away(gap: Duration, ttl_ms: u64) -> bool {
-    gap > Duration::from_millis(ttl_ms) / GAP_PART
+/// Whether `gap`, the time between two ticks, counts as a stall of the leader for a lease of `ttl_ms` (P13).
+fn was_stalled(gap: Duration, ttl_ms: u64) -> bool {
+    gap > Duration::from_millis(ttl_ms) / STALL_DIVISOR
 }
 
-/// Those whose hold has passed, as many as one entry carries; the others follow with the next look.
-fn passed(lines: Vec<Coverable>, waited_ms: u64) -> Vec<Covered> {
-    let passed = lines.into_iter().filter(|line| waited_enough(line.hold_ms, waited_ms));
-    passed.map(|line| Covered { runner: line.runner, epoch: line.epoch }).take(COVERED_MAX).collect()
+/// The runners whose hold has expired after `waited_ms` of silence, as many as fit in one entry; the rest follow at the next check.
+fn with_expired_hold(candidates: Vec<Coverable>, waited_ms: u64) -> Vec<Covered> {
+    let expired = candidates.into_iter().filter(|candidate| waited_enough(candidate.hold_ms, waited_ms));
+    expired
+        .map(|candidate| Covered { runner: candidate.runner, epoch: candidate.epoch })
+        .take(COVERED_MAX)
+        .collect()
 }
 
 fn millis(duration: Duration) -> u64 {

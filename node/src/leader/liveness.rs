@@ -21,21 +21,21 @@ const QUEUE: usize = 2 * crate::link::LINKS_MAX;
 /// Renewals served by one round.
 const BATCH_MAX: usize = 4096;
 
-/// Between the beginnings of two rounds. A round costs three nodes the same for one renewal as for thousands, so those of
-/// a busy cluster gather; one that comes after a rest is answered at once. What waits loses nothing: its lease counts from
-/// when the agent sent it, and this is a twentieth of a period.
+/// Pause between the beginnings of two rounds. A round costs three nodes the same for one renewal as for thousands, so a busy cluster's
+/// renewals are batched; one that arrives after an idle period is answered immediately. A waiting renewal loses nothing: its lease
+/// counts from when the agent sent it, and this is a twentieth of a period.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runners named by the commands of one entry: with their ids a quarter of its bound (P23).
 const ENTRY_WEIGHT_MAX: usize = COVERED_MAX;
 
-/// What is around them, as if it were so many runners.
+/// The overhead of one command, expressed as a number of runners.
 const COMMAND_WEIGHT: usize = 16;
 
-/// Looks at the clocks per lease: an expiry is noticed a twentieth of a lease late at most.
+/// Checks of the clocks per lease: an expiry is noticed at most a twentieth of a lease late.
 const LOOKS_PER_LEASE: u32 = 20;
 
-/// A renewal at the leader, on its way to an answer.
+/// A renewal at the leader, awaiting its answer.
 pub(crate) struct Request {
     pub(crate) host: HostId,
     pub(crate) renewal: v1::Renewal,
@@ -53,7 +53,7 @@ fn locked<T>(mutex: &StdMutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What liveness knows, for whoever shows it, and the queue that its loop takes from.
+/// The liveness state, for display, and the queue that the liveness loop takes from.
 #[derive(Clone)]
 pub(crate) struct Renewals {
     /// They die with the term (P7).
@@ -68,8 +68,7 @@ impl Renewals {
         Self { clocks: Arc::default(), requests: Arc::new(Mutex::new(requests)), sender }
     }
 
-    /// Queues a renewal for this node's own judgement, if it leads. A full queue drops it: the agent sends the next one
-    /// in two seconds.
+    /// Queues a renewal for this node to decide, if it leads. A full queue drops it: the agent sends the next one in two seconds.
     pub(crate) fn judge(&self, request: Request) {
         self.sender.try_send(request).ok();
     }
@@ -107,7 +106,7 @@ impl Liveness {
         locked(&self.clocks.leases)
     }
 
-    /// Runs until the term ends. What waits for an answer then is dropped with it: no grant may outlive the term (P7).
+    /// Runs until the term ends. Renewals that still await an answer are dropped then: no grant may outlive the term (P7).
     pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -142,8 +141,8 @@ impl Liveness {
         }
     }
 
-    /// A quorum round of this leader that begins now (P5). Without a quorum all that has arrived waits for one: dropped,
-    /// it would count as silence of its hosts (P13).
+    /// A quorum round of this leader that begins now (P5). Without a quorum, all received renewals wait for one: if dropped, they would
+    /// count as silence of their hosts (P13).
     async fn quorum(&self) {
         while let Err(error) = self.term.raft.confirm_lead().await {
             tracing::debug!(%error, "no quorum confirms this leader");
@@ -181,8 +180,8 @@ impl Liveness {
         self.propose(due).await;
     }
 
-    /// Many to an entry: one after the other, thousands of hosts that fall silent or come back would keep this loop from
-    /// every renewal for longer than a lease, and so make more of them.
+    /// Proposes many commands per entry: one at a time, thousands of hosts that become unresponsive or return would keep this loop from
+    /// all renewals for longer than a lease, and so cause more of the same.
     async fn propose(&self, mut due: Vec<Command>) {
         due.iter().for_each(announce);
         while !due.is_empty() {

@@ -1,5 +1,5 @@
-//! P13: ends the maintenance that a node set before a planned stop, when a quorum is there that stays. What a person set
-//! is left alone; apply sees to that.
+//! P13: ends the maintenance that a node set before a planned stop, once there is a quorum that stays. Maintenance that a person set is
+//! left alone; apply ensures that.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// While it is on a host that dies is replaced late, so not much later than the nodes are back.
+/// During maintenance a dead host is replaced late, so it should end soon after the nodes are back.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Whether one is on that ends by itself.
+/// Whether automatic maintenance is active.
 fn is_automatic(state: &State) -> bool {
     let present = state.cluster().and_then(|cluster| cluster.maintenance);
     present.is_some_and(|present| present.automatic && state.now() < present.until)
@@ -25,8 +25,8 @@ pub(crate) async fn run(term: Term, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(LOOK) => {}
         }
-        // Asked in this order: a node that sets it from now on is seen to leave, or its entry comes after this one, and it
-        // looks whether maintenance stays on.
+        // Checked in this order: a node that sets maintenance from now on is either seen as leaving, or its entry comes after this one
+        // and it checks that maintenance stays on.
         if !term.raft.read(is_automatic) || !term.raft.presence().await.keeps_quorum() {
             continue;
         }

@@ -1,5 +1,5 @@
-//! Membership (P21): makes the raft configuration follow the registered nodes. Level-triggered, one change at a time:
-//! look, take the first step that is due, look again.
+//! Membership (P21): makes the raft configuration follow the registered nodes. Level-triggered, one change at a time: check, take the
+//! first step that is due, check again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// P21: voters go 1 -> 3 -> 5; more cost every write and survive no more than two failures on one site need.
+/// P21: voters go 1 -> 3 -> 5; more would slow every write, and one site need not survive more than two failures.
 const VOTERS_MAX: usize = 5;
 
 /// While a learner catches up or a change failed, nothing is applied that would wake the loop.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Behind the wake-ups, when nothing is left to do.
+/// Fallback in addition to the wake-ups, when nothing is left to do.
 const REST: Duration = Duration::from_secs(5);
 
 /// What one look sees.
@@ -24,9 +24,9 @@ const REST: Duration = Duration::from_secs(5);
 pub struct Members {
     pub me: NodeId,
     pub members: Vec<MemberInfo>,
-    /// A change is under way.
+    /// A change is in progress.
     pub joint: bool,
-    /// Nodes that shall be in the cluster, and where.
+    /// Nodes that should be in the cluster, and their addresses.
     pub registered: Vec<(NodeId, String)>,
     /// Learners whose log is close to the leader's.
     pub caught_up: BTreeSet<NodeId>,
@@ -94,7 +94,7 @@ impl Members {
             self.caught_up.iter().filter(|node| !voters.contains(node) && self.address_of(**node).is_some());
         let mut able: Vec<NodeId> = staying.chain(learners.copied()).collect();
         able.sort_by_key(|node| *node != self.me);
-        // The sort is stable: whoever votes now stands before the learners.
+        // The sort is stable: current voters come before the learners.
         let room = able.len().min(VOTERS_MAX);
         able.truncate(if room.is_multiple_of(2) { room.saturating_sub(1) } else { room });
         let target: BTreeSet<NodeId> = able.into_iter().collect();
@@ -142,7 +142,7 @@ impl Membership {
         }
     }
 
-    /// One look and at most one step; how long to rest when nothing is applied meanwhile.
+    /// One check and at most one step; returns how long to sleep if nothing is applied meanwhile.
     async fn round(&self) -> Duration {
         let raft = &self.term.raft;
         let view = raft.membership();

@@ -1,5 +1,5 @@
-//! What only a leader does: place runners, judge whether hosts are alive, keep state bounded and the voters right. A group of loops is born
-//! when this node begins to lead a term and dies with it; each proposal carries the term (P7).
+//! What only a leader does: place runners, decide whether hosts are alive, keep state bounded and the voters right. A group of loops
+//! starts when this node begins to lead a term and ends with it; each proposal carries the term (P7).
 
 mod budgets;
 mod ca;
@@ -61,7 +61,7 @@ impl Term {
         self.raft.stamped(id::now())
     }
 
-    /// Proposes all of them in one entry, in their order, each judged by itself; with what apply said to each.
+    /// Proposes all of them in one entry, in order, each decided separately; returns apply's reply to each.
     ///
     /// # Errors
     /// As [`Handle::propose`], for all of them.
@@ -109,7 +109,7 @@ impl Leader {
         let mut group: Option<(u64, Tasks)> = None;
         loop {
             let now = *leadership.borrow_and_update();
-            // P24: what may be wrong decides nothing, in the moments in which it leads nevertheless.
+            // P24: a node whose state may be wrong decides nothing, even while it briefly leads.
             let sound = quarantined.borrow_and_update().is_none();
             let mine = (now.me && sound).then_some(now.term);
             if group.as_ref().map(|(term, _)| *term) != mine {

@@ -1,5 +1,5 @@
-//! Placement: whenever something was applied and runners are queued, plan and propose. No tick is on the path; a slow
-//! one stands behind it. While a proposal is in flight launches pile up and are planned together.
+//! Placement: whenever something was applied and runners are queued, plan and propose. No tick is on the path; a slow one serves as a
+//! fallback. While a proposal is in flight launches pile up and are planned together.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 use crate::leader::Term;
 use crate::leader::planning_input::{PlanningInput, StateClock, planning_input};
 
-/// Behind the wake-ups, in case one is ever missed.
+/// Fallback in case a wake-up is ever missed.
 const TICK: Duration = Duration::from_secs(5);
 
-/// A plan that finds room for nobody is not made again before this many times its own duration: a long queue that
-/// fits nowhere takes a tenth of a core at most.
+/// A plan that places no runner is not repeated before this many times its own duration: a long queue that fits nowhere takes at most a
+/// tenth of a core.
 const REST_FACTOR: u32 = 10;
 
 /// The longest rest after a short plan, and that after a proposal that failed.
@@ -32,7 +32,7 @@ enum Next {
     OnChange {
         rest: Duration,
     },
-    /// When something was applied that may have made room or queued somebody, but not before `rest` is over.
+    /// When something was applied that may have freed capacity or queued a runner, but not before `rest` is over.
     OnRelief {
         rest: Duration,
         /// What was applied since before the plan.
@@ -47,8 +47,7 @@ impl Next {
     const NOW: Self = Self::OnChange { rest: Duration::ZERO };
 }
 
-/// A plan, how long it took, in how long somebody in the queue has waited long enough, and the state time that all of this is
-/// said at.
+/// A plan, how long it took, the time until a queued runner has waited long enough, and the state time that all of this refers to.
 struct Planned {
     plan: Plan,
     took: Duration,
@@ -70,7 +69,7 @@ struct Counters {
     nanoseconds: AtomicU64,
 }
 
-/// One look at the counters.
+/// A sample of the counters.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PlacementFigures {
     pub(crate) placed: u64,
@@ -96,7 +95,7 @@ impl PlacementCounters {
         self.inner.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 
-    /// Counts what became of placements.
+    /// Counts the outcomes of placements.
     pub(crate) fn assigned(&self, reply: &Reply) {
         if let Reply::Assigned { placed, refused } = reply {
             self.settled(placed.len(), refused);
@@ -157,7 +156,7 @@ impl Placement {
         let changes = self.term.raft.changes();
         let Some(Planned { plan, took, due, at }) = self.plan() else { return Next::NOW };
         if plan.assign.is_empty() {
-            // Nothing is applied during a plan, so the longest queue, too, leaves apply half of the time.
+            // Nothing is applied during a plan, so rest long enough that even the longest queue leaves apply half of the time.
             let rest = (took * REST_FACTOR).min(REST_MAX).max(took);
             return Next::OnRelief { rest, changes, latest: due.unwrap_or(TICK).min(TICK) };
         }
@@ -195,10 +194,10 @@ impl Placement {
         }
     }
 
-    /// Waits for a change after which a plan may find what the last one did not: most changes are a runner's progress on
-    /// its host, which helps nobody who waits.
+    /// Waits for a change that may let a plan succeed where the last one did not: most changes are a runner's progress on its host,
+    /// which helps no waiting runner.
     async fn relief(&self, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
-        // Having lagged behind, or at the end, there is no knowing.
+        // If the receiver lagged or the channel closed, the changes are unknown.
         while let Ok(batch) = changes.recv().await {
             if self.term.raft.read(|state| may_help(state, &batch)) {
                 return;
@@ -218,15 +217,15 @@ impl Placement {
     }
 }
 
-/// The timer counts in milliseconds and rounds up: even a sleep of nothing would be a tick on the way of a launch.
+/// The timer counts in milliseconds and rounds up: even a zero sleep would add a tick to a launch.
 async fn pause(rest: Duration) {
     if !rest.is_zero() {
         tokio::time::sleep(rest).await;
     }
 }
 
-/// Whether somebody was queued, a quota or a shared resource was set, or a host has changed or lost a runner (which may be
-/// forgotten by now).
+/// Whether a runner was queued, a quota or a shared resource was set, or a host has changed or lost a runner (which may be forgotten by
+/// now).
 fn may_help(state: &State, batch: &AppliedBatch) -> bool {
     let leaves_or_waits = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupies().is_none());
     let limit_is_set = batch

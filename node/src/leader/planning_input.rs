@@ -1,4 +1,4 @@
-//! What placement decides, without I/O: the state time that it plans at, and the plan.
+//! The sans-I/O logic of placement: the state time that it plans at, and the plan.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use stratavore_scheduler::{ENTRIES_MAX, Plan, View, plan_entries};
 
 use crate::leader::lease::Moment;
 
-/// State time as it goes on between entries: this node's clock, or, where that lies behind (P4), from the newest entry on
-/// by what has passed since. Otherwise back-offs would last until a clock that was set back has caught up.
+/// State time between entries: this node's clock or, if that is behind (P4), the newest entry's time plus the time elapsed since.
+/// Otherwise back-offs would last until a clock that was set back has caught up.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StateClock {
     newest: Millis,
@@ -16,7 +16,7 @@ pub struct StateClock {
 }
 
 impl StateClock {
-    /// Now, when the newest entry was stamped `newest`, this node's clock says `wall`, and it is `moment`.
+    /// The current state time, given the newest entry's stamp `newest`, this node's clock `wall`, and `moment`.
     pub fn read(&mut self, newest: Millis, wall: Millis, moment: Moment) -> Millis {
         if newest != self.newest {
             *self = Self { newest, since: moment };
@@ -26,17 +26,17 @@ impl StateClock {
     }
 }
 
-/// P30: so long after the beginning of a term hosts may turn up that a recovery has forgotten, and what is from before waits. An
-/// agent that looks for its nodes is never silent for longer.
+/// P30: for this long after a term begins, hosts that a recovery has forgotten may turn up, and runners from before the recovery wait.
+/// An agent that is looking for its nodes is never silent for longer.
 pub const FORGOTTEN_HOSTS_WAIT: Moment = Duration::from_secs(15);
 
-/// One look at the queue.
+/// The result of one check of the queue.
 #[derive(Debug)]
 pub struct PlanningInput {
     pub plan: Plan,
-    /// In how long the next runner of the queue has waited out its back-off, or for hosts that may turn up.
+    /// Time until the next queued runner has finished its back-off, or its wait for hosts that may turn up.
     pub due: Option<Duration>,
-    /// The state time that all of this is said at.
+    /// The state time that all of this refers to.
     pub at: Millis,
 }
 

@@ -1,4 +1,4 @@
-//! Parks sessions for runners that fit nowhere. Placement gives those the room when it is free.
+//! Parks sessions for runners that fit nowhere. Placement gives those runners the capacity once it is free.
 
 use std::time::{Duration, Instant};
 
@@ -8,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// Sessions become victims as time passes, so no change of the state would do instead.
+/// Sessions become victims as time passes, so waiting for state changes would not be enough.
 const LOOK: Duration = Duration::from_millis(500);
-/// A look reads every session and every placed runner; on a large farm it takes a twentieth of a core at most.
+/// A check reads every session and every placed runner; on a large farm it takes at most a twentieth of a core.
 const REST_FACTOR: u32 = 20;
 
 /// The loop of one term.

@@ -1,5 +1,5 @@
-//! Takes over the section `quotas` of the configuration when it differs from the one that was last taken over. So a change by
-//! `quotas set` lasts through elections, and a leader without the section removes nothing.
+//! Applies the `quotas` section of the configuration when it differs from the one last applied. So a change by `quotas set` survives
+//! elections, and a leader without the section removes nothing.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::spending::calendar;
 
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Until the cluster has them, or the term ends.
+/// Runs until the cluster has the quotas, or the term ends.
 pub(super) async fn run(term: Term, quotas: Quotas, stop: CancellationToken) {
     let work = async {
         while quotas.command().configured.is_some() && !take_over(&term, &quotas).await {
@@ -27,7 +27,7 @@ pub(super) async fn run(term: Term, quotas: Quotas, stop: CancellationToken) {
 
 /// Whether it is done.
 async fn take_over(term: &Term, quotas: &Quotas) -> bool {
-    // Else a state that is behind would make the last leader's work look undone.
+    // Otherwise a stale state would make the last leader's work look undone.
     if term.raft.linearize().await.is_err() {
         return false;
     }
@@ -48,7 +48,7 @@ async fn take_over(term: &Term, quotas: &Quotas) -> bool {
     replies.last().is_some_and(|reply| reply.rejected().is_none())
 }
 
-/// What makes the global daily budget so many tokens, 0 = none.
+/// The command that sets the global daily budget to this many tokens; 0 = none.
 fn budget(state: &State, amount: u64, now: Millis) -> Option<Command> {
     let (scope, period, unit) = (GLOBAL.to_owned(), Period::Daily, Unit::Tokens);
     let all = || spending::budgets(state, Some(GLOBAL));

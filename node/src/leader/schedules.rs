@@ -34,7 +34,7 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
     stop.run_until_cancelled(work).await;
 }
 
-/// What the leader proposes at one look.
+/// The commands that the leader proposes at one check.
 pub fn due(state: &State, now: Millis, mut fresh_id: impl FnMut() -> Option<RunnerId>) -> Vec<Command> {
     let overdue = state.overdue(now.max(state.now())).next().map(|_| Command::StopOverdue(StopOverdue {}));
     overdue
@@ -43,7 +43,7 @@ pub fn due(state: &State, now: Millis, mut fresh_id: impl FnMut() -> Option<Runn
         .collect()
 }
 
-/// Each launch reads the project's file. Nobody is there to mend a broken one, so the limits that were known hold.
+/// Each launch reads the project's file. No person is there to fix a broken one, so the last known limits apply.
 async fn with_file(files: &ProjectFiles, mut command: Command) -> Command {
     if let Command::FireSchedule(fire) = &mut command
         && let Some(row) = files
@@ -60,7 +60,7 @@ async fn with_file(files: &ProjectFiles, mut command: Command) -> Command {
     command
 }
 
-/// The next time counts from now: all that an outage has missed fires once.
+/// The next occurrence is computed from now: all occurrences missed in an outage fire once.
 fn fire(
     schedule: &ScheduleRecord,
     now: Millis,

@@ -1,6 +1,6 @@
-//! Places the runners of a launch in the same append and sync as the launch itself: one commit lies between a request
-//! and its start order instead of two. It is a guess about the state right behind the launch; apply asks every
-//! predicate again, and what it refuses is left to the placement loop.
+//! Places the runners of a launch in the same append and sync as the launch itself, so that a request needs one commit to reach its
+//! start instead of two. The placement speculates on the state right after the launch; apply checks every predicate again, and refused
+//! placements are left to the placement loop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use tokio::sync::Semaphore;
 use crate::leader::placement::PlacementCounters;
 use crate::propose::{may_pass, until_committed};
 
-/// Guesses under way: a second one would not know of the first one's places. Who comes meanwhile is planned by the
-/// loop, many at a time, which is what a busy cluster wants.
+/// Maximum speculative placements in flight: a second would not know the first one's hosts. Launches that arrive meanwhile are planned
+/// by the loop, many at a time, which suits a busy cluster.
 const GUESSES_MAX: usize = 1;
 
 /// Proposes launches together with their placements.
@@ -31,8 +31,8 @@ impl SpeculativePlacer {
         Self { raft, counters, turn: Arc::new(Semaphore::new(GUESSES_MAX)) }
     }
 
-    /// Proposes the entry until its outcome is known; a launch with its placements, where they can be told. Only for
-    /// entries that may be applied twice ([`until_committed`]).
+    /// Proposes the entry until its outcome is known; a launch goes with its placements, if they can be predicted. Only for entries that
+    /// may be applied twice ([`until_committed`]).
     ///
     /// # Errors
     /// As [`until_committed`].
@@ -46,11 +46,11 @@ impl SpeculativePlacer {
         until_committed(&self.raft, entry, max_wait).await
     }
 
-    /// One attempt with the placements behind the launch; `None` = there is nothing to guess.
+    /// One attempt with the placements right after the launch; `None` = there is nothing to predict.
     async fn guess(&self, entry: &Entry) -> Option<Result<Applied, ProposeError>> {
         let Command::Launch(launch) = &entry.command else { return None };
         let _turn = self.turn.try_acquire().ok()?;
-        // P4: both are judged by the time that they will carry.
+        // P4: both entries are evaluated at the time that they will carry.
         let entry = &Entry { at: self.raft.stamped(entry.at), ..entry.clone() };
         let assign = self.assign(launch, entry)?;
         let pair = self.raft.propose_speculative(entry.clone(), assign).await;
@@ -62,7 +62,7 @@ impl SpeculativePlacer {
         }))
     }
 
-    /// The entry behind the launch: of this node's own term only (P7).
+    /// The entry that follows the launch: valid only in this node's own term (P7).
     fn assign(&self, launch: &Launch, entry: &Entry) -> Option<Entry> {
         let leadership = *self.raft.leadership().borrow();
         let placements =

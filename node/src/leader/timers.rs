@@ -1,5 +1,5 @@
-//! What happens because time passes: forgetting, within bounds (P25, P26), and saying what may be forgotten. Proposed only
-//! when there is something to say or forget, so that an idle cluster writes nothing.
+//! The leader's time-driven work: trimming, within limits (P25, P26), and recording what may be trimmed. Proposes only when there is
+//! something to record or trim, so that an idle cluster writes nothing.
 
 use std::time::Instant;
 
@@ -29,7 +29,7 @@ impl Timers {
 
     /// Runs until the term ends.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        // At once: until the state knows a bound, events without a place have all the room there is.
+        // Immediately: until the state knows a limit, unexported events may use all the space there is.
         tokio::select! {
             () = stop.cancelled() => return,
             () = self.notes.look(&self.history, &self.term, false) => {}

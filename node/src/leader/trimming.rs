@@ -1,4 +1,4 @@
-//! When there is something to forget (P26), without I/O and without a clock.
+//! Decides when to trim (P26), without I/O and without a clock.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use stratavore_model::command::Trim;
 
 use crate::leader::lease::Moment;
 
-/// Without pressure, age is dealt with this often.
+/// Without pressure, trimming by age happens this often.
 const BY_AGE: Duration = Duration::from_secs(3600);
 
-/// So many entries bring enough events, ended runners and request ids to be worth a trim.
+/// This many entries bring enough events, ended runners and request ids to be worth a trim.
 const BY_ENTRIES: u64 = 20_000;
 
 /// The trims of one leader.
@@ -21,11 +21,11 @@ pub struct Trimming {
 }
 
 impl Trimming {
-    /// How often the bounds are looked at.
+    /// How often the limits are checked.
     pub const LOOK: Duration = Duration::from_secs(2);
 
-    /// Whether a trim is due: `applied` entries have led to `state`. True until everything is within its bounds, since one
-    /// entry removes a bounded number of rows, and false for good in an idle cluster.
+    /// Whether a trim is due: `applied` entries have led to `state`. True until everything is within its limits, since one entry removes
+    /// a bounded number of rows, and permanently false in an idle cluster.
     #[must_use]
     pub fn is_due(&self, now: Moment, applied: u64, state: &State) -> bool {
         let Some((when, at)) = self.last else { return true };
@@ -34,14 +34,14 @@ impl Trimming {
         much || Trim::is_due(state)
     }
 
-    /// What has passed since the last one, which bounds what is deleted by age (P4).
+    /// Time since the last trim, which limits deletion by age (P4).
     #[must_use]
     pub fn elapsed_ms(&self, now: Moment) -> u64 {
         let elapsed = self.last.map_or(Duration::ZERO, |(when, _)| now.saturating_sub(when));
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The one that was decided at `now` was committed at `index`.
+    /// The trim that was decided at `now` was committed at `index`.
     pub const fn done(&mut self, now: Moment, index: u64) {
         self.last = Some((now, index));
     }

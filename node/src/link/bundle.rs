@@ -1,5 +1,5 @@
-//! Agents accept only nodes of their last trust bundle (P18): whenever a node comes, moves or goes, the agents of this
-//! node are told, as long as what is applied here is known to be fresh (P17).
+//! Sends trust bundles to agents, which accept only the nodes of their last bundle (P18). Whenever a node joins, moves or leaves, this
+//! node's agents are told, as long as its applied state is known to be fresh (P17).
 
 use std::convert::Infallible;
 
@@ -12,7 +12,7 @@ use crate::changes;
 use crate::hosts::welcome;
 use crate::link::hub::Hub;
 
-/// What a bundle is made of: where nodes are, and every key, those that backups hold included.
+/// A bundle's content: the nodes' addresses, and every key, including those that backups hold.
 type Bundle = (Vec<(NodeId, NodeAddresses)>, Vec<v1::TrustedNode>);
 
 fn bundle(state: &State) -> Bundle {
@@ -27,7 +27,7 @@ pub(crate) struct TrustUpdates {
 }
 
 impl TrustUpdates {
-    /// Runs until cancelled. A link that begins meanwhile has the bundle of its welcome, and hears of any later one.
+    /// Runs until cancelled. A link that begins meanwhile gets the bundle in its welcome, and every later one.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut applied = self.raft.applied();
         let mut told = self.raft.read(bundle);

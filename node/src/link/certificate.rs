@@ -1,7 +1,7 @@
 //! Certificates, issued from the replicated CAs for keys that the registry holds.
 //!
-//! Those of nodes say whom others may believe, so a node has one of each CA. That of a host or a person only carries the key:
-//! who issued it says nothing.
+//! Node certificates establish whom others may trust, so a node has one from each CA. A host's or a person's certificate only carries
+//! the key: its issuer is irrelevant.
 
 use std::net::IpAddr;
 
@@ -29,7 +29,7 @@ pub(crate) enum IssueError {
     Ca(#[source] stratavore_certs::Error),
     #[error("this node has no cluster state yet")]
     NoCluster,
-    /// P17: the registry that is known here may be old.
+    /// P17: this node's registry may be stale.
     #[error("this node has lost touch with the rest of the cluster")]
     Stale,
 }
@@ -51,11 +51,10 @@ impl Issuer {
         Self { raft }
     }
 
-    /// For the node that runs here: its own state says whether its key is registered, without a word of any other node.
-    /// None when it is not.
+    /// For the local node: its own state decides whether its key is registered, without asking any other node. None when it is not.
     ///
     /// # Errors
-    /// A CA in state does not work, which is a defect.
+    /// A CA in state does not work, which is a bug.
     pub(crate) fn issue_to_self(
         &self,
         node: NodeId,
@@ -70,11 +69,10 @@ impl Issuer {
         cluster.map(|cluster| of_node(&cluster, node, key, names, self.now_s())).transpose()
     }
 
-    /// The certificate of somebody who joins, for a key that is registered for `actor`: by the present CA, which his token
-    /// pins.
+    /// A joiner's certificate, for a key that is registered for `actor`: issued by the current CA, which the joiner's token pins.
     ///
     /// # Errors
-    /// The CA in state does not work, which is a defect.
+    /// The CA in state does not work, which is a bug.
     pub(crate) fn issue(
         &self,
         actor: &Actor,
@@ -84,7 +82,7 @@ impl Issuer {
         self.certify(actor, key, names, ClusterRecord::present_ca)
     }
 
-    /// A further certificate of a host or a person: by the first CA, since programs of the first release know no other.
+    /// Another certificate for a host or a person: issued by the first CA, since programs of the first release know no other.
     ///
     /// # Errors
     /// As [`Issuer::issue`].
@@ -146,10 +144,10 @@ impl Issuer {
     }
 }
 
-/// What `node` shows of itself: its key, certified by every CA that the cluster has had.
+/// The credentials that `node` presents: its key, certified by every CA that the cluster has had.
 ///
 /// # Errors
-/// A CA does not work, which is a defect.
+/// A CA does not work, which is a bug.
 pub(crate) fn of_node(
     cluster: &ClusterRecord,
     node: NodeId,
@@ -170,7 +168,7 @@ pub(crate) fn of_node(
     Ok(present.with_former(all.collect::<Result<_, _>>()?))
 }
 
-/// The names that a foreign client may check in a node's certificate: the hosts of its addresses.
+/// The names that a third-party client may check in a node's certificate: the hosts of its addresses.
 pub(crate) fn server_names(advertised: &str) -> Vec<String> {
     let mut names = vec![advertised.to_owned()];
     if advertised.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {

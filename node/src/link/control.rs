@@ -25,13 +25,13 @@ const CONTROL_PRIORITY: i32 = 10;
 /// Frames written with one system call when several are waiting.
 const WRITE_BATCH: usize = 64;
 
-/// What a greeted agent is, once its hello is committed.
+/// An agent whose hello is committed.
 pub(crate) struct Greeted {
     pub(crate) host: HostId,
     pub(crate) peer: Peer,
     pub(crate) connection: u64,
     pub(crate) host_epoch: Epoch,
-    /// What the hello listed as started: these need no start order again.
+    /// The epochs that the hello listed as started: these need no new start request.
     pub(crate) known: BTreeSet<(RunnerId, Epoch)>,
     pub(crate) acknowledged: Vec<ObservedKey>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct AgentLink {
     pub(crate) hub: Hub,
 }
 
-/// What is fixed for one connection of an agent.
+/// Data that is constant for one connection of an agent.
 struct Agent {
     /// The key it authenticated with.
     present: [u8; 32],
@@ -67,7 +67,7 @@ enum End {
     Cut(Cut),
     /// The agent closed, or the connection broke.
     Gone(String),
-    /// The agent sent what no agent sends.
+    /// The agent violated the protocol.
     Protocol(String),
 }
 
@@ -128,7 +128,7 @@ async fn read_loop(
             agent_message::Message::Observed(observed) => {
                 up.ingest.submit(handle, agent.host_epoch, observed).await
             }
-            // On the heap: once in weeks, and larger than all else that a link's task has to hold.
+            // Boxed: it happens once in weeks, and is larger than everything else that a link's task holds.
             agent_message::Message::Certificate(request) => {
                 Box::pin(up.issuer.answer(handle, agent.present, request)).await;
             }
@@ -140,8 +140,8 @@ async fn read_loop(
     }
 }
 
-/// The down direction. What was taken from the queue stays in `bytes` until it is written, so a link can be cut
-/// between any two writes and still end with a whole frame.
+/// The node-to-agent direction. Frames taken from the queue stay in `bytes` until they are written, so a link can be cut between any two
+/// writes and still end with a complete frame.
 struct Writer {
     send: quinn::SendStream,
     queue: mpsc::Receiver<Frame>,
@@ -162,7 +162,7 @@ impl Writer {
             if let Err(end) = self.flush().await {
                 return end;
             }
-            // An agent that is told nothing holds nothing: the welcome alone had made room for kilobytes.
+            // An idle link holds no buffer: the welcome alone had allocated kilobytes.
             self.bytes = BytesMut::new();
         }
     }
@@ -195,7 +195,7 @@ impl Writer {
     }
 }
 
-/// Says why, as far as the agent still listens, and closes.
+/// Sends the reason, if the agent still listens, and closes.
 async fn farewell(quic: &quinn::Connection, writer: &mut Writer, end: End, host: HostId) {
     let (code, last) = match end {
         End::Gone(reason) => {

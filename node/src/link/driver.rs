@@ -1,8 +1,8 @@
 //! quinn's runtime for a node's endpoint: the driver, which empties the socket, has a thread to itself.
 //!
-//! As one task among others it would get fifty microseconds per turn, and a turn comes when every handshake that is ready
-//! has had its own of some hundred. When thousands of agents come over at once, the socket's buffer then fills faster than
-//! it is emptied, and each datagram that the kernel drops costs its agent a timeout.
+//! As one task among others the driver would get fifty microseconds per turn, and its turn comes only after every ready handshake has
+//! had its own of several hundred. When thousands of agents move over at once, the socket's buffer then fills faster than it is emptied,
+//! and each datagram that the kernel drops costs its agent a timeout.
 
 use std::fmt;
 use std::io;
@@ -34,7 +34,7 @@ impl OwnThread {
     /// Starts the thread; it ends with the endpoint.
     ///
     /// # Errors
-    /// The system gives no further thread or descriptor.
+    /// The system cannot provide another thread or descriptor.
     pub(super) fn new() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_io().build()?;
         let reactor = runtime.handle().clone();
@@ -56,7 +56,7 @@ impl Runtime for OwnThread {
     /// An endpoint's first task is its driver.
     fn spawn(&self, work: Work) {
         match self.driver.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // The thread waits for nothing else, so it is there.
+            // The thread waits only for this, so it is still there.
             Some(driver) => drop(driver.send(work)),
             None => TokioRuntime.spawn(work),
         }
@@ -87,8 +87,8 @@ mod tests {
         let at = socket.local_addr().unwrap();
         let runtime = Arc::new(OwnThread::new().unwrap());
         let endpoint = Endpoint::new(reset::endpoint_config(b"secret"), None, socket, runtime).unwrap();
-        // A packet of a connection that nobody knows is answered with a reset. This runtime has one thread, and it is
-        // kept here until the answer has come.
+        // A packet of an unknown connection is answered with a reset. This runtime has one thread, which is blocked here until the
+        // answer has come.
         let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
         stranger.set_read_timeout(Some(TIMEOUT)).unwrap();
         stranger.send_to(&[0x40; 100], at).unwrap();

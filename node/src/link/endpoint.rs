@@ -17,31 +17,29 @@ use crate::listen::bounds::HANDSHAKE_TIMEOUT;
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// quinn works on a first packet under the endpoint's lock: more handshakes at once would stall connected agents.
+/// quinn processes a first packet under the endpoint's lock: more concurrent handshakes would stall connected agents.
 const HANDSHAKES_MAX: usize = 64;
-/// From here on an address must prove itself by a Retry before a handshake begins.
+/// Above this, an address must be validated by a Retry before a handshake begins.
 const HANDSHAKES_UNVALIDATED_MAX: usize = 32;
-/// Proven addresses that wait for their turn or have it, so that the agents of a dead node come over one by one instead of
-/// being turned away into their back-off. Each holds a packet or two.
+/// Validated addresses that are waiting for a handshake or in one, so that a dead node's agents move over one by one instead of being
+/// turned away into their back-off. Each holds a packet or two.
 const WAITING_MAX: usize = 4096;
-/// Shorter than an agent waits for its handshake: with more at once than are let in meanwhile, the rest come again after
-/// their back-off.
+/// Shorter than an agent's handshake timeout: if more arrive than are admitted in this time, the rest retry after their back-off.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A handshake that takes longer goes on, and another has its turn: whoever falls silent in the middle keeps nobody out.
+/// A handshake that takes longer continues, but the next one gets its turn: a peer that stalls midway keeps no one out.
 const TURN: Duration = Duration::from_secs(1);
-/// Streams that one agent may open: control, and calls about sessions. QUIC keeps a table with room for all of them per agent.
+/// Streams that one agent may open: control, and calls about sessions. QUIC allocates a table for all of them per agent.
 const OPENED_BY_AGENT_MAX: u32 = 8;
-/// Both ways: what viewers do not read, and what runners do not read of what is typed.
+/// Applies in both directions: to output that viewers do not read, and to input that runners do not read.
 const CONNECTION_WINDOW_BYTES: u32 = window::of_connection(window::AGENT_STREAMS_MAX + OPENED_BY_AGENT_MAX);
-/// As the agents': what Ethernet carries, in two probes.
+/// Same as the agents': what Ethernet carries, in two probes.
 const MTU_MAX: u16 = 1452;
 const MTU_STEP: u16 = 126;
-/// Guess before the first measurement, as the agents'. QUIC's own guess of 333 ms makes a lost datagram of a handshake cost
-/// a second.
+/// Estimate before the first measurement, same as the agents'. QUIC's default of 333 ms makes a lost handshake datagram cost a second.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// Three keep-alives of the agent (15 s each) may be lost.
 const IDLE_TIMEOUT_MS: u32 = 45_000;
-/// How long closing connections may take to say so.
+/// How long closing connections may take to send their close frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where agents connect.
@@ -94,7 +92,7 @@ impl Link {
                 },
             }
         }
-        // Links say goodbye by themselves; this only stops newcomers.
+        // Links close on their own; this only stops new connections.
         self.endpoint.set_server_config(None);
         Ok(())
     }
@@ -140,7 +138,7 @@ impl Link {
     }
 }
 
-/// Bounds of what newcomers may hold.
+/// Limits on what new connections may hold.
 struct HandshakeLimits {
     handshakes: Arc<Semaphore>,
     waiting: Arc<Semaphore>,

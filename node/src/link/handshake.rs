@@ -1,4 +1,5 @@
-//! Hello to Welcome: who the agent is, whether this cluster can take it, and its place in the replicated state.
+//! The handshake from Hello to Welcome: identifies the agent, checks that this cluster can accept it, and commits it to the replicated
+//! state.
 
 use stratavore_model::{Actor, Epoch, HostId, NodeId, ObservedKey};
 use stratavore_proto::frame::{self, FrameReader};
@@ -57,7 +58,7 @@ impl Handshaker {
             return;
         };
         let (mut send, mut reader) = (send, FrameReader::new(recv));
-        // On the heap, and gone when it is done: the link's task is as large as its largest step, for as long as it lives.
+        // Boxed, and freed when done: the link's task stays as large as its largest step for its whole lifetime.
         match Box::pin(self.welcome(&peer, &quic, &mut reader)).await {
             Ok(greeted) => {
                 let up = Upstream {
@@ -125,7 +126,7 @@ impl Handshaker {
         let seen = hello.seen.map(id::epoch_of);
         let entry = hello_entry(host, self.node, hello, id::now());
         let applied = self.raft.propose(entry).await.map_err(|error| not_committed(&error))?;
-        // What was committed before lies below this entry.
+        // Everything committed earlier has a lower index than this entry.
         if let Some(seen) = seen.filter(|seen| seen.index > applied.index) {
             let (incarnation, name) = self.raft.read(|state| {
                 let name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
@@ -204,7 +205,7 @@ mod tests {
     /// Thousands of agents have one such task each, for as long as they are connected.
     const TASK_BYTES_MAX: usize = 3072;
 
-    /// Of what the call would return.
+    /// The size of the future that the call would return.
     fn size_of_future<'a, F: Future>(_: impl FnOnce(&'a Handshaker, quinn::Connection) -> F) -> usize {
         size_of::<F>()
     }

@@ -1,5 +1,5 @@
-//! What a hello means, without I/O: whether this cluster can take it, the entry it becomes, and what the agent is told
-//! of that entry's outcome.
+//! The sans-I/O logic of a hello: whether this cluster can accept it, the entry it becomes, and what the agent is told of that entry's
+//! outcome.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +11,19 @@ use stratavore_proto::v1::{self, node_message};
 use crate::convert::{agent, id};
 use crate::leader::judge::fenced;
 
-/// Why no link came of a connection.
+/// Why a connection did not become a link.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     /// Told to the agent as `Refused{code, message}`.
     #[error("{code}: {message}")]
     Said { code: &'static str, message: String },
-    /// P3: epochs that a fence covered live on there.
+    /// P3: epochs that a fence covered are still running there.
     #[error("fenced: {0}")]
     Fenced(String, Vec<v1::RunnerEpoch>),
     /// The host was removed: told as `Removed` (P18).
     #[error("host removed")]
     Removed,
-    /// Nobody we can talk to.
+    /// The peer is not one we can talk to.
     #[error("{0}")]
     Silent(String),
 }
@@ -36,7 +36,7 @@ impl Refusal {
     /// What the agent is told.
     ///
     /// # Errors
-    /// The reason for the log, where it is told nothing.
+    /// The reason for the log, if the agent is told nothing.
     pub fn said(self) -> Result<node_message::Message, String> {
         Ok(match self {
             Self::Silent(reason) => return Err(reason),
@@ -56,7 +56,7 @@ impl Refusal {
     }
 }
 
-/// Whether the hello is of this cluster, and of no newer history of it.
+/// Whether the hello belongs to this cluster, and not to a newer history of it.
 ///
 /// # Errors
 /// `foreign_cluster`, `older_incarnation` and `later_incarnation`.
@@ -72,7 +72,7 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
             format!("this cluster is at incarnation {incarnation}, the agent has seen a newer one"),
         ));
     }
-    // Hosts belong to the old nodes for as long as those serve: what a host says here would count as its list (P30).
+    // Hosts belong to the old nodes for as long as those serve: a host's hello here would count as its list (P30).
     if hello.follows != 0 && hello.follows < incarnation {
         return Err(Refusal::said_as(
             "later_incarnation",
@@ -82,12 +82,12 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Epochs whose start orders the host has.
+/// Epochs whose start requests the host has.
 #[must_use]
 pub fn known(hello: &v1::Hello) -> BTreeSet<(RunnerId, Epoch)> {
     let key =
         |observed: &v1::Observation| Some((observed.runner.parse().ok()?, id::epoch_of(observed.epoch?)));
-    // Without a revision there is no shim yet: the agent was killed before it could carry the order out.
+    // Without a revision there is no shim yet: the agent was killed before it could execute the start request.
     hello.runners.iter().filter(|observed| observed.rev > 0).filter_map(key).collect()
 }
 
@@ -98,7 +98,7 @@ pub fn hello_entry(host: HostId, gateway: NodeId, hello: v1::Hello, at: Millis) 
     Entry { actor: Actor::Host(host), request_id: None, at, term: None, command }
 }
 
-/// What the entry's reply means on the state after it: the host epoch and what of the list is committed.
+/// Interprets the entry's reply against the state after it: the host epoch, and which listed runners are committed.
 ///
 /// # Errors
 /// What the agent is told instead of a welcome.

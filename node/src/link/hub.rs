@@ -21,14 +21,14 @@ pub(crate) enum Cut {
     Stopping,
     /// The agent does not read.
     TooSlow,
-    /// P24: this node's state is not what it should be.
+    /// P24: this node is quarantined.
     Quarantined,
     /// A report could not be committed; the next connection brings the full list.
     Unreported,
 }
 
-/// A frame that waits to be written. Boxed: a queue has room for dozens of them from its beginning, thousands of agents
-/// have one each, and most frames are much smaller than the largest kind.
+/// A frame that waits to be written. Boxed: a queue preallocates dozens of them, thousands of agents have one queue each, and most
+/// frames are much smaller than the largest kind.
 pub(crate) type Frame = Box<NodeMessage>;
 
 /// One agent's connection, as the rest of the node sees it.
@@ -46,14 +46,14 @@ struct Inner {
     down: mpsc::Sender<Frame>,
     cut: OnceLock<Cut>,
     ended: CancellationToken,
-    /// The machine's last word on its load: for people, never replicated.
+    /// The machine's last load report: for display, never replicated.
     load: Mutex<Load>,
 }
 
 #[derive(Debug, Default)]
 struct Load {
     newest: Option<LoadReport>,
-    /// Nobody has asked since it came.
+    /// The report has not been read since it arrived.
     is_news: bool,
 }
 
@@ -137,7 +137,7 @@ impl Hub {
         (LinkHandle { inner: Arc::new(inner) }, queue)
     }
 
-    /// Enters the link and cuts the one it replaces. False when a newer connection of the host is already here.
+    /// Registers the link and cuts the one it replaces. False when a newer connection of the host is already here.
     pub(crate) fn enter(&self, link: &LinkHandle) -> bool {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(present) = links.get(&link.host()) {
@@ -163,8 +163,8 @@ impl Hub {
         self.links.lock().unwrap_or_else(PoisonError::into_inner).get(&host).cloned()
     }
 
-    /// The link by which `host` is connected to this node. Not one that the cluster knows a newer connection than: that
-    /// agent is elsewhere, though its old connection may look open for as long as the idle timeout.
+    /// The link by which `host` is connected to this node. None if the cluster knows a newer connection: that agent is elsewhere, though
+    /// its old connection may look open until the idle timeout.
     pub(crate) fn connected(&self, host: &HostRecord) -> Option<LinkHandle> {
         self.get(host.id).filter(|link| link.connection() >= host.connection)
     }

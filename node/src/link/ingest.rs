@@ -1,5 +1,5 @@
-//! Reports of agents on their way into the log: no tick, no delay. While one proposal is in flight, whatever arrives
-//! is collected, and goes into the next one.
+//! Proposes agents' reports to the log, with no tick and no delay. While one proposal is in flight, arriving reports are collected for
+//! the next one.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,10 +22,10 @@ const QUEUE: usize = 4096;
 /// Frames in one proposal.
 const BATCH_MAX: usize = 512;
 
-/// Encoded observations in one proposal: well below the bound of an entry (P23), which also holds what is around them.
+/// Bytes of encoded observations in one proposal: well below an entry's limit (P23), which must also hold their envelope.
 const BATCH_BYTES_MAX: usize = 384 * 1024;
 
-/// Longer than any election: who waits longer than this for a quorum is told in the log.
+/// Longer than any election: a longer wait for a quorum is logged.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one link reported in one frame, or a part of it.
@@ -106,8 +106,7 @@ impl Ingest {
         }
     }
 
-    /// The first item, once there is one, and what is queued behind it. Cancel-safe: nothing is taken before the wait
-    /// is over.
+    /// The first item, once there is one, and those queued after it. Cancel-safe: nothing is taken before the wait is over.
     async fn next_batch(&mut self) -> Vec<Item> {
         let first = match self.held.take() {
             Some(held) => held,
@@ -130,7 +129,7 @@ impl Ingest {
         batch
     }
 
-    /// One proposal for all; each link is told what of its own is committed.
+    /// One proposal for all; each link is told which of its own reports are committed.
     async fn commit(&self, batch: Vec<Item>) {
         let (links, entries): (Vec<LinkHandle>, Vec<Entry>) = batch.into_iter().map(entry).unzip();
         let proposal = Entry {
@@ -149,8 +148,7 @@ impl Ingest {
         }
     }
 
-    /// The outcome, however long there is no quorum (P17): the connections of agents carry terminals, and those work without
-    /// one.
+    /// Waits for the outcome, however long there is no quorum (P17): agents' connections carry terminals, which work without one.
     async fn once_committed(&self, proposal: Entry) -> Result<Applied, ProposeError> {
         let mut told = false;
         loop {
@@ -186,8 +184,8 @@ pub fn report_entry(
     Entry { actor: Actor::Host(host), request_id: None, at, term: None, command }
 }
 
-/// What the agent is told of a report's outcome; `None`: fenced, removed, or overtaken by a newer connection, so that it
-/// has to connect again, and the hello of that says all of it once more.
+/// The agent's acknowledgement of a report; `None`: fenced, removed, or superseded by a newer connection, so the agent has to reconnect
+/// and report everything again in its hello.
 #[must_use]
 pub fn acknowledgement(reply: &Reply) -> Option<node_message::Message> {
     let Reply::Observed { acknowledged } = reply else { return None };

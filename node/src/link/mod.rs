@@ -24,20 +24,20 @@ use std::time::Duration;
 /// connection begins with a full set.
 pub(crate) const DOWN_QUEUE: usize = 1024;
 
-/// A peer that is connected but silent holds its place only so long before its hello.
+/// A peer that is connected but idle holds its slot at most this long before its hello.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long an agent gets to read its farewell (removed, replaced, stopping) before the connection is closed: P18
-/// wants it cut within two seconds.
+/// How long an agent gets to read its close notice (removed, replaced, stopping) before the connection is closed: P18 requires cutting
+/// it within two seconds.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An agent that is there opens a stream within a round trip; this is for one that is not.
+/// A responsive agent opens a stream within a round trip; this is for an unresponsive one.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Agents of one node (DESIGN 11).
 pub(crate) const LINKS_MAX: usize = 20_000;
 
-/// Application close codes, for whoever reads a packet trace.
+/// Application close codes, for reading packet traces.
 pub(crate) mod close {
     pub(crate) const ENDED: u32 = 0;
     pub(crate) const REFUSED: u32 = 1;

@@ -15,7 +15,7 @@ use crate::link::hub::LinkHandle;
 /// Terminals overtake log downloads on one connection.
 const ATTACH_PRIORITY: i32 = 5;
 
-/// Why a stream to a host gives no more.
+/// Why a stream to a host failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RelayError {
     /// The host refused or failed; `code` is one of `StreamError`.
@@ -27,7 +27,7 @@ pub(crate) enum RelayError {
     /// The agent does not answer.
     #[error("the host did not answer within {} s", OPEN_TIMEOUT.as_secs())]
     TimedOut,
-    /// The agent answered with something else.
+    /// The agent sent an unexpected reply.
     #[error("the host answered with a frame that does not belong here")]
     Confused,
 }
@@ -38,10 +38,10 @@ impl From<FrameError> for RelayError {
     }
 }
 
-/// The way back from the host.
+/// Replies from the host.
 pub(crate) enum Replies {
     Host(FrameReader<quinn::RecvStream>),
-    /// By way of the node that is its gateway.
+    /// Through the node that is its gateway.
     Peer {
         responses: Streaming<HostStreamResponse>,
         _room: std::sync::Arc<tonic::transport::Channel>,
@@ -85,10 +85,10 @@ impl Replies {
     }
 }
 
-/// The way to the host: frames of an attached viewer.
+/// Requests to the host: frames of an attached viewer.
 pub(crate) enum Requests {
     Host(quinn::SendStream),
-    /// By way of the node that is its gateway.
+    /// Through the node that is its gateway.
     Peer(mpsc::Sender<HostStreamRequest>),
 }
 
@@ -106,9 +106,9 @@ impl Requests {
         }
     }
 
-    /// The viewer will say no more.
+    /// The viewer will send no more.
     pub(crate) fn finish(self) {
-        // Already gone is finished too; towards a gateway the end of the queue says it.
+        // An already closed stream counts as finished; towards a gateway, closing the queue signals the end.
         if let Self::Host(mut send) = self {
             send.finish().ok();
         }
@@ -118,7 +118,7 @@ impl Requests {
 /// Opens a stream to the agent and writes its header at once: a stream is seen by the peer only after its first bytes.
 ///
 /// # Errors
-/// The agent does not take it in time, or the connection broke.
+/// The agent does not accept the stream in time, or the connection broke.
 pub(crate) async fn open(
     link: &LinkHandle,
     request: stream_header::Request,
@@ -136,8 +136,8 @@ pub(crate) async fn open(
     tokio::time::timeout(OPEN_TIMEOUT, opening).await.unwrap_or(Err(RelayError::TimedOut))
 }
 
-/// Passes what the viewer types to the host and what the host says to the viewer, until the host ends the stream or the
-/// viewer is gone. `show` makes the viewer's message of a reply; after an error of its own nothing follows.
+/// Relays the viewer's input to the host and the host's replies to the viewer, until the host ends the stream or the viewer is gone.
+/// `show` converts a reply to the viewer's message; nothing follows an error from it.
 pub(crate) async fn relay_both_ways<T, E>(
     mut typed: impl Stream<Item = v1::AttachRequest> + Unpin,
     (mut up, mut down): (Requests, Replies),

@@ -1,5 +1,5 @@
-//! What makes a restarted node tell its agents at their next packet that it knows them no more: stateless resets, signed
-//! with a key that outlives the process. Without it an agent would wait for an idle timeout.
+//! Stateless resets, signed with a key that outlives the process, so that a restarted node tells its agents at their next packet that
+//! their connections are gone. Without them an agent would wait for an idle timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl HmacKey for ResetKey {
     }
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
-        // Every byte is looked at, so that the time tells nothing.
+        // Every byte is compared, so that timing reveals nothing.
         let mac = self.mac(data);
         let differing = mac.iter().zip(signature).fold(0, |bits, (a, b)| bits | (a ^ b));
         if differing == 0 && signature.len() == SIGNATURE_BYTES { Ok(()) } else { Err(CryptoError) }

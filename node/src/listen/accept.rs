@@ -19,7 +19,7 @@ use crate::listen::stream::{Accepted, ConnectionInfo, Unauthenticated};
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::web::Web;
 
-/// Finished handshakes that wait for the server above; it takes them at once, so few are enough.
+/// Finished handshakes that wait for the server above; it takes them immediately, so few are enough.
 const ACCEPTED_QUEUE: usize = 16;
 
 /// After an accept error (no file descriptors left) the loop rests this long instead of spinning.
@@ -30,7 +30,7 @@ pub(crate) const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) enum AdmissionPolicy {
     /// Only peers whose certificate was verified in the handshake.
     Certified,
-    /// The same for gRPC. Whoever has no certificate or no HTTP/2 is handed to the HTTP server, which has no gRPC.
+    /// The same for gRPC. A peer without a certificate or without HTTP/2 is handed to the HTTP server, which has no gRPC.
     CertifiedOrWeb(Web),
     /// Anybody, at a limited rate and for a limited time: the join port.
     Unauthenticated { lifetime: Duration, gate: Arc<Mutex<JoinGate>> },
@@ -89,7 +89,7 @@ impl Acceptor {
             match accepted {
                 Ok((tcp, address)) => {
                     self.admit(tcp, address, &out);
-                    // Whoever comes in thousands waits behind all that this node has to do.
+                    // Yield, so that a flood of connections waits for the node's other work.
                     tokio::task::yield_now().await;
                 }
                 Err(error) => {
@@ -100,7 +100,7 @@ impl Acceptor {
         }
     }
 
-    /// Starts the handshake. Another may have to give way for it.
+    /// Starts the handshake. Another may be evicted for it.
     fn admit(&self, tcp: TcpStream, address: SocketAddr, out: &mpsc::Sender<io::Result<Accepted>>) {
         let slot = self.preauth.enter(address.ip());
         tcp.set_nodelay(true).ok();
@@ -155,7 +155,7 @@ impl Handshake {
         }
     }
 
-    /// In two steps, so that it shows who has said anything at all.
+    /// In two steps, to see whether the peer has sent anything at all.
     async fn shake(&self, tcp: TcpStream, slot: &PreauthSlot) -> io::Result<TlsStream<TcpStream>> {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
         slot.heard();
@@ -177,7 +177,7 @@ impl Handshake {
                 (Some(peer), None)
             }
             AdmissionPolicy::Unauthenticated { lifetime, gate } => {
-                // Here, so that who only connects uses up nobody's turn.
+                // Checked here, so that a peer that only connects uses up no one's turn.
                 let mut gate = gate.lock().unwrap_or_else(PoisonError::into_inner);
                 if !gate.pass(self.address.ip(), Instant::now()) {
                     return None;

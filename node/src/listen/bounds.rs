@@ -1,4 +1,4 @@
-//! How much a port takes on at a time, and how fast strangers may ask to join.
+//! Limits on a port's concurrent connections, and on the rate of unauthenticated join requests.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
 /// A handshake takes two round trips; five seconds forgive a slow link and a busy machine.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Handshakes in flight on one port, of known networks and once more of all others. A silent one holds 12 KiB and one that has
-/// begun up to 40, so strangers hold 80 MiB at most.
+/// Handshakes in flight on one port: this many for known networks, and as many again for all others. An idle one holds 12 KiB and one
+/// that has begun up to 40, so unauthenticated connections hold at most 80 MiB.
 pub(crate) const HANDSHAKES: usize = 1024;
 
 /// Joins per second over all addresses: a farm of a thousand hosts joins in twenty seconds.
@@ -22,10 +22,10 @@ const JOINS_PER_SECOND_PER_NETWORK: f64 = 5.0;
 const JOINS_BURST_PER_NETWORK: f64 = 64.0;
 /// Networks remembered by the join gate; beyond it the idle ones are forgotten.
 const JOIN_NETWORKS_MAX: usize = 4096;
-/// Who has not asked for so long is idle; looked for as often.
+/// A network without a request for this long is idle; idle ones are swept at the same interval.
 const JOIN_IDLE: Duration = Duration::from_secs(1);
 
-/// What one party may be assumed to own: an address of IPv4, and 64 bits of IPv6, of which every machine has all.
+/// The network that one peer may be assumed to own: an IPv4 address, or a 64-bit IPv6 prefix, since every machine has a whole one.
 pub(super) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
@@ -56,12 +56,12 @@ impl Bucket {
     }
 }
 
-/// How fast strangers may use the join port.
+/// Rate limit for unauthenticated use of the join port.
 #[derive(Debug)]
 pub(crate) struct JoinGate {
     all: Bucket,
     by_network: BTreeMap<IpAddr, Bucket>,
-    /// When the idle ones were last looked for.
+    /// When idle networks were last swept.
     tidied: Instant,
 }
 

@@ -1,4 +1,4 @@
-//! Sockets: binding them with a message that helps, accepting TLS on them, and bounding what strangers can hold.
+//! Sockets: binding them with helpful error messages, accepting TLS on them, and limiting what unauthenticated connections can hold.
 
 pub(crate) mod accept;
 pub(crate) mod bounds;
@@ -134,7 +134,7 @@ async fn look_for(host: &str) -> Result<IpAddr, Failure> {
     let mut found: Vec<_> =
         resolved.map_err(|error| missing(format!("cannot resolve the address {host:?}: {error}")))?.collect();
     found.sort_by_key(|address| address.ip().is_loopback());
-    // Any port will do to learn whether the address is there; what else is wrong shows with the real ones.
+    // Any port is enough to learn whether the address exists; other errors show up with the real ports.
     let is_absent = |address: &&SocketAddr| {
         UdpSocket::bind(address).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
     };

@@ -1,8 +1,8 @@
-//! Who is connected to a port and has not proved who he is.
+//! Limits the connections to a port that have not authenticated yet.
 //!
-//! Nobody is turned away for the sake of who came before and says nothing. When all places are taken, the network that holds
-//! most of them gives one back, and there the one who has been silent longest. Networks from which somebody has proved lately
-//! who he is have places of their own: strangers cannot take them, however many there are.
+//! A new connection is never refused in favour of an earlier, idle one. When all slots are taken, the network that holds the most loses
+//! one: its connection that has been idle longest. Networks from which a peer has recently authenticated have their own slots, which
+//! other unauthenticated connections cannot take, however many there are.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::listen::bounds::network;
 
-/// At least so many networks are remembered of those who have proved who they are, and at most twice as many.
+/// At least this many networks with authenticated peers are remembered, and at most twice as many.
 const KNOWN: usize = 2048;
 
-/// The places of one port.
+/// The pre-auth slots of one port.
 #[derive(Debug, Clone)]
 pub(crate) struct PreauthLimiter {
     /// For known networks, and as many again for all others.
@@ -26,35 +26,35 @@ pub(crate) struct PreauthLimiter {
 
 #[derive(Debug, Default)]
 struct Slots {
-    /// Counts all that is heard: whoever has the lowest number has been silent longest.
+    /// Counts all activity: the connection with the lowest number has been idle longest.
     heard: u64,
     known: KnownNetworks,
     of_known: SlotPool,
     of_others: SlotPool,
 }
 
-/// Networks from which somebody has proved who he is, in two generations.
+/// Networks from which a peer has authenticated, in two generations.
 #[derive(Debug, Default)]
 struct KnownNetworks {
     recent: BTreeSet<IpAddr>,
     earlier: BTreeSet<IpAddr>,
 }
 
-/// Those who share a number of places.
+/// Connections that share a number of slots.
 #[derive(Debug, Default)]
 struct SlotPool {
-    /// By the number under which each came.
+    /// Keyed by each connection's arrival number.
     networks: BTreeMap<IpAddr, BTreeMap<u64, Occupant>>,
 }
 
 #[derive(Debug)]
 struct Occupant {
-    /// When something was last heard, or when he came.
+    /// The connection's last activity, or its arrival.
     heard: u64,
     evicted: CancellationToken,
 }
 
-/// One stranger's place; given back on drop.
+/// One unauthenticated connection's slot; released on drop.
 #[derive(Debug)]
 pub(crate) struct PreauthSlot {
     preauth: PreauthLimiter,
@@ -65,7 +65,7 @@ pub(crate) struct PreauthSlot {
 }
 
 impl PreauthLimiter {
-    /// Nobody yet. `room` is for known networks, and as much again for all others.
+    /// An empty limiter. `room` slots are for known networks, and as many again for all others.
     pub(crate) fn new(room: usize) -> Self {
         Self { room, slots: Arc::default() }
     }
@@ -74,7 +74,7 @@ impl PreauthLimiter {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for somebody who comes from `address` now, if need be that of another.
+    /// A slot for a new connection from `address`, evicting another if necessary.
     pub(crate) fn enter(&self, address: IpAddr) -> PreauthSlot {
         let network = network(address);
         let mut slots = self.slots();
@@ -119,7 +119,7 @@ impl SlotPool {
         self.networks.values().map(BTreeMap::len).sum()
     }
 
-    /// The longest silent of the network that holds most.
+    /// Evicts the longest idle connection of the network that holds the most slots.
     fn send_one_away(&mut self) {
         let longest_silent = |held: &BTreeMap<u64, Occupant>| {
             held.iter().map(|(came, held)| (held.heard, *came)).min().map(Reverse)
@@ -144,7 +144,7 @@ impl SlotPool {
 }
 
 impl PreauthSlot {
-    /// Something came from him.
+    /// Records activity on the connection.
     pub(crate) fn heard(&self) {
         let mut slots = self.preauth.slots();
         let now = slots.count();
@@ -154,12 +154,12 @@ impl PreauthSlot {
         }
     }
 
-    /// He has proved who he is, so others from there need not share the places of strangers.
+    /// The peer has authenticated, so other connections from its network need not share the slots of unknown networks.
     pub(crate) fn proved(&self) {
         self.preauth.slots().known.add(self.network);
     }
 
-    /// Cancelled when he has to leave for somebody else.
+    /// Cancelled when the connection is evicted.
     pub(crate) fn evicted(&self) -> &CancellationToken {
         &self.evicted
     }

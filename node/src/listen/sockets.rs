@@ -18,7 +18,7 @@ pub struct Addresses {
     pub metrics: Option<SocketAddr>,
 }
 
-/// Sockets are bound before anything else is opened, so that a taken port is told at once.
+/// Sockets are bound before anything else is opened, so that a taken port is reported immediately.
 pub(crate) struct Sockets {
     pub(crate) grpc: TcpListener,
     pub(crate) quic: UdpSocket,
@@ -41,7 +41,7 @@ impl Sockets {
     }
 
     /// # Errors
-    /// The system does not say where a socket is.
+    /// The system does not report a socket's address.
     pub(crate) fn addresses(&self) -> std::io::Result<Addresses> {
         Ok(Addresses {
             grpc: self.grpc.local_addr()?,

@@ -37,7 +37,7 @@ pub(crate) struct Accepted {
     _slot: ConnectionPlace,
 }
 
-/// On the join port nobody proves who he is, so a connection keeps its handshake's place, and ends.
+/// No peer authenticates on the join port, so a connection keeps its handshake's slot, and has a limited lifetime.
 pub(crate) struct Unauthenticated {
     lifetime: Pin<Box<Sleep>>,
     evicted: Pin<Box<WaitForCancellationFutureOwned>>,

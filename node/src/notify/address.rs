@@ -1,5 +1,5 @@
-//! Which addresses a channel may name. Any developer can have the leader call a URL, and a cloud's metadata service
-//! hands the machine's credentials to whoever calls it from there.
+//! Which addresses a channel may name. Any developer can make the leader call a URL, and a cloud's metadata service hands the machine's
+//! credentials to any caller on that machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

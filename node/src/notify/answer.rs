@@ -1,4 +1,5 @@
-//! From a ticket to an answer, given as the channel's person: apply decides whether they may, and whether it is the first.
+//! Turns a ticket into an answer, given as the channel's owner: apply decides whether the owner may answer, and whether the answer is
+//! the first.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::propose;
 const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const EXPIRED: &str = "this message is too old; `stratavore inbox` has what is still open";
 
-/// What became of an answer. It says nothing of the question, so any channel may have it.
+/// The outcome of an answer. It reveals nothing of the question, so any channel may receive it.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Answered(String),
@@ -49,7 +50,7 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    /// None for what is forged, of a channel that was removed or replaced, or of a person whose keys are cut.
+    /// None if the ticket is forged, its channel was removed or replaced, or its owner's keys are revoked.
     pub(super) fn of(state: &State, text: &str) -> Option<Self> {
         let ticket = Ticket::verify(text, |id| Some(state.channel(id)?.secret_key.reveal()))?;
         let channel = state.channel(&ticket.channel)?.clone();
@@ -81,8 +82,8 @@ impl Pass {
         self.answer(notifier, raft, occasion, (&label, "")).await
     }
 
-    /// `occasion` is the service's id of the press: a new leader that hears it again gets the same outcome.
-    /// Fails when the cluster does not say what became of it.
+    /// `occasion` is the service's id of the press: a new leader that receives it again gets the same outcome. Fails when the cluster
+    /// does not report the outcome.
     pub(super) async fn answer(
         &self,
         notifier: &Notifier,

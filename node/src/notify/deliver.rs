@@ -1,4 +1,4 @@
-//! The leader's loop: it reads the event log once for all channels, and has at most one message of each on its way.
+//! The leader's delivery loop: it reads the event log once for all channels, and has at most one message per channel in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,11 +17,11 @@ use super::outbox::{Batch, Circumstances, Outbox, Waiting};
 use super::{Notifier, service};
 use crate::leader::Term;
 
-/// What happens within it goes into one message.
+/// Events within this interval go into one message.
 const LOOK: Duration = Duration::from_millis(250);
 /// While there is no channel.
 const IDLE_LOOK: Duration = Duration::from_secs(1);
-/// Pages that a channel catches up on at one look.
+/// Maximum pages that a channel catches up on per check.
 const PAGES_MAX: usize = 16;
 
 struct Channel {
@@ -30,7 +30,7 @@ struct Channel {
     person: Person,
     outbox: Outbox,
     attempt: Option<AbortHandle>,
-    /// The attempt has ended, and the outbox is told at the next look.
+    /// The attempt has ended, and the outbox is told at the next check.
     outcome: Option<Result<(), Failed>>,
 }
 
@@ -40,7 +40,7 @@ impl Drop for Channel {
     }
 }
 
-/// An open question, as far as it says whom it concerns.
+/// The parts of an open question that determine whom it concerns.
 struct Open {
     asked_at: Millis,
     id: String,
@@ -92,7 +92,7 @@ impl Delivery {
         }
     }
 
-    /// Until the next look, or until an attempt has ended.
+    /// Waits until the next check, or until an attempt has ended.
     async fn wait(&mut self) {
         let mut ended = tokio::select! {
             () = tokio::time::sleep(LOOK) => None,
@@ -130,12 +130,12 @@ impl Delivery {
         });
     }
 
-    /// One page for each place where channels stand, which is nearly always one place. Whether there is more.
+    /// Reads one page for each distinct channel position, of which there is nearly always one. Returns whether there is more.
     fn read_events(&mut self) -> bool {
         let places: BTreeSet<_> =
             self.channels.values().filter_map(|channel| channel.outbox.reads_after()).collect();
         let (raft, mut has_more) = (&self.term.raft, false);
-        // From the newest place back, so that no channel reads twice in a round.
+        // From the newest position back, so that no channel reads twice in a round.
         for place in places.into_iter().rev() {
             let there =
                 self.channels.values_mut().filter(|channel| channel.outbox.reads_after() == Some(place));
@@ -261,7 +261,7 @@ impl Attempt {
         if let Some(message) = &message
             && let Err(failed) = self.notifier.send(&row.destination, message).await
         {
-            // The same reason again is no news: a service that is away for a day costs one entry.
+            // The same reason is not recorded again: a service that is down for a day costs one entry.
             if failed.why != failure {
                 tracing::warn!(owner = %row.owner, channel = row.name, why = failed.why, "a notification is not delivered");
                 self.commit(note(row, self.done, Some(end), false, &failed.why)).await;
@@ -272,7 +272,7 @@ impl Attempt {
         Ok(())
     }
 
-    /// Until it is committed, or the term is over and the task with it.
+    /// Retries until the note is committed, or the term ends and the task with it.
     async fn commit(&self, note: Command) {
         while !self.term.propose(note.clone()).await.is_ok_and(|applied| applied.reply.into_result().is_ok())
         {

@@ -17,7 +17,7 @@ use crate::history::pattern;
 /// failed and that its runner has ended.
 const REPORTS_APART_MS: u64 = 3000;
 
-/// What people hear of their sessions unless they choose otherwise.
+/// The event groups that people are notified of by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Group {
     Questions,
@@ -43,7 +43,7 @@ impl Group {
     }
 }
 
-/// How a command has failed by itself, which the cluster records as a plain `runner.stopped`.
+/// How a command has failed on its own, which the cluster records as a plain `runner.stopped`.
 pub(super) fn failure(state: &State, event: &RecordedEvent) -> Option<String> {
     match event.reason.as_str() {
         _ if event.kind != EventKind::RunnerStopped => None,
@@ -60,7 +60,7 @@ pub(super) fn failure(state: &State, event: &RecordedEvent) -> Option<String> {
     }
 }
 
-/// The kind that says best to people what has happened.
+/// The event kind that best describes to people what has happened.
 pub(super) fn meaning(state: &State, event: &RecordedEvent) -> EventKind {
     failure(state, event).map_or(event.kind, |_| EventKind::RunnerFailed)
 }
@@ -100,7 +100,7 @@ pub(super) struct Happening {
     started_by: Option<Actor>,
 }
 
-/// The first of these events that can be judged now. With `is_full` more follow, and the last is left for then.
+/// The leading events that can be evaluated now. With `is_full` more follow, and the last is left for the next call.
 pub(super) fn judge(state: &State, events: Vec<RecordedEvent>, is_full: bool, now: Millis) -> Vec<Happening> {
     // After a long outage the row of a runner may be gone, while its session remembers it.
     let sessions = OnceCell::new();
@@ -176,7 +176,7 @@ fn waits_without_question(state: &State, event: &RecordedEvent) -> bool {
         && !state.questions().any(explains)
 }
 
-/// A channel's person as the state has them at one moment.
+/// A channel's owner, as recorded in the state at one moment.
 #[derive(Debug)]
 pub(super) struct Person {
     pub(super) actor: Actor,
@@ -194,7 +194,7 @@ impl Person {
         self.roles.has(UserRole::Viewer, project)
     }
 
-    /// Only they may read what is said in a session, and answer it.
+    /// Only developers may read a session's content, and answer it.
     pub(super) fn develops(&self, project: Option<&ProjectName>) -> bool {
         self.roles.has(UserRole::Developer, project)
     }
@@ -204,12 +204,12 @@ impl Person {
             && (wants.projects.is_empty() || project.is_none_or(|name| wants.projects.contains(name)))
     }
 
-    /// Whether the channel tells of this question.
+    /// Whether the channel notifies about this question.
     pub(super) fn is_asked(&self, wants: &Preferences, project: &ProjectName, started_by: &Actor) -> bool {
         (wants.everybody || *started_by == self.actor) && self.follows(wants, Some(project))
     }
 
-    /// What the channel has to be told of these.
+    /// The happenings that the channel has to be notified of.
     pub(super) fn select(&self, wants: &Preferences, happenings: &[Happening]) -> Vec<Waiting> {
         let patterns: Vec<_> = wants.events.iter().filter(|word| !Group::is_name(word)).cloned().collect();
         let is_wanted = |Happening { event, group, priority, started_by }: &&Happening| {
@@ -230,7 +230,7 @@ impl Person {
     }
 }
 
-/// Whether a channel hears of questions at all, and so is reminded of them.
+/// Whether a channel receives questions at all, and so is reminded of them.
 pub(super) fn wants_questions(wants: &Preferences) -> bool {
     let by_type = crate::history::query::type_fits(EventKind::QuestionOpened.as_str(), &wants.events);
     wants.min_priority <= priority(EventKind::QuestionOpened)

@@ -1,5 +1,5 @@
-//! HTTP calls to services. What goes wrong is said in our own words: the library's errors quote the URL, which is a
-//! secret, and a response's body may be anything that the node can reach.
+//! HTTP calls to services. Errors use our own wording: the library's errors quote the URL, which is a secret, and a response's body may
+//! be anything that the node can reach.
 
 use std::error::Error;
 use std::io;
@@ -13,14 +13,14 @@ use super::address::{self, Unreachable};
 
 /// For one message, from the connection to the answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
-/// ntfy says something every 45 s, Telegram when a poll is over.
+/// ntfy sends something every 45 s, Telegram when a poll is over.
 const SILENCE: Duration = Duration::from_secs(120);
 
 /// A failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failed {
     pub(crate) why: String,
-    /// How long the service wants to be left alone.
+    /// How long the service asks us to wait before retrying.
     pub(super) retry_after: Duration,
 }
 
@@ -41,7 +41,7 @@ impl From<reqwest::Error> for Failed {
         }
         let first: &(dyn Error + 'static) = &error;
         let causes = std::iter::successors(Some(first), |cause| match cause.downcast_ref::<io::Error>() {
-            // Its `source` passes over the error that it wraps.
+            // An I/O error's `source` skips the error that it wraps.
             Some(io) => io.get_ref().map(|inner| inner as &(dyn Error + 'static)),
             None => (*cause).source(),
         });
@@ -68,7 +68,7 @@ impl Resolve for Checked {
     }
 }
 
-/// It follows no redirect and uses no proxy, since either would lead around the check of addresses.
+/// The client follows no redirect and uses no proxy, since either would bypass the address check.
 pub(super) fn client() -> Result<Client, Failed> {
     let builder = || -> ClientBuilder {
         Client::builder()
@@ -83,7 +83,7 @@ pub(super) fn client() -> Result<Client, Failed> {
     Ok(builder().build().or_else(|_| builder().tls_certs_only([]).build())?)
 }
 
-/// The response, if it says that all is well.
+/// The response, if its status is success.
 pub(super) async fn call(request: RequestBuilder) -> Result<Response, Failed> {
     let response = request.send().await?;
     if response.status().is_success() {

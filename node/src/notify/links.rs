@@ -78,7 +78,7 @@ impl IntoResponse for Page {
     }
 }
 
-/// The link, if it still holds.
+/// The link, if it is still valid.
 fn admit(api: &Api, ticket: &str) -> Result<Pass, Page> {
     match api.raft.read(|state| Pass::of(state, ticket)).filter(|pass| !pass.is_button()) {
         None => {
@@ -89,7 +89,7 @@ fn admit(api: &Api, ticket: &str) -> Result<Pass, Page> {
     }
 }
 
-/// The open question as the channel's person would get it from the API, and its text if that is whole.
+/// The open question as the channel's owner would get it from the API, and its text if that is complete.
 async fn fetch(api: &Api, pass: &Pass) -> Result<(v1::Question, Option<String>), Page> {
     let caller = Peer { actor: Actor::User(pass.channel.owner.clone()), spki: [0; 32] };
     let who = api.authorize::<Operate>(&caller, "get_question").await?;
@@ -111,7 +111,7 @@ async fn fetch(api: &Api, pass: &Pass) -> Result<(v1::Question, Option<String>),
 
 async fn show(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result<Page, Page> {
     let (question, whole) = Box::pin(fetch(&api, &admit(&api, &ticket)?)).await?;
-    let wish = match question.kind.as_str() {
+    let wants = match question.kind.as_str() {
         OPTIONS => "has a question".into(),
         PLAN => "has a plan".into(),
         _ => format!("wants to use {}", question.tool),
@@ -137,7 +137,7 @@ async fn show(State(api): State<Arc<Api>>, Path(ticket): Path<String>) -> Result
         )
         .ok();
     }
-    let title = format!("{} in {} {wish}", question.session_name, question.project);
+    let title = format!("{} in {} {wants}", question.session_name, question.project);
     Ok(Page { status: StatusCode::OK, title, content })
 }
 

@@ -15,9 +15,9 @@ use super::service::{ntfy, telegram};
 use crate::leader::Term;
 
 const LOOK: Duration = Duration::from_secs(1);
-/// A connection that has lasted so long was sound, and proxies cut such ones.
+/// A connection that has lasted this long was healthy; proxies cut such connections.
 const SOUND: Duration = Duration::from_secs(30);
-/// Somebody may be waiting for their press to count: 32 s between two attempts at most.
+/// A person may be waiting for their press to count: at most 32 s between two attempts.
 const FAILURES_COUNTED_MAX: u32 = 5;
 
 #[derive(Clone)]
@@ -56,7 +56,7 @@ pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken)
     let work = async {
         loop {
             tokio::time::sleep(LOOK).await;
-            // A press that is taken for forged is lost, so all that was committed has to be known here first.
+            // A press that is mistaken for a forgery is lost, so everything committed has to be applied here first.
             if listener.term.raft.linearize().await.is_ok() {
                 break;
             }
@@ -92,7 +92,7 @@ impl Listener {
             if began.elapsed() >= SOUND {
                 failures = 0;
             }
-            // One broken connection is nothing to tell; the next attempt shows whether the service is away.
+            // One broken connection is not worth reporting; the next attempt shows whether the service is down.
             if let Some(failed) = ended.as_ref().err().filter(|_| failures > 0) {
                 for id in &ids {
                     self.note(id, None, &failed.why).await;
@@ -104,7 +104,7 @@ impl Listener {
         }
     }
 
-    /// Commits what is new of this. A note that is lost does no harm: answers may be heard twice.
+    /// Commits whatever has changed. A lost note does no harm: answers may be received twice.
     pub(super) async fn note(&self, channel: &str, heard: Option<String>, failure: &str) {
         let known = self.term.raft.read(|state| state.channel(channel)?.progress.answers_failure.clone());
         if heard.is_some() || known.map(|known| known.why).unwrap_or_default() != failure {

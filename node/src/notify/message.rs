@@ -1,5 +1,5 @@
-//! What a message says, whatever carries it. It is composed anew for each attempt, by the person's roles of that moment
-//! and with no more text than the channel may have. Pure.
+//! Composes a message's content, independent of the service. It is composed again for each attempt, using the person's current roles and
+//! no more text than the channel may have. Pure.
 
 use serde_json::{Value, json};
 use stratavore_model::channel::{ChannelRecord, Disclosure, Priority, Service};
@@ -15,7 +15,7 @@ use crate::convert::id;
 const TITLE_BYTES_MAX: usize = 200;
 const LINE_BYTES_MAX: usize = 110;
 const LABEL_BYTES_MAX: usize = 48;
-/// With title and footer within what ntfy and Telegram take.
+/// With title and footer, stays within the limits of ntfy and Telegram.
 const CHAT_BYTES_MAX: usize = 3000;
 
 #[derive(Debug, Clone)]
@@ -36,7 +36,7 @@ pub(crate) struct Message {
     pub(super) tag: &'static str,
     pub(super) title: String,
     pub(super) body: String,
-    /// The command that goes on from here.
+    /// The command to run next.
     hint: String,
     /// For programs.
     pub(super) events: Vec<Value>,
@@ -103,7 +103,7 @@ pub(super) struct Composer<'a> {
 }
 
 impl Composer<'_> {
-    /// `events` are those of the batch; none stands for what was trimmed. No message when nothing may be told any more.
+    /// `events` are those of the batch; none stands for a trimmed event. No message if nothing may be disclosed any more.
     pub(super) fn compose(&self, batch: &Batch, events: &[Option<RecordedEvent>]) -> Option<Message> {
         let kept = events.iter().flatten().filter(|event| self.person.sees(event.project.as_ref()));
         let reminders = batch.reminders.iter().filter_map(|id| self.state.question(id)).map(|question| {
@@ -230,7 +230,7 @@ impl Composer<'_> {
             .zip(self.ticket(question, None))
             .map(|(url, ticket)| format!("{url}/answer/{ticket}"));
         if is_chat && disclosure == Disclosure::Full {
-            // Nobody allows what they have not seen whole.
+            // People must not allow what they have not seen in full.
             let offered = asked
                 .choices
                 .iter()
@@ -257,7 +257,7 @@ impl Composer<'_> {
     }
 }
 
-/// `name` is the runner's, if it may be told.
+/// `name` is the runner's, if it may be disclosed.
 fn title(event: &RecordedEvent, meaning: EventKind, name: Option<&str>, disclosure: Disclosure) -> String {
     let project = event.project.as_ref().filter(|_| disclosure >= Disclosure::Names);
     let host = event.host_name.as_ref().filter(|_| disclosure >= Disclosure::Names);

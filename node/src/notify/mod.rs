@@ -36,7 +36,7 @@ use crate::time_zone;
 pub(crate) struct Notifier {
     /// Where browsers reach the cluster, if they do.
     pub(crate) web_url: Option<String>,
-    /// Made when it is first needed: that reads all CA certificates of the machine.
+    /// Created on first use, since that reads all CA certificates of the machine.
     client: Arc<OnceLock<Result<Client, Failed>>>,
     counters: Counters,
 }
@@ -51,7 +51,7 @@ impl Notifier {
     }
 }
 
-/// Whether it is within the quiet hours. A node that does not know the time zone rather disturbs than holds back.
+/// Whether it is within the quiet hours. A node that does not know the time zone notifies rather than holds back.
 pub(crate) fn is_quiet(preferences: &Preferences, now: Millis) -> bool {
     preferences.quiet.is_some_and(|hours| {
         let zone = time_zone::find(&preferences.time_zone).ok();

@@ -8,9 +8,9 @@ use stratavore_model::{EventId, Millis};
 
 /// Beyond it the rest waits in the event log.
 const WAITING_MAX: usize = 10_000;
-/// So many open questions still get a message each, with buttons; more are joined.
+/// Up to this many open questions each get their own message, with buttons; more are joined.
 const QUESTIONS_APART_MAX: usize = 10;
-/// After [`BURST`] messages in a row one leaves in each period, and what comes meanwhile is joined.
+/// After [`BURST`] messages in a row, one is sent per period, and events that arrive meanwhile are joined.
 const PERIOD: Duration = Duration::from_secs(5);
 const BURST: u32 = 5;
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
@@ -28,7 +28,7 @@ pub(super) struct Waiting {
 /// The content of one message: either events or reminders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Batch {
-    /// Where the channel is when it has arrived; its id is made of this.
+    /// The channel's cursor once this message is delivered; the message id is derived from it.
     pub(super) end: Cursor,
     pub(super) events: Vec<EventId>,
     /// Questions.
@@ -66,7 +66,7 @@ pub(super) struct Outbox {
     retry_at: Duration,
     /// When the whole burst is available again.
     rested_at: Duration,
-    /// When open questions were delivered: one that waited for the morning is not reminded of in the same minute.
+    /// When open questions were delivered: one that was held until morning gets no reminder in the same minute.
     told: BTreeMap<String, Millis>,
 }
 
@@ -92,7 +92,7 @@ impl Outbox {
         self.waiting.len()
     }
 
-    /// Behind which event it wants more; none while it is full.
+    /// The event after which the outbox wants more; none while it is full.
     pub(super) fn reads_after(&self) -> Option<EventId> {
         (self.waiting.len() < WAITING_MAX).then_some(self.scanned)
     }
@@ -123,7 +123,7 @@ impl Outbox {
             at.open.iter().filter(|(asked, _)| (self.done.reminded.plus(1)..=end.reminded).contains(asked));
         let batch =
             Batch { end, events: events.collect(), reminders: reminded.map(|(_, id)| id.clone()).collect() };
-        // The order is kept, so what may wake the person takes along all that waits before it.
+        // The order is kept, so an event that may wake the person is sent with everything that waits before it.
         let wakes = self.waiting.iter().any(|waiting| waiting.priority >= at.floor)
             || (batch.events.is_empty() && REMINDER >= at.floor);
         wakes.then(|| {
@@ -178,7 +178,7 @@ impl Outbox {
     }
 }
 
-/// The wait after an attempt that had so many failures before it.
+/// The wait after an attempt that had this many failures before it.
 pub(super) fn backoff(failures: u32, retry_after: Duration) -> Duration {
     Duration::from_secs(1 << failures.min(16)).min(BACKOFF_MAX).max(retry_after.min(RETRY_AFTER_MAX))
 }
@@ -220,7 +220,7 @@ mod tests {
         }
     }
 
-    /// Delivers all that is due; how many events or reminders each message has.
+    /// Delivers all that is due; returns how many events or reminders each message has.
     fn drain(outbox: &mut Outbox, at: &Circumstances<'_>) -> Vec<usize> {
         std::iter::from_fn(|| {
             let batch = outbox.next(at)?;

@@ -1,4 +1,4 @@
-//! Text of others, made safe to show: what would move a cursor or turn the line around is spelled out.
+//! Makes untrusted text safe to show: characters that would move a cursor or reverse the text direction are escaped.
 
 use std::fmt::Write;
 

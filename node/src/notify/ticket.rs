@@ -9,7 +9,7 @@ use stratavore_model::Millis;
 /// Of a channel's id.
 pub(crate) const CHANNEL_BYTES: usize = 5;
 const SIGNATURE_BYTES: usize = 16;
-/// What a Telegram button holds.
+/// The capacity of a Telegram button.
 const TEXT_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! What the API of one node asks of another's.
+//! Calls from one node's API to another's.
 
 use stratavore_model::NodeId;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -17,7 +17,7 @@ use crate::peer::channels::Channels;
 const STATUS_BYTES_MAX: usize = 16 * REQUEST_BYTES_MAX;
 
 impl Channels {
-    /// Has `leader` let `node` lead (0 = any voter); who leads then.
+    /// Asks `leader` to hand over to `node` (0 = any voter); returns the new leader.
     ///
     /// # Errors
     /// The leader's refusal, or that it was not reached.
@@ -27,7 +27,7 @@ impl Channels {
         Ok(answer.map_err(status::relayed)?.into_inner().leader)
     }
 
-    /// What `node` says of itself.
+    /// The status that `node` reports for itself.
     pub(crate) async fn status(&self, node: NodeId) -> Option<GetStatusResponse> {
         let mut client =
             ClusterServiceClient::new(self.channel(node).ok()?).max_decoding_message_size(STATUS_BYTES_MAX);
@@ -35,7 +35,7 @@ impl Channels {
         Some(client.get_status(request).await.ok()?.into_inner())
     }
 
-    /// How `node` finds the servers of history.
+    /// The health of the history servers, as `node` sees it.
     pub(crate) async fn health(
         &self,
         node: NodeId,

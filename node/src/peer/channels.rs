@@ -1,4 +1,4 @@
-//! gRPC to other nodes' API ports: lazy connections, made again when a node moves.
+//! gRPC to other nodes' API ports: lazy connections, recreated when a node moves.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,11 +14,11 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::grpc;
 use crate::peer::dial::Dialer;
 
-/// A silent peer is noticed before a viewer gives up.
+/// An unresponsive peer is noticed before a viewer gives up.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Why there is no way to a node.
+/// Why a node cannot be reached.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error("node {0} is not a node of this cluster, or was removed")]
@@ -46,7 +46,7 @@ impl Channels {
         Self { raft, dialer, ways: Arc::default() }
     }
 
-    /// The same with connections of its own: for what must not wait behind the output that others read.
+    /// A copy with its own connections: for traffic that must not wait behind the output that others read.
     pub(crate) fn apart(self) -> Self {
         Self::new(self.raft, self.dialer)
     }

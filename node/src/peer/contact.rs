@@ -1,5 +1,5 @@
-//! P17: agents of a node that has lost the leader for long are advised to go elsewhere. Advice only: their links stay,
-//! and an agent moves when another node has answered it.
+//! P17: a node that has had no contact with the leader for long advises its agents to go elsewhere. Advice only: their links stay, and
+//! an agent moves when another node has answered it.
 
 use std::convert::Infallible;
 use std::time::Duration;

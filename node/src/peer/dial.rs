@@ -1,5 +1,5 @@
-//! Connections to other nodes: TLS with this node's certificate, to exactly the node that is meant, whose key the
-//! registry holds now. Anything else is refused before a byte of ours is sent over it.
+//! Connections to other nodes: TLS with this node's certificate, to exactly the intended node, whose key must be in the registry now.
+//! Anything else is refused before a byte of ours is sent over it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,8 +30,8 @@ use crate::identity::removal::Removal;
 /// TCP and TLS together: a peer on the same site answers in milliseconds, and an election must not wait for a dead one.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Of each place where a node may be over the next one: enough for an answer. A machine that is gone says nothing, and an
-/// election does not wait for it.
+/// Head start of each candidate address over the next: enough for an answer. A machine that is gone never answers, and an election must
+/// not wait for it.
 const HEAD_START: Duration = Duration::from_millis(200);
 
 /// Dials nodes. Cheap to clone.
@@ -49,12 +49,12 @@ pub(crate) struct Dialer {
 struct DialResults {
     /// Not reached since they were last dialled.
     lost: BTreeSet<NodeId>,
-    /// Found where the cluster does not say that they are.
+    /// Nodes found at an address other than the one that the cluster has.
     found: BTreeMap<NodeId, String>,
 }
 
 impl Dialer {
-    /// Who says that this node's key was removed is noted in `removal`.
+    /// A peer that reports this node's key as removed is recorded in `removal`.
     pub(crate) fn new(
         own: watch::Receiver<Arc<Credentials>>,
         registry: Arc<Registry>,
@@ -87,12 +87,12 @@ impl Dialer {
         }
     }
 
-    /// As [`Dialer::dial`], also where the node is by now: openraft goes on dialling a member where it was when its leader
-    /// began to lead.
+    /// As [`Dialer::dial`], but also tries the node's current address: openraft keeps dialling the address that a member had when the
+    /// leader was elected.
     async fn reach(&self, node: NodeId, address: &str) -> io::Result<Watched> {
         let found = {
             let mut dial_results = self.dial_results();
-            // Until it answers: whoever dials may give up first.
+            // Counts as lost until it answers, since the caller may give up first.
             dial_results.lost.insert(node);
             dial_results.found.get(&node).cloned()
         };
@@ -148,7 +148,7 @@ impl Dialer {
     }
 }
 
-/// Where a node may be, the newest word first: where it was found, where the applied state has it, where raft looks for it.
+/// Candidate addresses of a node, most recent first: where it was found, where the applied state has it, where raft looks for it.
 fn places(found: Option<String>, registered: Option<String>, given: &str) -> Vec<String> {
     let mut places = Vec::with_capacity(3);
     for place in found.into_iter().chain(registered).chain([given.to_owned()]) {
@@ -172,8 +172,8 @@ async fn secured(
     Ok((stream, peer))
 }
 
-/// gRPC to exactly `node` over one connection, for a node that does not run. Whatever the registry says counts only at the
-/// other end, which notes a removal in `removal`.
+/// gRPC to exactly `node` over one connection, for use by a node that is not running. Only the other end checks the registry; a removal
+/// that it reports is recorded in `removal`.
 ///
 /// # Errors
 /// It does not answer there.
@@ -190,7 +190,7 @@ pub(crate) async fn channel(
         let stream = stream.take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));
         async move { stream }
     });
-    // The name is not resolved: the stream is there.
+    // The name is not resolved: the stream is already open.
     let endpoint = Endpoint::from_static("http://node.invalid");
     endpoint.connect_with_connector(connector).await.map_err(io::Error::other)
 }
@@ -223,14 +223,14 @@ impl DialErrors {
     }
 }
 
-/// In TLS 1.3 the peer's verdict arrives with the first read.
+/// In TLS 1.3 the peer's refusal arrives with the first read.
 fn look_at(error: &io::Error, removal: &Removal, peer: NodeId) {
     if Refusal::find(error) == Some(Refusal::Revoked) {
         removal.told_by(peer);
     }
 }
 
-/// A connection that looks at how it is ended.
+/// A connection that inspects the error that ends it.
 pub(crate) struct Watched {
     stream: TlsStream<TcpStream>,
     removal: Removal,

@@ -1,6 +1,6 @@
-//! P21: finds nodes that moved before they could tell. Several that change places, or that all get new addresses, reach
-//! nobody where the cluster says. So while one is not reached, this node asks at the other addresses it knows who is there,
-//! and believes the certificate. Only raft is dialled there: the first thing a node says is its new address.
+//! P21: finds nodes that moved before they could announce it. Nodes that swap addresses, or that all get new ones, reach no peer at the
+//! addresses that the cluster has. So while a node is unreachable, this node probes the other addresses it knows, and trusts the
+//! certificate to say who is there. Only raft is dialled there: the first thing a node sends is its new address.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::peer::dial::Dialer;
 
-/// Between two rounds, which cost nothing while nobody has moved: as long as an election takes.
+/// Pause between two rounds, which cost nothing while no node has moved: as long as an election takes.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The search of one node.
+/// Peer discovery of one node.
 pub(crate) struct Discovery {
     pub(crate) me: NodeId,
     pub(crate) raft: Handle,
@@ -64,8 +64,8 @@ fn registered(state: &State) -> Vec<(NodeId, String)> {
     present.map(|node| (node.id, node.addresses.raft.clone())).collect()
 }
 
-/// Where one of the missing nodes may be: at the place of another one, or at the one that this node has left. At the place
-/// of a node that is reached there is nobody else.
+/// Where a missing node may be: at another missing node's address, or at the one that this node has left. The address of a reachable
+/// node can have no other node.
 fn places(
     (me, own): (NodeId, &str),
     registered: &[(NodeId, String)],
@@ -81,7 +81,7 @@ fn places(
 mod tests {
     use super::*;
 
-    /// Where node 1 looks that is at `own` now, when those of `missing` are not reached.
+    /// The addresses that node 1, now at `own`, probes when the nodes of `missing` are unreachable.
     fn looks_at(own: &str, missing: &[u64]) -> Vec<String> {
         let registered = [1, 2, 3].map(|id| (NodeId(id), format!("at-{id}")));
         places((NodeId(1), own), &registered, &missing.iter().copied().map(NodeId).collect())

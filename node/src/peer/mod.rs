@@ -1,4 +1,4 @@
-//! Other nodes of the cluster: dialling them, being dialled by them, and what travels between.
+//! Other nodes of the cluster: dialling them, being dialled by them, and the traffic between them.
 //!
 //! ```text
 //!  search -------------> dial, while a node is not where the cluster says

@@ -1,5 +1,5 @@
-//! Renewals of this node's agents on their way to the leader (P6): relayed as they came, answered as the leader said.
-//! When this node leads they go straight to its own queue.
+//! Relays the renewals of this node's agents to the leader, and the leader's answers back, both unchanged (P6). When this node leads
+//! they go straight to its own queue.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,13 +26,13 @@ const QUEUE: usize = crate::link::LINKS_MAX;
 /// Renewals of one message: with the longest names below half of the bound of a message.
 const BATCH_MAX: usize = 2048;
 
-/// Between two messages: what a gateway's agents send meanwhile shares one. A lone renewal goes up at once.
+/// Pause between two messages: renewals that a gateway's agents send meanwhile share one. A lone renewal is sent immediately.
 const MESSAGE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Messages on their way up; the leader answers a batch before the next one is needed.
+/// Messages queued for the leader; it answers a batch before the next one is needed.
 const UP_QUEUE: usize = 16;
 
-/// Renewals that await their answer. More means that the leader does not answer; the oldest are given up.
+/// Maximum renewals that await their answer. More means that the leader does not answer; the oldest are dropped.
 const PENDING_MAX: usize = 2 * crate::link::LINKS_MAX;
 
 /// Between two attempts to open a stream.
@@ -55,7 +55,7 @@ pub(crate) struct RenewalHandle {
 }
 
 impl RenewalHandle {
-    /// To the leader, wherever it is. What finds no room is dropped: the agent sends the next one in two seconds.
+    /// Queues a renewal for the leader. It is dropped if the queue is full: the agent sends the next one in two seconds.
     pub(crate) fn submit(&self, link: &LinkHandle, renewal: v1::Renewal) {
         let link = link.clone();
         if self.leadership.borrow().me {
@@ -172,7 +172,7 @@ impl RenewalRelay {
     }
 }
 
-/// Each answer to the link whose renewal it is, unchanged (P6).
+/// Sends each answer, unchanged, to the link that sent the renewal (P6).
 fn deliver(pending: &mut BTreeMap<u64, LinkHandle>, response: v1::RenewResponse) {
     for v1::RelayedAnswer { ticket, answer } in response.answers {
         let Some(link) = pending.remove(&ticket) else { continue };

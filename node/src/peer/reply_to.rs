@@ -1,4 +1,4 @@
-//! The way back from the leader to an agent that has renewed its lease.
+//! The return path from the leader to an agent that has renewed its lease.
 
 use stratavore_proto::v1::{self, node_message, relayed_answer};
 use tokio::sync::mpsc;

@@ -29,7 +29,7 @@ use crate::peer::dial::Dialer;
 use crate::peer::reply_to::ReplyTo;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// Answers that wait to be sent to one gateway: those to all its agents at once.
+/// Answers that wait to be sent to one gateway: enough for all its agents at once.
 const ANSWERS_QUEUE: usize = crate::link::LINKS_MAX;
 
 /// Answers of one message.
@@ -90,7 +90,7 @@ impl PeerService for Peers {
         let v1::NodeAddress { grpc, quic, raft, join, .. } =
             at.ok_or_else(|| Status::invalid_argument("node"))?;
         let addresses = NodeAddresses { grpc, quic, raft, join };
-        // Raft may need it here before anything can be committed: this may be the only node that the caller finds.
+        // Raft may need the address here before anything can be committed: this may be the only node that the caller finds.
         self.dialer.set_found(*node, addresses.raft.clone());
         let said = SetNodeAddress { node: *node, addresses, version, max_version };
         if !announce::is_known(&self.raft, &said) {
@@ -153,8 +153,8 @@ impl Peers {
         relay::open(&link, request).await.map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    /// The node in between has authenticated and authorised the caller; here only what it cannot know yet is caught: a
-    /// user that was removed by now.
+    /// The relaying node has authenticated and authorised the caller; this only catches what it cannot know yet: a user that has been
+    /// removed since.
     fn check_caller(&self, caller: &str) -> Result<(), Status> {
         let known = match caller.parse() {
             Ok(Actor::User(name)) => {
@@ -207,7 +207,7 @@ fn submit(renewals: &Renewals, request: RenewRequest, answers: &mpsc::Sender<v1:
     }
 }
 
-/// What the viewer's node sends behind its first message.
+/// What the viewer's node sends after its first message.
 fn typed(request: Result<HostStreamRequest, Status>) -> Option<v1::AttachRequest> {
     match request.ok()?.message? {
         host_stream_request::Message::Attach(request) => Some(request),
@@ -218,7 +218,7 @@ fn typed(request: Result<HostStreamRequest, Status>) -> Option<v1::AttachRequest
 fn passed_on(reply: Result<host_stream_reply::Reply, RelayError>) -> Result<HostStreamResponse, Status> {
     match reply {
         Ok(reply) => Ok(response(reply)),
-        // What the host said goes on as it is.
+        // The host's refusal is passed on unchanged.
         Err(RelayError::Refused { code, message }) => {
             Ok(response(host_stream_reply::Reply::Error(v1::StreamError { code, message })))
         }

@@ -1,4 +1,4 @@
-//! The way to a host that is connected to another node: over that node, its gateway.
+//! Reaches a host that is connected to another node through that node, its gateway.
 
 use stratavore_model::{Actor, HostId, HostRecord, NodeId};
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;
@@ -14,7 +14,7 @@ use crate::link::hub::{Hub, LinkHandle};
 use crate::link::relay::{self, RelayError, Replies, Requests};
 use crate::peer::channels::Channels;
 
-/// Frames on their way to the gateway; then the viewer waits.
+/// Frames queued for the gateway; beyond that the viewer waits.
 const UP_QUEUE: usize = 16;
 
 /// Where a host is reached.
@@ -27,8 +27,8 @@ pub(crate) enum HostRoute {
 }
 
 impl HostRoute {
-    /// From node `me` over the node that took the host's last hello, and the number of that connection. A link here that is
-    /// older may be one whose agent has died: it looks alive for as long as a silent connection is kept.
+    /// The route from node `me` through the node that accepted the host's last hello, and the number of that connection. An older local
+    /// link may belong to a dead agent: it looks alive for as long as an idle connection is kept.
     pub(crate) fn to(host: &HostRecord, me: NodeId, hub: &Hub, channels: &Channels) -> Option<(Self, u64)> {
         let gateway = host.gateway?;
         let way = if gateway == me {
@@ -42,7 +42,7 @@ impl HostRoute {
     /// Opens a stream to the host, for `caller`.
     ///
     /// # Errors
-    /// The host or its gateway does not take it.
+    /// The host or its gateway does not accept the stream.
     pub(crate) async fn open(
         &self,
         host: HostId,

@@ -1,4 +1,4 @@
-//! The data directory: one process at a time, one node for ever, and a clear word when it is somebody else's.
+//! The data directory: used by one process at a time and by one node forever, with a clear error when it belongs to something else.
 //!
 //! `node.json` (who this is), `pki/` (its certificate and key), `raft-log/` and `state/` (raft's), `admin.yaml` (the
 //! first user's context), `LOCK`.
@@ -17,16 +17,16 @@ use crate::program::exit::{Code, Failure};
 /// Format of `node.json` that this program writes and the newest it reads.
 const FORMAT: u32 = 1;
 
-/// Name under which the node's credentials lie in `pki/`.
+/// Name under which the node's credentials are stored in `pki/`.
 const PKI_NAME: &str = "node";
 
-/// What only a node's or an agent's directory holds.
+/// Names that only a node's or an agent's directory contains.
 const OURS: [&str; 6] = ["node.json", "pki", "raft-log", "state", "agent.json", "runners"];
 
-/// Present from the first to the last step of a join: what lies beside it may be begun again.
+/// Exists from the first to the last step of a join: a join that left it behind may be started again.
 const JOINING: &str = "joining";
 
-/// Written when this node learnt that it was removed: the next start says so at once.
+/// Written when this node learnt that it was removed: the next start reports that immediately.
 const REMOVED: &str = "removed";
 
 /// Ports as `init` took them; the configuration of `run` overrides them.
@@ -47,7 +47,7 @@ pub(crate) struct NodeFile {
     pub(crate) format: u32,
     pub(crate) cluster_id: ClusterId,
     pub(crate) node_id: u64,
-    /// P1: random, made with the cluster; only the founder's file has it.
+    /// P1: random, created with the cluster; only the founder's file has it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) nonce: String,
     /// Host name or address that others reach this node at.
@@ -68,8 +68,7 @@ impl NodeFile {
     }
 }
 
-/// What an operator reads when the node is out of the cluster. One that was removed is told so at once when it is started
-/// again.
+/// The error shown when the node is out of the cluster. A removed node reports it immediately when it is restarted.
 pub(crate) fn out(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
     match out {
         RemovalSource::Removed(how) => {
@@ -92,7 +91,7 @@ pub(crate) fn out(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
     }
 }
 
-/// What an operator reads when the node was removed.
+/// The error shown when the node was removed.
 pub(crate) fn removed(node: u64, how: &str) -> Failure {
     Failure::saying(
         Code::Removed,
@@ -109,7 +108,7 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// Makes the directory if it is missing and locks it for `init`.
+    /// Creates the directory if it is missing and locks it for `init`.
     ///
     /// # Errors
     /// [`Code::Conflict`] when it holds a node, an agent or a half-finished `init`, or another process uses it.
@@ -141,8 +140,8 @@ impl DataDir {
         ))
     }
 
-    /// Makes the directory if it is missing and locks it for `join`. An interrupted join is begun again with the key it
-    /// had, because the token may be spent for that key already.
+    /// Creates the directory if it is missing and locks it for `join`. An interrupted join is restarted with the key it had, because the
+    /// token may already be spent for that key.
     ///
     /// # Errors
     /// As [`DataDir::create`].
@@ -155,7 +154,7 @@ impl DataDir {
         }
         let data_dir = Self::lock(path)?;
         data_dir.refuse_present()?;
-        // Of a join that ended between the databases and node.json: they are empty.
+        // Left by a join that ended between the databases and node.json: they are empty.
         for name in ["raft-log", "state"] {
             match fs::remove_dir_all(path.join(name)) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -174,7 +173,7 @@ impl DataDir {
     /// The file system refused.
     pub(crate) fn joined(&self, node: &NodeFile) -> Result<(), Failure> {
         self.write_node_file(node)?;
-        // Left behind it does no harm: node.json is what counts.
+        // Leaving it behind does no harm: node.json is what counts.
         fs::remove_file(self.path.join(JOINING)).ok();
         Ok(())
     }

@@ -12,11 +12,11 @@ pub enum Code {
     Usage = 2,
     /// `join`: the cluster refused the token or the key.
     Permission = 4,
-    /// The data directory or a port belongs to somebody else.
+    /// The data directory or a port is in use by something else.
     Conflict = 5,
     /// `join`: no server answered.
     Unreachable = 7,
-    /// The stored data is damaged; the message names the file and the way out.
+    /// The stored data is damaged; the message names the file and the remedy.
     Corrupt = 10,
     /// The log ends below what this node once acknowledged (P19).
     BelowHighWaterMark = 11,

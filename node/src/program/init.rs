@@ -1,5 +1,5 @@
-//! `stratavored init`: a cluster of one node, its CA, and the first user. Everything on disk before `node.json`, which
-//! makes the directory count.
+//! `stratavored init`: creates a single-node cluster, its CA, and the first user. Everything is on disk before `node.json`, which marks
+//! the directory as complete.
 
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ pub struct Initialized {
     pub addresses: NodeAddresses,
 }
 
-/// Makes a cluster in `data_dir`.
+/// Creates a cluster in `data_dir`.
 ///
 /// # Errors
 /// The directory is in use or not empty, or the disk refuses.

@@ -22,7 +22,7 @@ use crate::program::storage;
 /// What was asked for on the command line.
 #[derive(Debug)]
 pub struct Request {
-    /// `HOST:PORT` of join ports; any of them will do.
+    /// `HOST:PORT` of join ports; any one of them is enough.
     pub servers: Vec<String>,
     pub token: JoinToken,
     pub advertise: Advertise,
@@ -38,8 +38,8 @@ pub struct Joined {
 /// Joins the cluster of the token with an empty `data_dir`.
 ///
 /// # Errors
-/// [`Code::Permission`] for a token that is not taken, [`Code::Conflict`] for a directory in use,
-/// [`Code::Unreachable`] when nobody answers.
+/// [`Code::Permission`] for a token that is not accepted, [`Code::Conflict`] for a directory in use, [`Code::Unreachable`] when no
+/// server answers.
 pub async fn join(data_dir: &Path, request: Request, config: &Config) -> Result<Joined, Failure> {
     let Request { servers, token, advertise } = request;
     if token.role() != Role::Node {

@@ -46,7 +46,7 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(failure) => {
-            // Whoever reads the log of a node by program reads no lines for people.
+            // Programs that parse a node's log must not get lines meant for people.
             if serves {
                 tracing::error!(code = failure.code as u8, "{}", failure.message());
             }
@@ -56,8 +56,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// The memory of every command that opens a node holds the CA's key. A limit of 0 would not do: a program that takes core
-/// dumps through a pipe gets them all the same, unless the limit is 1.
+/// Every command that opens a node holds the CA's key in memory. A limit of 0 is not enough: a program that receives core dumps through
+/// a pipe still gets them, unless the limit is 1.
 fn refuse_core_dumps() {
     setrlimit(Resource::Core, Rlimit { current: Some(1), maximum: Some(1) }).ok();
 }
@@ -144,8 +144,8 @@ fn check_threads() -> Result<(), Failure> {
     threads::check_room(std::thread::available_parallelism().map_or(1, usize::from) + 16)
 }
 
-/// Libraries that warn about what is their normal life: a single voter's election, a broker that is away, a message that
-/// came back. What matters of it reaches us as errors, and is said once.
+/// Libraries that warn about normal events: a single voter's election, a broker that is down, a returned message. Anything important
+/// reaches us as an error, and is logged once.
 const QUIET: [(&str, &str); 3] = [("openraft", "error"), ("lapin", "off"), ("sqlx", "error")];
 
 fn token(file: &std::path::Path) -> Result<stratavore_certs::JoinToken, Failure> {

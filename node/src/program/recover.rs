@@ -1,6 +1,5 @@
-//! `stratavored recover --accept-loss`: a one-node cluster goes on with what its damaged log still has. The incarnation
-//! is raised (P1), so that nothing numbered before can be confused with what comes. With `--lost-quorum` one of several
-//! voters goes on alone.
+//! `stratavored recover --accept-loss`: a one-node cluster continues with what its damaged log still has. The incarnation is raised
+//! (P1), so that nothing numbered before can be confused with what follows. With `--lost-quorum`, one of several voters continues alone.
 
 use std::path::Path;
 
@@ -12,7 +11,7 @@ use crate::program::data_dir::DataDir;
 use crate::program::exit::Failure;
 use crate::program::{storage, survivors};
 
-/// What the recovery kept and gave up.
+/// What the recovery kept and discarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
     pub incarnation: u64,
@@ -28,7 +27,7 @@ impl std::fmt::Display for Recovered {
     }
 }
 
-/// Recovers the node in `data_dir`; with `lost_quorum` also one of several voters, whose others are gone for good.
+/// Recovers the node in `data_dir`; with `lost_quorum` also one of several voters, when the others are permanently gone.
 ///
 /// # Errors
 /// The directory is not a node's, is in use, or cannot be recovered; or the quorum is not lost.

@@ -1,5 +1,5 @@
-//! `stratavored restore`: one node with everything that a backup has, under the next incarnation (P1, P30). The old nodes
-//! are out of it: this one is another node, with another key.
+//! `stratavored restore`: creates one node with everything that a backup has, under the next incarnation (P1, P30). The old nodes are
+//! excluded: this is a new node, with a new key.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -34,11 +34,11 @@ const TOKEN_TTL_MS: u64 = 60_000;
 #[derive(Debug)]
 pub struct Request {
     pub file: PathBuf,
-    /// None: in the place of the node that made the backup.
+    /// None: the address of the node that made the backup.
     pub advertise: Option<Advertise>,
     /// P30: the list of removed keys that some node of the old cluster kept.
     pub removed_keys: Option<PathBuf>,
-    /// P1: where the old cluster is known to have gone further than one above the backup; 0 = it is not.
+    /// P1: set if the old cluster is known to have gone further than one above the backup's incarnation; 0 = it is not.
     pub incarnation_min: u64,
 }
 
@@ -155,8 +155,8 @@ struct KeyMaterial {
 }
 
 impl RestorePlan {
-    /// Who the restored cluster begins with: a node under the id and key that were reserved for it, or else the next id
-    /// and a new key; and a user of its own, since nobody may have kept the context of another.
+    /// The restored cluster's first members: a node with the id and key that were reserved for it, or else the next id and a new key;
+    /// and a new user, since no existing user's context may have been kept.
     fn decide(self, header: &BackupHeader, state: &State) -> Result<(RestoreParams, KeyMaterial), String> {
         let key_material = self.key_material(header, state).map_err(|error| chain(&*error))?;
         let params = RestoreParams {
@@ -171,8 +171,8 @@ impl RestorePlan {
         Ok((params, key_material))
     }
 
-    /// Agents look for nodes where they know them, so an old node's host keeps its ports, and without any word the new
-    /// node stands where the one was that made the backup.
+    /// Agents look for nodes at the addresses they know, so an old node's host keeps its ports, and by default the new node takes the
+    /// address of the node that made the backup.
     fn place(&self, header: &BackupHeader, state: &State) -> Result<Location, AnyError> {
         let mut old: Vec<_> = state.nodes().filter(|node| !node.removed).collect();
         old.sort_by_key(|node| node.id != header.node_id);
@@ -212,8 +212,8 @@ impl RestorePlan {
         Ok(KeyMaterial { cluster: cluster.id, id, place, node, admin_name, admin, hosts })
     }
 
-    /// What follows the raised incarnation. The last of the old nodes goes when the new one is there, and moves to its
-    /// address before: members that could not dial each other are refused (P21).
+    /// The entries that follow the raised incarnation. The last old node is removed once the new one exists, and is first moved to the
+    /// new one's address: members that could not dial each other are refused (P21).
     fn entries(&self, state: &State, key_material: &KeyMaterial) -> Result<Vec<Entry>, AnyError> {
         let mut commands: Vec<Command> = self
             .removed
@@ -264,7 +264,7 @@ fn recorded(addresses: &NodeAddresses) -> Option<(String, Ports)> {
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A token, and its redemption: as everybody else is admitted.
+/// A token and its redemption, the same way that every other joiner is admitted.
 fn admit(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], AnyError> {
     let token = TokenId::from_random(id::random()?);
     let secret: [u8; 32] = id::random()?;
@@ -275,7 +275,7 @@ fn admit(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], Any
     Ok([Command::CreateToken(create), Command::RedeemToken(redeem)])
 }
 
-/// `admin-2` in incarnation 2, unless somebody has that name.
+/// `admin-2` in incarnation 2, unless that name is taken.
 fn free_name(state: &State, incarnation: u64) -> Result<UserName, AnyError> {
     let first = format!("admin-{incarnation}");
     let others = (2..1000).map(|n| format!("{first}-{n}"));
@@ -306,7 +306,7 @@ impl KeyMaterial {
     }
 }
 
-/// A directory that is in use, beside what the backup is of.
+/// Adds the backup's cluster id to the error about a directory that is in use.
 fn other_directory(failure: Failure, header: &BackupHeader) -> Failure {
     if failure.code != Code::Conflict {
         return failure;

@@ -1,4 +1,4 @@
-//! `stratavored run`: until a signal asks it to stop, or it cannot go on.
+//! `stratavored run`: runs until a signal asks it to stop, or it cannot continue.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -9,7 +9,7 @@ use crate::server::{Options, Server};
 /// Runs a node until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// It could not start, or had to stop by itself.
+/// The node could not start, or had to stop on its own.
 pub async fn run(options: Options) -> Result<(), Failure> {
     raise_file_limit();
     let stop = |kind| signal(kind).map_err(|error| Failure::generic("cannot watch for signals", &error));

@@ -1,4 +1,4 @@
-//! Opening the databases; its errors -> exit codes and next steps. The messages themselves name file and way out.
+//! Opens the databases, and maps their errors to exit codes and next steps. The messages themselves name the file and the remedy.
 
 use std::path::Path;
 

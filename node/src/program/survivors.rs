@@ -1,5 +1,5 @@
-//! Before one member of a lost quorum goes on alone, it asks the others whether the quorum is lost: a node that is only cut
-//! off, or whose own directory is the trouble, must not found a second cluster beside the one that serves (P1).
+//! Before one member of a lost quorum continues alone, it asks the others whether the quorum is really lost: a node that is only cut
+//! off, or whose own directory is the problem, must not create a second cluster beside the one that serves (P1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::peer::dial;
 use crate::program::data_dir::{self, DataDir, NodeFile};
 use crate::program::exit::{Code, Failure};
 
-/// A node without a leader answers after its own patience with one.
+/// A node without a leader answers only after its own wait for one has timed out.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
-/// What another node says.
+/// Another node's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerStatus {
     /// It serves, with a quorum.
@@ -32,13 +32,13 @@ enum PeerStatus {
     Removed,
 }
 
-/// What all of them say together.
+/// The result of all answers together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum QuorumCheck {
     /// As far as anybody can tell from here.
     Lost,
     Serving(BTreeSet<NodeId>),
-    /// Enough, together with this node.
+    /// Enough nodes are running for a quorum, counting this one.
     Living(BTreeSet<NodeId>),
     Removed(BTreeSet<NodeId>),
 }
@@ -74,7 +74,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     };
     let me = NodeId(node.node_id);
     let own = dir.credentials(node)?;
-    // One that was away may not know the CA that the stored certificate is of.
+    // A node that was away may not know the CA that issued the stored certificate.
     let known = state.cluster().map(|cluster| of_node(cluster, me, own.key(), &[], id::now().0 / 1000));
     let own = Arc::new(known.transpose().unwrap_or_default().unwrap_or(own));
     let others = state.nodes().filter(|other| !other.removed && other.id != me);
@@ -111,7 +111,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     }
 }
 
-/// None when nobody is there, or only somebody else.
+/// None when nothing answers there, or a different node does.
 async fn ask(own: &Credentials, node: NodeId, address: &str) -> Option<PeerStatus> {
     let removal = Removal::new();
     let asking = async {
@@ -123,7 +123,7 @@ async fn ask(own: &Credentials, node: NodeId, address: &str) -> Option<PeerStatu
     };
     let said = match tokio::time::timeout(ANSWER_WITHIN, asking).await {
         Ok(said) => said?,
-        // Not even a connection, or a node that is busy with looking for a leader: neither serves.
+        // No connection at all, or a node that is busy looking for a leader: neither serves.
         Err(_) => return None,
     };
     Some(if removal.is_told() { PeerStatus::Removed } else { said })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use stratavore_raft::Handle;
 
-/// A hand-over takes a round trip; longer means that nobody can take over, and the stop must not wait for that.
+/// A hand-over takes a round trip; longer means that no node can take over, and the stop must not wait for that.
 const HAND_OVER_GRACE: Duration = Duration::from_secs(3);
 
 /// A planned stop costs no election.

@@ -36,7 +36,7 @@ use crate::web::listener::Listener;
 
 pub use crate::listen::sockets::Addresses;
 
-/// Each step of the drain ends within this time or is left behind: a crash must be as safe as a drain.
+/// Each step of the drain ends within this time or is abandoned: a crash must be as safe as a drain.
 const STEP_GRACE: Duration = Duration::from_secs(3);
 
 /// What a node is started with.
@@ -44,9 +44,9 @@ const STEP_GRACE: Duration = Duration::from_secs(3);
 pub struct Options {
     pub data_dir: PathBuf,
     pub config: Config,
-    /// Another address than the directory has; kept there, and proposed to the cluster.
+    /// An address that differs from the directory's; it is stored there, and proposed to the cluster.
     pub advertise: Option<Advertise>,
-    /// Raft ports where other nodes may be that are not where the cluster says.
+    /// Raft ports at which to look for nodes that are not at the addresses that the cluster has.
     pub peers: Vec<Advertise>,
 }
 
@@ -101,7 +101,7 @@ impl Server {
         let (raft, raft_server) = storage::open(data_dir.path(), &node, timings, connector).await?;
         registry.attach(raft.clone());
         let own = OwnCertificate::begin(&node, data_dir.path(), raft.clone(), tls.clone());
-        // P4: whoever leads stamps, also what other nodes bring.
+        // P4: the leader stamps all entries, including forwarded ones.
         let clock = Clock::new(NodeId(node.node_id));
         raft.set_stamp(Arc::new({
             let clock = clock.clone();
@@ -137,7 +137,7 @@ impl Server {
         self.addresses
     }
 
-    /// Resolves when the node cannot go on, with the reason: the process must exit then, without a drain.
+    /// Resolves when the node cannot continue, with the reason: the process must then exit, without a drain.
     pub async fn failed(&mut self) -> Failure {
         let Self { raft, removal, announced, .. } = self;
         let reason = tokio::select! {
@@ -158,7 +158,7 @@ impl Server {
         self.raft.clone()
     }
 
-    /// Ends at once, handing nothing over: what a crash looks like to the others.
+    /// Stops immediately, handing nothing over: to the other nodes it looks like a crash.
     pub async fn halt(self) {
         let Self { raft, root, registry, farewell, .. } = self;
         root.stop(Duration::ZERO).await;
@@ -167,8 +167,8 @@ impl Server {
         raft.shutdown().await;
     }
 
-    /// Ends in order: what the others need of this node (P13, leadership), then newcomers, viewers, leader loops, agents
-    /// (which keep their runners), loops, calls in flight, raft.
+    /// Shuts down in order: first what other nodes need from this one (P13, leadership), then new connections, viewers, leader loops,
+    /// agents (which keep their runners), loops, calls in flight, raft.
     pub async fn drain(self) {
         let Self { raft, groups, farewell, root, registry, node, .. } = self;
         planned_stop::cover(node, &raft).await;

@@ -120,7 +120,7 @@ impl NodeParts {
     ) -> Result<Self, Failure> {
         let counted = Counted::new().map_err(|error| Failure::generic("a metric is not valid", &error))?;
         let me = NodeId(node.node_id);
-        // P24: known damage is not served for a moment, unless nobody else can serve.
+        // P24: state known to be damaged is never served, even briefly, unless no other node can serve.
         let damage = raft.state_damage().filter(|_| raft.membership().voters().any(|voter| voter != me));
         let (hub, channels) = (Hub::default(), Channels::new(raft.clone(), dialer.clone()));
         let sessions = Sessions::open(me, raft.clone(), hub.clone(), channels.clone(), store)
@@ -207,7 +207,7 @@ impl NodeParts {
         Ok(farewell)
     }
 
-    /// This node tells where it is, and looks for those that cannot be told from here.
+    /// Announces this node's address, and looks for the nodes that it cannot reach from here.
     pub(super) fn start_discovery(&self, groups: &Groups, at: NodeAddresses, peers: &[Advertise]) {
         let named = peers.iter().map(|peer| address::at(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
         let search = Discovery {

@@ -1,6 +1,6 @@
-//! P13: what a node does before a stop that leaves no quorum. Runners with a finite hold would end by themselves while
-//! nobody grants leases, so it switches maintenance on for all hosts and stays until the wide grants have reached them.
-//! Where nothing has a finite hold, or a quorum stays, the stop waits for nothing.
+//! P13: what a node does before a stop that leaves no quorum. Runners with a finite hold would stop on their own while no leases are
+//! granted, so the node turns on maintenance for all hosts and stays until the extended grants have reached them. If no runner has a
+//! finite hold, or a quorum remains, the stop does not wait.
 
 use std::time::{Duration, Instant};
 
@@ -10,17 +10,17 @@ use stratavore_raft::{Handle, Presence};
 
 use crate::convert::id;
 
-/// P13: so long the cluster may be away before the first hold runs on. An upgrade or a reboot of every machine; the end
-/// comes with the quorum, so it is this long only for what is lost during the stop. Within `MAINTENANCE_MS_MAX`.
+/// P13: how long the cluster may be down before the holds start to run: enough for an upgrade or a reboot of every machine. Maintenance
+/// ends when the quorum returns, so the full length only applies to what is lost during the stop. Within `MAINTENANCE_MS_MAX`.
 const AUTOMATIC_MS: u64 = 20 * 60 * 1000;
 
-/// Wide grants answer renewals: with the second period every agent has had one, also if an election took the first.
+/// Extended grants answer renewals: after two periods every agent has had one, even if an election took the first.
 const PERIODS: u32 = 2;
 
-/// Beside these periods, for the proposal: an election and a round trip. Whoever stops the node waits 15 s or more.
+/// Time for the proposal, on top of these periods: an election and a round trip. The process that stops the node waits 15 s or more.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Between two looks at what is applied.
+/// Pause between two checks of the applied state.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Call before anything of the node is stopped.
@@ -43,12 +43,12 @@ pub(crate) async fn cover(node: NodeId, raft: &Handle) {
     }
 }
 
-/// A quorum is there to commit it, and without those that leave it is not.
+/// A quorum exists to commit maintenance now, but not once the leaving nodes are gone.
 const fn leaves_uncovered(presence: Presence) -> bool {
     presence.has_quorum() && !presence.keeps_quorum()
 }
 
-/// Whether maintenance is on that covers a stop: a person's of whatever length, or a node's that has not run for long.
+/// Whether active maintenance covers a stop: a person's, of any length, or a node's that began recently.
 fn is_covered(state: &State) -> bool {
     let present = state.cluster().and_then(|cluster| cluster.maintenance);
     present.is_some_and(|present| {
@@ -57,8 +57,8 @@ fn is_covered(state: &State) -> bool {
     })
 }
 
-/// Keeps maintenance on for `periods`; false when that is not to be had. A leader that has not heard of this stop may end
-/// it once more, so it is looked at all the time.
+/// Keeps maintenance on for `periods`; false when that fails. A leader that does not know of this stop may end it again, so it is
+/// checked continuously.
 async fn reached_agents(node: NodeId, raft: &Handle, periods: Duration) -> bool {
     let give_up = Instant::now() + PROPOSE_WITHIN + periods;
     let mut since = None;

@@ -1,4 +1,4 @@
-//! Every task of the node: what it is called, and what its end means. One table instead of a policy per call site.
+//! Every task of the node: its name, and what its end means. One table instead of a policy per call site.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// What runs in the background. The order is that of the life of a request.
+/// The kinds of background tasks, in the order in which a request passes through them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TaskKind {
     /// Accepts connections on one TCP port.
@@ -21,7 +21,7 @@ pub(crate) enum TaskKind {
     Serve,
     /// Closes connections of identities that are no longer admitted.
     Sweep,
-    /// Tells the cluster of hosts that a recovery has forgotten.
+    /// Reports hosts that a recovery has forgotten to the cluster.
     Forgotten,
     /// Accepts agents.
     Link,
@@ -51,7 +51,7 @@ pub(crate) enum TaskKind {
     History,
     /// Counts events for the metrics.
     Count,
-    /// Tells the cluster this node's present addresses.
+    /// Tells the cluster this node's current addresses.
     Announce,
     /// Looks for nodes that have moved.
     Search,
@@ -61,7 +61,7 @@ pub(crate) enum TaskKind {
     Web,
     /// Keeps this node's own certificate fresh.
     Certificate,
-    /// Writes down which keys were removed.
+    /// Records which keys were removed.
     RemovedKeys,
     /// One subscription of an API client.
     Subscription,
@@ -97,7 +97,7 @@ impl TaskKind {
             Self::Ingest => ("ingest", OnError::Fatal),
             Self::Leader => ("leader", OnError::Fatal),
             Self::LeaderLoop => ("leader loop", OnError::Fatal),
-            // A defect there must not end nodes that launches depend on; the next leader tries again.
+            // A bug there must not stop nodes that launches depend on; the next leader tries again.
             Self::History => ("history", OnError::Log),
             Self::Sessions => ("sessions", OnError::Log),
             Self::Count => ("count", OnError::Fatal),
@@ -147,7 +147,7 @@ impl Tasks {
         task: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
         let fatal = self.fatal.clone();
-        // No async block: it would hold the task twice, as what it captured and as what it awaits, for each of thousands.
+        // No async block: it would hold the task twice, captured and awaited, for each of thousands of tasks.
         let watched = AssertUnwindSafe(task).catch_unwind().map(move |end| match end {
             Ok(Ok(())) => {}
             Ok(Err(error)) => ended(kind, &error.to_string(), &fatal),

@@ -1,5 +1,5 @@
-//! What hosts ask about sessions, and what they may: a host reads a session while it is placed there, and writes only
-//! into epochs that were.
+//! Handles hosts' calls about sessions, and authorizes them: a host may read a session while it is placed there, and write only into
+//! epochs that were placed there.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -17,7 +17,8 @@ use super::{Sessions, check_version};
 use crate::api::error::{ApiError, Kind, Refusal};
 use crate::convert::{id, session};
 
-/// Calls of one host at a time, once it has made one: QUIC keeps room for each, and most hosts of a large farm are idle.
+/// Maximum concurrent calls of a host, granted after its first call: QUIC reserves memory for each, and most hosts of a large farm are
+/// idle.
 const CALLS_MAX: u32 = 64;
 
 /// One epoch of a session on a host.
@@ -34,14 +35,14 @@ impl SessionRun {
     }
 }
 
-/// What a host has to do with the stay that it names.
+/// A host's relation to the session run that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ownership {
     /// It has the session's newest epoch.
     Present,
     /// It had that epoch.
     Past,
-    /// It gives a directory to a session that has none yet.
+    /// The host lends a directory to a session that has none yet.
     Lender,
 }
 
@@ -49,7 +50,7 @@ enum Ownership {
 struct StoreAccess {
     standing: Ownership,
     project: String,
-    /// Whose memory is the session's.
+    /// The person whose memory the session uses.
     person: String,
 }
 
@@ -170,7 +171,7 @@ impl Sessions {
         if let Some(store_access) = self.raft.read(|state| by_row(state, session_run)) {
             return Ok(Some(store_access));
         }
-        // The joint may have been committed through another node a moment ago.
+        // The resume point may have been committed through another node a moment ago.
         self.raft.linearize().await?;
         if let Some(store_access) = self.raft.read(|state| by_row(state, session_run)) {
             return Ok(Some(store_access));
@@ -179,7 +180,7 @@ impl Sessions {
         let end =
             conversation::ends(self, &scope).await?.into_iter().find(|end| end.epoch == session_run.number());
         let Some(end) = end else {
-            // S6: a restored cluster has lost the journal, and with it who wrote it.
+            // S6: a restored cluster has lost the journal, and with it the record of its writer.
             let is_lost = session_run.epoch.incarnation < self.raft.read(State::incarnation);
             return Ok(is_lost.then(|| StoreAccess {
                 standing: Ownership::Past,
@@ -194,7 +195,7 @@ impl Sessions {
     }
 }
 
-/// Whether a later epoch, or a fork, may have chosen its joint before the stay's newest checkpoint arrived (S2).
+/// Whether a later epoch, or a fork, may have chosen its resume point before the session run's newest checkpoint arrived (S2).
 fn is_followed(state: &State, session_run: SessionRun) -> bool {
     let Some(session) = state.session(session_run.session) else { return true };
     let epochs = [session.joint.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
@@ -227,7 +228,7 @@ impl StoreAccess {
         let (present, stayed) = (self.standing == Ownership::Present, self.standing != Ownership::Lender);
         let memory = is(&names::memory(&self.person));
         if key.scope == session_run.session.to_string() {
-            // After a restore a host brings back the journals that its own goes on from, too.
+            // After a restore, a host also brings back the journals that its own journal continues.
             let lost = key.epoch < session_run.number()
                 && names::epoch(key.epoch).incarnation < incarnation
                 && incarnation > 1;
@@ -251,7 +252,7 @@ impl StoreAccess {
     }
 }
 
-/// The values that the runner of a stay was given, for an agent that has restarted since: hosts do not write them down.
+/// The secret values that a session run's runner was given, for an agent that has restarted since: hosts do not store them.
 fn secrets(state: &State, session_run: SessionRun) -> Option<Vec<String>> {
     let had_it = |runner: &&stratavore_model::RunnerRecord| {
         let earlier = runner.earlier.iter().map(|start| (start.host, start.epoch));

@@ -1,5 +1,5 @@
-//! What a new session begins with: a copy of its origin, or of a directory that another host has.
-//! It is a copy, so that deleting one session takes nothing from another.
+//! A new session's initial content: a copy of its origin, or of a directory that another host has. It is a copy, so that deleting one
+//! session takes nothing from another.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::peer::terminal::HostRoute;
 
-/// Sessions of the project whose first tree is looked for, the newest first.
+/// How many of the project's sessions are searched for a first tree, newest first.
 const SIBLINGS_MAX: usize = 16;
 
 impl Sessions {
@@ -31,7 +31,7 @@ impl Sessions {
         let mut records = Records::until(self, &origin.scope, Some(end)).await?;
         let (mut out, mut written, mut copied) = (Vec::new(), 0, BTreeSet::new());
         Record::Begin(Box::default()).write(&mut out);
-        // The tree of a turn stands some lines behind its end.
+        // A turn's tree is recorded a few lines after the turn's end.
         let (mut said_all, mut has_tree, mut within_turn) = (origin.turn == Some(0), false, None);
         while !(said_all && has_tree)
             && let Some(record) = records.next(self).await?
@@ -62,7 +62,7 @@ impl Sessions {
         self.append_all(&key, written, out.into()).await.map(drop)
     }
 
-    /// What the store has lost is left out: that stops only who needs this very checkpoint.
+    /// Packs that the store has lost are skipped: that only affects a reader that needs this very checkpoint.
     async fn copy_packs(
         &self,
         mark: &Mark,
@@ -97,7 +97,8 @@ impl Sessions {
         Ok(offset)
     }
 
-    /// A checkpoint, as JSON, of the directory that a stay's host lacks: from a host that has it, else as another session found it.
+    /// A checkpoint, as JSON, of the directory that a session run's host lacks: from a host that has it, else as another session found
+    /// it.
     pub(super) async fn borrow(&self, session_run: SessionRun) -> Result<Bytes, ApiError> {
         let (session, person) = self.placed(session_run)?;
         let (hosts, siblings) = self.raft.read(|state| sources(state, &session, session_run.host));
@@ -147,7 +148,8 @@ impl Sessions {
     }
 }
 
-/// Hosts to ask, those first on which a session has worked in the directory; and the scopes of the sessions that began there.
+/// The hosts to ask, starting with those on which a session has worked in the directory; and the scopes of the sessions that began
+/// there.
 fn sources(state: &State, session: &SessionRecord, asker: HostId) -> (Vec<HostId>, Vec<String>) {
     let mut siblings: Vec<_> = state
         .sessions()
@@ -164,7 +166,7 @@ fn sources(state: &State, session: &SessionRecord, asker: HostId) -> (Vec<HostId
         .hosts()
         .filter(|host| host.id != asker && host.state == HostState::Ready)
         .filter(|host| host.features.iter().any(|feature| feature == session::FEATURE))
-        // Any other would read the directory with its agent's rights.
+        // Any other host would read the directory with its agent's rights.
         .filter(|host| session.spec.isolation.is_offered_by(host))
         .map(|host| host.id)
         .collect();

@@ -1,4 +1,4 @@
-//! Sessions that the store has and the state has not (S3), read from their journals.
+//! Sessions that are in the store but not in the state (S3), read from their journals.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::Sessions;
 use crate::api::error::ApiError;
 use crate::convert::id;
 
-/// The totals stand at the end of each turn.
+/// The totals are recorded at the end of each turn.
 const TAIL_BYTES: u64 = 256 * 1024;
 
 impl Sessions {
@@ -42,7 +42,7 @@ impl Sessions {
         let Some(end) = conversation::ends(self, &scope).await?.pop() else { return Ok(None) };
         let mut begin = conversation::begin(self, &scope, end).await?;
         if end.epoch == 0 {
-            // A person has written it, who must not speak for others.
+            // A person wrote this record, and must not be able to speak for others.
             (begin.person, begin.runner, begin.host) = Default::default();
         }
         let mut tail = Records::of(&scope, vec![end]).skipping(end.offset.saturating_sub(TAIL_BYTES));

@@ -1,4 +1,4 @@
-//! S2: before an epoch starts, a majority says where the conversation ends, and that is committed.
+//! S2: before an epoch starts, a majority determines where the conversation ends, and that resume point is committed.
 
 use bytes::Bytes;
 use stratavore_journal::{Begin, Point, Record, conversation, names, remote};
@@ -13,7 +13,7 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 
 impl Sessions {
-    /// Begins the journal of a stay; its first record. Asked again it gives the same.
+    /// Begins the journal of a session run; returns its first record. Idempotent.
     pub(super) async fn open_run(&self, session_run: SessionRun, impatient: bool) -> Result<Bytes, ApiError> {
         let (session, _) = self.placed(session_run)?;
         if session.joint.is_none_or(|joint| joint.epoch != session_run.epoch) {
@@ -30,7 +30,7 @@ impl Sessions {
         Ok(line.into())
     }
 
-    /// The session of a stay that is the present one, and who has launched that.
+    /// The session, if this session run is its current one, and who launched that run.
     pub(super) fn placed(&self, session_run: SessionRun) -> Result<(SessionRecord, Actor), Rejected> {
         let found = self.raft.read(|state| {
             let session = state.session(session_run.session)?;
@@ -62,7 +62,7 @@ impl Sessions {
             Box::pin(self.copy(origin, session)).await?;
             last = earlier(conversation::ends(self, &scope).await?);
         }
-        // The row knows of more than the store: a restored cluster, whose hosts are filling it again (S6).
+        // The row is ahead of the store: the cluster was restored, and its hosts are refilling the store (S6).
         let known = session.joint.and_then(|joint| {
             if session.summary.tree.is_empty() || session.summary.activity == "starting" {
                 joint.after.map(|after| after.epoch)
@@ -95,7 +95,7 @@ fn still_storing(state: &State, session: &SessionRecord, session_run: SessionRun
         .then(|| host.name.to_string())
 }
 
-/// From what does not change within an epoch: two nodes may write it.
+/// Built only from data that is constant within an epoch, since two nodes may write it.
 fn begin(session: &SessionRecord, joint: Joint, person: &Actor) -> Begin {
     let (spec, wanted) = (&session.spec, session.spec.session.clone().unwrap_or_default());
     Begin {

@@ -1,4 +1,4 @@
-//! The cluster as the store needs to know it.
+//! The store's view of the cluster.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -37,7 +37,7 @@ impl Cluster for Members {
         !self.raft.read(super::has_store)
     }
 
-    /// Made from the key of the first CA, so every backup ever taken opens the archive.
+    /// Derived from the first CA's key, so every backup ever taken opens the archive.
     fn archive_keys(&self) -> Vec<[u8; 32]> {
         let derived = |secret: &[u8]| {
             Sha256::new_with_prefix("stratavore archive 1").chain_update(secret).finalize().into()

@@ -31,7 +31,7 @@ use crate::propose::until_committed;
 
 pub(crate) use members::MESSAGE_BYTES_MAX;
 
-/// Streams of one answer, which has to fit a frame.
+/// Maximum streams in one answer, which has to fit a frame.
 const PAGE_MAX: usize = 4096;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Sessions {
     pub(crate) store: Store,
     pub(crate) config: Arc<config::Sessions>,
-    /// For the calls of runners. It is made later, and holds this.
+    /// The API, for runners' calls. It is created later, and holds this struct.
     pub(crate) api: Arc<OnceLock<Weak<crate::api::Api>>>,
     node: NodeId,
     raft: Handle,
@@ -68,12 +68,12 @@ impl Sessions {
         Ok(Self { store, config: Arc::new(config.clone()), api: Arc::default(), node, raft, hub, channels })
     }
 
-    /// Whether there may be anything in it. An archive may know more than the backup that this cluster came from.
+    /// Whether the store may hold anything. An archive may have more than the backup that this cluster was restored from.
     pub(crate) fn may_hold_any(&self) -> bool {
         self.raft.read(has_store) || !self.config.archive.is_empty()
     }
 
-    /// The store, put to use if this is the first time.
+    /// The store, marked as used if this is the first time.
     pub(crate) async fn used(&self) -> Result<&Store, ApiError> {
         if !self.raft.read(has_store) {
             // P22: a leader of the first release could not even read the proposal.
@@ -93,7 +93,7 @@ impl Sessions {
         Ok(Box::pin(until_committed(&self.raft, entry, TIMEOUT)).await?.reply.into_result().map(drop)?)
     }
 
-    /// Half a pack would take the room of those that fit. With an archive there is room again as that takes it.
+    /// A partial pack would take space from packs that fit. With an archive, space is freed as the archive takes the data.
     fn check_room(&self, key: &Key, bytes: u64) -> Result<(), Error> {
         let status = self.store.status();
         let free = status.bytes_max.saturating_sub(status.bytes);
@@ -106,7 +106,7 @@ impl Sessions {
         )))
     }
 
-    /// What somebody should act on.
+    /// Problems that need action.
     pub(crate) fn alarms(&self) -> Vec<String> {
         let (status, node) = (self.store.status(), self.node);
         let percent = status.bytes.saturating_mul(100) / status.bytes_max.max(1);
@@ -148,7 +148,7 @@ fn key_of(StoreKey { scope, epoch, file }: StoreKey) -> Key {
     Key { scope, epoch, file }
 }
 
-/// Without asking who may: that is for `calls` and `api`.
+/// Does no authorization: `calls` and `api` do that.
 impl Remote for Sessions {
     type Error = ApiError;
 

@@ -1,4 +1,4 @@
-//! What hosts say of questions, and how they hear of answers (S7).
+//! Hosts' reports about questions, and the delivery of answers to hosts (S7).
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::Sessions;
 use super::calls::SessionRun;
 use crate::api::error::ApiError;
 
-/// After so long without an answer the host asks again.
+/// After this long without an answer the host asks again.
 const WAIT: Duration = Duration::from_secs(30);
 
 /// Returns when a question may have changed; false when the node stops.

@@ -1,4 +1,4 @@
-//! The store's own loops, and what the leader does for sessions: it carries out deletions (S3) and keeps the state small.
+//! The store's own loops, and the leader's upkeep of sessions: it executes deletions (S3) and keeps the state small.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use super::{Sessions, has_store};
 use crate::api::error::ApiError;
 
 const LOOK: Duration = Duration::from_secs(1);
-/// Between two looks at what has no row.
+/// Interval between sweeps of stored data that has no row.
 const SWEEP: Duration = Duration::from_secs(6 * 3600);
 /// Rows of one entry.
 const DROPS_MAX: usize = 1000;
@@ -58,7 +58,7 @@ impl Sessions {
         })
     }
 
-    /// P4: by the clock of deletions, which a wrong wall clock cannot drive ahead.
+    /// P4: uses the clock for age-based deletion, which a wrong wall clock cannot drive ahead.
     fn is_expired(&self, session: &SessionRecord, state: &State) -> bool {
         let is_old = |keep_ms| session.active_at < state.clock().age.minus(keep_ms);
         self.config.keep_ms().is_some_and(is_old) && !session.deleted && session.owner(state).is_none()
@@ -85,7 +85,7 @@ impl Sessions {
         self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, rested })).await
     }
 
-    /// Trees that were sent for a launch that never came, and found sessions beyond `sessions.keep`.
+    /// Deletes trees that were uploaded for a launch that never came, and found sessions beyond `sessions.keep`.
     async fn sweep(&self) -> Result<(), ApiError> {
         let scopes = self.used().await?.scopes().await?;
         let ((_, awaited), age) = self.raft.read(|state| (origins(state), state.clock().age));

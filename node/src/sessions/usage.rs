@@ -1,4 +1,4 @@
-//! A host says what its sessions have spent, and learns what they may (S9, S10).
+//! A host reports what its sessions have spent, and learns what they may spend (S9, S10).
 
 use stratavore_model::{Actor, Command, HostId, State};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};

@@ -97,7 +97,7 @@ pub(crate) fn of(
     })
 }
 
-/// Tokens by scope and name: of all, of each project, and of the present start of each live runner.
+/// Tokens by scope and name: in total, per project, and for the current start of each live runner.
 pub(crate) fn counters(state: &State) -> BTreeMap<(&'static str, &str), u64> {
     let mut sums = BTreeMap::from([(("global", ""), 0_u64)]);
     let mut add = |key, tokens| {

@@ -51,7 +51,7 @@ pub fn renewals(state: &State, now: Millis) -> Vec<RenewBudgets> {
         if due.iter().any(|other| other.period == period && other.time_zone == time_zone) {
             continue;
         }
-        // A node without the zone must not park everybody for good, nor give a second budget for a few hours.
+        // A node that lacks the zone must not park every session permanently, nor give a second budget for a few hours.
         let window = window(period, &time_zone, now).unwrap_or_else(|_| {
             tracing::warn!(
                 time_zone,

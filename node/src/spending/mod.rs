@@ -1,4 +1,4 @@
-//! What apply must not know about spending: the calendar and the price list. And the bill, as people ask for it.
+//! The parts of spending that must stay out of apply, the calendar and the price list; and queries of the bill.
 
 pub(crate) mod bill;
 pub(crate) mod calendar;

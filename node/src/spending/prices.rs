@@ -1,4 +1,4 @@
-//! The price list: from the file that people write to whole numbers.
+//! Parses the user-written price list into whole numbers.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What a node makes of a host's usage reports (S9, S10). No I/O.
+//! How a node processes a host's usage reports (S9, S10). No I/O.
 
 use stratavore_model::command::ChargeUsage;
 use stratavore_model::spending::{UsageReport, meter};
@@ -34,7 +34,7 @@ impl Reports {
         if reports.is_empty() {
             return Vec::new();
         }
-        // After an outage hosts may be quicker than the leader's timer, and what they bring belongs to the new period.
+        // After an outage hosts may be quicker than the leader's timer, and their usage belongs to the new period.
         let renewals = calendar::renewals(state, now).into_iter().map(Command::RenewBudgets);
         renewals.chain([Command::ChargeUsage(ChargeUsage { host: self.host, reports })]).collect()
     }

@@ -1,4 +1,4 @@
-//! Who sends a request, and whether the page of another site made a browser send it.
+//! Authenticates HTTP requests, and detects cross-site requests from browsers.
 
 use std::net::SocketAddr;
 
@@ -23,11 +23,11 @@ use crate::api::error::{ApiError, Kind};
 use crate::convert::{id, user};
 use crate::identity::admission::{ConnectionPlace, Peer};
 
-/// Before the digits of an API token, so that people and scanners know one when they see it.
+/// Prefix of an API token, so that people and scanners recognize one.
 const TOKEN_PREFIX: &str = "sva1.";
 const SECRET_BYTES: usize = 32;
 
-/// What the port of the section `web` has that the API port has not.
+/// The extra settings of the port of the section `web`, which the API port does not have.
 pub(super) struct Site {
     /// `https://HOST[:PORT]`.
     pub(super) origin: String,
@@ -56,8 +56,8 @@ fn host(parts: &Parts) -> &str {
 }
 
 impl Site {
-    /// A name of somebody else that leads here would make their pages ours. Reverse proxies pass on the name that the
-    /// browser used, or write the address that they dial, and no page can hide behind an address.
+    /// A third party's host name that resolves here would make their pages same-origin with ours. Reverse proxies pass on the name that
+    /// the browser used, or write the address that they dial, and no page can hide behind an address.
     pub(super) fn check_host(&self, parts: &Parts) -> Result<(), Problem> {
         let name = |authority: &str| {
             authority.parse::<http::uri::Authority>().ok().map(|at| at.host().to_lowercase())
@@ -102,7 +102,7 @@ impl Site {
     }
 }
 
-/// Browsers send cookies and certificates along whichever page asks, and say which page that is.
+/// Browsers send cookies and certificates regardless of which page makes the request, and name that page.
 pub(super) fn check_origin(parts: &Parts, site: Option<&Site>) -> Result<(), Problem> {
     let own = site.map_or_else(|| format!("https://{}", host(parts)), |site| site.origin.clone());
     let is_own = parts.headers.get(header::ORIGIN).is_none_or(|origin| origin.as_bytes() == own.as_bytes());
@@ -113,7 +113,7 @@ pub(super) fn check_origin(parts: &Parts, site: Option<&Site>) -> Result<(), Pro
     Err(Problem::new(Kind::PermissionDenied, "foreign_origin", message, &format!("open the page at {own}")))
 }
 
-/// Nothing else is looked up.
+/// Only text of this form is looked up.
 fn is_secret(digits: &str) -> bool {
     digits.len() == 2 * SECRET_BYTES && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
@@ -129,7 +129,7 @@ fn no_longer_admitted() -> Problem {
 const HOW_TO_GET_IN: &str = "browser: `stratavore ui`; telephone: `stratavore ui --phone`; program: `stratavore token create --role api --as ROLE`";
 
 impl Web {
-    /// A token counts before the certificate, so that `curl` with both does what it says.
+    /// A token takes precedence over the certificate, so that `curl` with both does what it says.
     pub(super) async fn identify(&self, parts: &Parts, connection: &Connection) -> Result<Caller, Problem> {
         let cookie = self.site.as_ref().and_then(|site| site.cookie(parts));
         // Other schemes are a reverse proxy's own login.
@@ -158,8 +158,8 @@ impl Web {
         Ok(caller)
     }
 
-    /// A place among the node's connections for one call, so that it is cut like them. The caller may have taken its time
-    /// over the body, so it is looked at once more.
+    /// Registers one call among the node's connections, so that it is cut like them. The caller may have sent the body slowly, so its
+    /// identity is checked again.
     pub(super) fn enter(&self, caller: &Caller) -> Result<ConnectionPlace, Problem> {
         let place = self.connections.enter(Some(&caller.peer)).ok_or_else(node_is_full)?;
         self.check_still_admitted(caller).map(|()| place)

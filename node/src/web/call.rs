@@ -1,4 +1,4 @@
-//! From an RPC's name to its function of [`Api`]. The list comes from the .proto files, so a new one changes nothing here.
+//! Dispatches an RPC by name to its function of [`Api`]. The list comes from the .proto files, so a new RPC changes nothing here.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::api::error::ApiError;
 use crate::api::{Answers, Api};
 use crate::identity::admission::Peer;
 
-/// Messages are protobuf here: that is what typed and described ones have in common.
+/// Messages are encoded protobuf here: the common form of typed and dynamic messages.
 pub(super) type Replies = BoxStream<'static, Result<Vec<u8>, ApiError>>;
 
 pub(super) struct Call {
     pub(super) api: Arc<Api>,
     pub(super) peer: Peer,
     pub(super) first: Vec<u8>,
-    /// What follows, where the caller streams too.
+    /// Further messages, if the caller streams too.
     pub(super) more: mpsc::Receiver<Vec<u8>>,
 }
 

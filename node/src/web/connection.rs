@@ -1,5 +1,5 @@
-//! One HTTP connection. Until a request on it has shown a valid secret it keeps a stranger's place, and gives way like a
-//! silent handshake; from then on it is among the node's connections, and is cut with its identity.
+//! One HTTP connection. Until a request on it has presented a valid secret, it holds a pre-auth slot and can be evicted like an idle
+//! handshake; from then on it is among the node's connections, and is cut with its identity.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::server::tasks::TaskKind;
 
 /// From one request to the next. Longer than reverse proxies keep idle connections, so that they close first.
 const IDLE: Duration = Duration::from_secs(130);
-/// For answers that are under way when the node stops or a secret expires.
+/// Grace period for responses in flight when the node stops or a secret expires.
 const LAST_ANSWER: Duration = Duration::from_secs(1);
 /// What a connection can make the node hold unread, in either version of HTTP.
 const UNREAD_BYTES_MAX: u32 = 64 * 1024;
@@ -56,7 +56,7 @@ impl Connection {
         Self { certified, standing: watch::Sender::new(Standing::KeptElsewhere) }
     }
 
-    /// Who has shown a certificate.
+    /// The peer, if it has presented a certificate.
     pub(super) const fn certified(&self) -> Option<&Peer> {
         self.certified.as_ref()
     }
@@ -70,7 +70,8 @@ impl Connection {
         });
     }
 
-    /// A reverse proxy brings one person after another: the connection is then the last one's. Streams have their own place.
+    /// A reverse proxy sends different people's requests in turn: the connection then belongs to the latest. Streams are registered
+    /// separately.
     pub(super) fn proved(&self, caller: &Caller, connections: &Connections) -> Result<(), Problem> {
         match &*self.standing.borrow() {
             _ if self.certified.is_some() => return Ok(()),
@@ -102,7 +103,7 @@ impl Connection {
     }
 }
 
-/// Never, without a time.
+/// Never completes if there is no time.
 pub(super) async fn reached(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time).await,
@@ -131,7 +132,7 @@ fn builder() -> Builder<TokioExecutor> {
 }
 
 impl Web {
-    /// Takes over a connection, behind its handshake if it had one.
+    /// Takes over a connection, after its handshake if it had one.
     pub(crate) fn serve(
         &self,
         io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,

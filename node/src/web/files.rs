@@ -1,4 +1,4 @@
-//! The web page's files, which are part of the program. They hold nothing of a cluster, so anybody may have them.
+//! The web page's files, embedded in the program. They contain no cluster data, so anyone may fetch them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -13,7 +13,7 @@ use super::routes::Found;
 use crate::api::REQUEST_BYTES_MAX;
 use crate::api::error::ApiError;
 
-/// Parameters of the query that are no fields.
+/// Query parameters that are not fields.
 const RESERVED: [&str; 3] = ["request", "key", "channel"];
 
 const DESCRIBED: &str = "/api/v1/openapi.json describes every request";
@@ -62,7 +62,7 @@ fn fill_request_id(message: &mut DynamicMessage, given: &str) {
     }
 }
 
-/// The request of a call: the body or the parameter `request`, over that the query, over that the path.
+/// The request of a call: the body or the parameter `request`, overridden by the query, which is overridden by the path.
 pub(super) fn request(found: &Found, parts: &Parts, body: &[u8]) -> Result<Vec<u8>, Problem> {
     let shape = found.rpc.input();
     let mut object: Map<String, Value> = match super::parameter(parts, "request") {
@@ -88,7 +88,7 @@ pub(super) fn request(found: &Found, parts: &Parts, body: &[u8]) -> Result<Vec<u
     encode(&shape, Value::Object(object), super::text(parts, "idempotency-key"))
 }
 
-/// The way to the field that a parameter names, such as `read.stale`. Those of a `filter` need no prefix.
+/// The path to the field that a parameter names, such as `read.stale`. Fields of a `filter` need no prefix.
 pub(super) fn fields(
     shape: &MessageDescriptor,
     renames: &[(&str, &str)],
@@ -110,7 +110,7 @@ pub(super) fn fields(
     walk(name).or_else(|| walk(&format!("filter.{name}")))
 }
 
-/// What does not fit the field is put there as it is, and refused with the rest of the message.
+/// A value that does not fit the field is inserted as it is, and refused with the rest of the message.
 fn put(object: &mut Map<String, Value>, way: &[FieldDescriptor], text: String) {
     let Some((field, further)) = way.split_first() else { return };
     let slot = object.entry(field.name()).or_insert(Value::Null);

@@ -1,8 +1,7 @@
 //! HTTP: the API as REST, server-sent events and WebSockets, and the web page's files.
 //!
-//! Requests come from the API port, with or without a certificate, and from the port of the section `web`. Routes, JSON
-//! and the OpenAPI document are made from the descriptors of the .proto files, and every call ends in the function of
-//! [`Api`] that gRPC calls too.
+//! Requests come from the API port, with or without a certificate, and from the port of the section `web`. Routes, JSON and the OpenAPI
+//! document are generated from the descriptors of the .proto files, and every call ends in the same function of [`Api`] that gRPC calls.
 
 mod access;
 mod call;
@@ -39,7 +38,7 @@ const PREFIX: &str = "/api/v1/";
 
 /// Bytes are a third longer as base64, and a request may be written with blanks.
 const BODY_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
-/// What is read of somebody who has not said who he is.
+/// Maximum body size read from an unauthenticated caller.
 const STRANGER_BODY_BYTES_MAX: usize = 64 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -53,7 +52,7 @@ pub(crate) struct Web {
     api: Arc<Api>,
     connections: Connections,
     streams: Arc<Streams>,
-    /// Those that serve connections.
+    /// The tasks that serve connections.
     tasks: Tasks,
     /// None on the API port.
     site: Option<Arc<Site>>,
@@ -129,7 +128,7 @@ impl Web {
             }
             _ => {}
         }
-        // Boxed, or each call that waits for news would keep room for all of these.
+        // Boxed, or each long-polling call would hold memory for all of these futures.
         let caller = Box::pin(self.identify(&parts, connection)).await?;
         let body = read(&parts, body, BODY_BYTES_MAX).await?;
         match (&parts.method, path.as_str(), path.strip_prefix("channels/")) {
@@ -146,7 +145,7 @@ impl Web {
         if found.rpc.is_server_streaming() {
             return self.stream(parts, caller, found.rpc, request).await;
         }
-        // Some calls wait for news, and their connection may be another person's too.
+        // Some calls long-poll, and their connection may be shared with another person.
         let place = self.enter(&caller)?;
         let answer = tokio::select! {
             answer = call::unary(self.api.clone(), caller.peer.clone(), &found.rpc, request) => answer?,

@@ -24,7 +24,7 @@ struct Document {
     paths: Map<String, Value>,
 }
 
-/// What the .proto file says above and behind something.
+/// The leading and trailing comments of an item in the .proto file.
 fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let mut locations = file.file_descriptor_proto().source_code_info.iter().flat_map(|info| &info.location);
     let Some(location) = locations.find(|location| location.path == path) else { return String::new() };
@@ -151,7 +151,7 @@ impl Document {
     fn message(&mut self, shape: &MessageDescriptor) -> Value {
         let name = shape.full_name().trim_start_matches("stratavore.v1.");
         if !self.schemas.contains_key(name) {
-            // First, in case it holds itself.
+            // Inserted first, in case the message is recursive.
             self.schemas.insert(name.to_owned(), Value::Null);
             let properties: Map<_, _> =
                 shape.fields().map(|field| (field.name().to_owned(), self.field(&field))).collect();

@@ -1,4 +1,4 @@
-//! Answers and refusals as HTTP has them.
+//! Converts replies and refusals to HTTP responses.
 
 use std::io::Write;
 

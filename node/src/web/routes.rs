@@ -1,4 +1,4 @@
-//! Which path is which RPC. Every RPC is `POST rpc/NAME`; the table adds the paths that people expect.
+//! Maps paths to RPCs. Every RPC is `POST rpc/NAME`; the table adds the paths that people expect.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,14 +9,14 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use super::call::SERVICES;
 use super::reply::Problem;
 
-/// Method, path below `/api/v1/`, RPC, and other names for fields of its request. The first that fits counts.
+/// Method, path under `/api/v1/`, RPC, and aliases for fields of its request. The first match wins.
 pub(super) type Route = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 pub(super) const ROUTES: &[Route] = &[
-    // What the predecessor's users know.
+    // Paths that the predecessor's users know.
     ("GET", "health", "CheckHealth", &[]),
     ("GET", "status", "GetStatus", &[]),
-    // Every loop wakes at every change, so there is nothing to set off: the answer is the state that they work on.
+    // Every loop wakes at every change, so there is nothing to trigger: the answer is the state that they work on.
     ("POST", "reconcile", "GetStatus", &[]),
     ("GET", "runners/list", "ListRunners", &[("project_name", "project")]),
     ("GET", "runners/get", "GetRunner", &[("id", "runner"), ("runner_id", "runner")]),
@@ -79,7 +79,7 @@ pub(super) static RPCS: LazyLock<BTreeMap<String, MethodDescriptor>> = LazyLock:
     methods.map(|method| (method.name().to_owned(), method)).collect()
 });
 
-/// What a request is for.
+/// The route that a request matched.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) rpc: MethodDescriptor,
@@ -106,7 +106,7 @@ fn fit(template: &'static str, path: &str) -> Option<Vec<(&'static str, String)>
     segments.next().is_none().then_some(named)
 }
 
-/// As a query's value, but for the two signs that mean nothing in a path.
+/// Decoded like a query value, except for the two characters that are not special in a path.
 fn decoded(segment: &str) -> String {
     let pair = format!("={}", segment.replace('+', "%2B").replace('&', "%26"));
     url::form_urlencoded::parse(pair.as_bytes()).map(|(_, value)| value).collect()

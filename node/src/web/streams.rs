@@ -1,5 +1,5 @@
-//! Calls that answer by and by, as server-sent events or over a WebSocket. Each has a task that ends it when its caller is
-//! removed, loses a role or expires, whether or not anybody reads.
+//! Streaming calls, as server-sent events or over a WebSocket. Each has a task that ends it when its caller is removed, loses a role or
+//! expires, even if the caller is not reading.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -31,23 +31,23 @@ use crate::convert::id;
 use crate::identity::admission::ConnectionPlace;
 use crate::server::tasks::TaskKind;
 
-/// Proxies cut what is silent for a minute, and a client knows by it that events are not held back.
+/// Proxies close connections that are idle for a minute, and the heartbeat shows a client that events are not held back.
 const HEARTBEAT: Duration = Duration::from_secs(15);
-/// Of one token or device: some tens of open pages.
+/// Maximum streams per token or device: some tens of open pages.
 const STREAMS_MAX: usize = 128;
 /// Messages of a caller that wait for the host.
 const UP_QUEUE: usize = 8;
-/// A WebSocket whose other end has taken nothing for so long is closed.
+/// A WebSocket whose peer has read nothing for this long is closed.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// For the word about why a stream was cut.
+/// Time for sending the reason why a stream was cut.
 const LAST_WORD: Duration = Duration::from_secs(1);
-/// What comes up is keys. The library's 128 KiB would be most of what an open page costs.
+/// Clients send only keystrokes. The library's 128 KiB would be most of what an open page costs.
 const READ_BUFFER_BYTES: usize = 2048;
 
 const EVENTS: &str = "SubscribeEvents";
 
 enum Frame {
-    /// `id`: where a new stream would go on.
+    /// `id`: where a new stream would resume.
     Message {
         json: String,
         id: Option<EventId>,
@@ -95,7 +95,7 @@ pub(super) struct Streams(Mutex<Open>);
 #[derive(Default)]
 struct Open {
     counts: BTreeMap<SpkiHash, usize>,
-    /// Of those that are fed by plain requests. The key is part of the name, so nobody reaches another's.
+    /// The streams that are fed by plain requests. The caller's key is part of the name, so no caller can reach another's stream.
     channels: BTreeMap<(SpkiHash, String), Up>,
 }
 
@@ -125,7 +125,7 @@ struct Stream {
     caller: Caller,
     rpc: MethodDescriptor,
     place: ConnectionPlace,
-    /// Kept, since a call ends when nobody can send to it any more.
+    /// Kept, since a call ends when its last sender is dropped.
     _up: Up,
     channel: Option<String>,
 }
@@ -170,7 +170,7 @@ impl Stream {
         Ok(Self { web: web.clone(), caller, rpc, place, _up: up, channel })
     }
 
-    /// Starts the task; the frames that it makes.
+    /// Starts the task; returns the frames that it produces.
     fn start(self, replies: Replies, from: Option<EventId>) -> mpsc::Receiver<Frame> {
         let (out, frames) = mpsc::channel(1);
         let tasks = self.web.tasks.clone();
@@ -247,8 +247,8 @@ impl Web {
         Ok((headers, Body::from_stream(events)).into_response())
     }
 
-    /// Lets a subscription go on after `Last-Event-ID`. One that begins now is told where that is, so that it misses
-    /// nothing if it breaks before its first event.
+    /// Resumes a subscription after `Last-Event-ID`. A subscription that begins now is told its position, so that it misses nothing if
+    /// it breaks before its first event.
     fn resume(&self, parts: &Parts, encoded: &mut Vec<u8>) -> Result<Option<EventId>, ApiError> {
         let mut request = SubscribeEventsRequest::decode(&encoded[..])
             .map_err(|error| ApiError::Internal(error.to_string()))?;
@@ -282,7 +282,7 @@ async fn converse(socket: WebSocket, mut frames: mpsc::Receiver<Frame>, up: Up) 
         while let Some(Ok(message)) = source.next().await {
             let Message::Text(text) = message else { continue };
             match json::parse(text.as_bytes()).and_then(|value| json::encode(&up.shape, value, "")) {
-                // A call that takes no more still has its last words to say.
+                // A call that accepts no more input may still have final replies to send.
                 Ok(encoded) => drop(up.sender.send(encoded).await),
                 Err(problem) => return Some(problem),
             }
@@ -299,7 +299,7 @@ async fn converse(socket: WebSocket, mut frames: mpsc::Receiver<Frame>, up: Up) 
             sink.send(Frame::Failure(problem).message()).await?;
         }
         sink.close().await?;
-        // Closing with something unread would reset the connection, and the last frames with it.
+        // Closing with unread data would reset the connection, and lose the last frames.
         while let Some(Ok(_)) = source.next().await {}
         Ok::<_, axum::Error>(())
     };

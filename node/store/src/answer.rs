@@ -1,4 +1,4 @@
-//! What this node does when a node, or it itself, asks.
+//! Handles store requests from other nodes, and from this node itself.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ impl Node {
 
     fn serve(&self, verb: Verb, request: &Request) -> Result<Reply> {
         let (disk, key) = (&self.disk, &request.key);
-        // Taken first: what was seen before the node became whole must not count.
+        // Read first: data seen before the node was caught up must not count.
         let mut reply = Reply { whole: disk.is_caught_up(), ..Reply::default() };
         match verb {
             Verb::Look => reply.state = disk.state(key)?,

@@ -23,11 +23,11 @@ use futures::future::BoxFuture;
 pub use archive::ArchiveConfig;
 pub use store::Store;
 
-/// The most that one append takes and one read gives.
+/// Maximum bytes per append and per read.
 pub const CHUNK_MAX: usize = 1 << 20;
 /// No request or answer between nodes is longer.
 pub const MESSAGE_MAX: usize = 3 << 20;
-/// Files of this name are searched, and are refused last when room runs out.
+/// Files of this name are searched, and are refused last when space runs out.
 pub const JOURNAL: &str = "journal";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -42,7 +42,7 @@ pub enum Error {
     Deleted,
     #[error("{0}")]
     Full(String),
-    /// A write that ends so may still take effect. Every operation can be repeated.
+    /// A write that fails with this may still take effect. Every operation can be repeated.
     #[error("{0}")]
     Unavailable(String),
     #[error("{0}")]
@@ -81,9 +81,9 @@ impl Key {
         check_name(&self.scope).and_then(|()| check_name(&self.file))
     }
 
-    /// Where it lies below `streams/`, on a node and in the archive.
+    /// Its path under `streams/`, on a node and in the archive.
     pub fn path(&self) -> String {
-        // With something in front, `..` is a name like any other.
+        // With a prefix, `..` is a name like any other.
         match self.is_scope() {
             true => format!("s-{}", self.scope),
             false => format!("s-{}/{}-{}", self.scope, self.epoch, self.file),
@@ -154,11 +154,11 @@ pub struct Status {
     pub bytes_max: u64,
     /// Before compression; 0 without an archive.
     pub unarchived_bytes: u64,
-    /// This node's trouble with the archive, or else the leader's.
+    /// This node's archive error, or else the leader's.
     pub archive_error: Option<String>,
 }
 
-/// What the store needs to know of the cluster. All but `call` are asked often and must not wait.
+/// What the store needs to know of the cluster. All methods but `call` are called often and must not block.
 pub trait Cluster: Send + Sync + 'static {
     fn me(&self) -> u64;
     /// Two sets during a joint change, none while unknown.
@@ -186,7 +186,7 @@ pub struct Config {
 pub struct Pace {
     /// Between two rounds of repair. The other loops count in these.
     pub round: Duration,
-    /// How long an operation goes on trying after failures.
+    /// How long an operation keeps retrying after failures.
     pub max_wait: Duration,
     /// How long a node may take to answer.
     pub call: Duration,

@@ -21,7 +21,7 @@ pub(crate) fn is_majority(set: &[u64], counts: impl Fn(&u64) -> bool) -> bool {
 }
 
 impl Node {
-    /// Once sent, a request goes on when its future is dropped: the slowest node gets its copy too.
+    /// Once sent, a request continues when its future is dropped: the slowest node gets its copy too.
     pub(crate) fn ask(self: &Arc<Self>, peer: u64, request: Request) -> BoxFuture<'static, Result<Reply>> {
         let node = self.clone();
         let calls =
@@ -85,7 +85,7 @@ impl Node {
         let (mut asked, mut running) = (BTreeSet::new(), FuturesUnordered::new());
         let (mut answers, mut errors) = (BTreeMap::new(), BTreeMap::new());
         loop {
-            // Anew each time: a majority of former voters promises nothing.
+            // Read again each time: a majority of former voters guarantees nothing.
             let sets = self.cluster.voters();
             if sets.iter().all(Vec::is_empty) {
                 return Err(Error::Unavailable("this node does not know the voters yet; try again".into()));
@@ -112,7 +112,7 @@ impl Node {
     }
 }
 
-/// A refusal says more than a silence.
+/// A refusal is more informative than no answer.
 fn verdict(errors: BTreeMap<u64, Error>) -> Error {
     if let Some(refusal) = errors.values().find(|error| !matches!(error, Error::Unavailable(_))) {
         return refusal.clone();

@@ -1,4 +1,4 @@
-//! One life of this node's store: from an opening of its directory until that is closed or found emptied.
+//! One lifetime of this node's store: from opening its directory until that is closed or found emptied.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -19,11 +19,11 @@ pub(crate) struct Node {
     pub disk: Disk,
     pub archive: Option<Archive>,
     pub search: Search,
-    /// Bounds the calls under way to each node.
+    /// Limits the calls in flight to each node.
     pub calls: Mutex<HashMap<u64, Arc<Semaphore>>>,
     /// Chosen by a stream's name, so that it is not fetched from two peers at once.
     pub pulls: [tokio::sync::Mutex<()>; 64],
-    /// All work on files holds it, so that none reaches into the next life.
+    /// All file work holds this lock, so that none extends into the store's next lifetime.
     ended: RwLock<bool>,
 }
 
@@ -63,13 +63,13 @@ impl Node {
         .await
     }
 
-    /// Blocks until no file is worked on.
+    /// Blocks until no file work is in progress.
     pub(crate) fn end(&self) {
         *self.ended.write().unwrap_or_else(PoisonError::into_inner) = true;
         self.search.close();
     }
 
-    /// Whether "nothing" is the answer to every question. The disk may know better than a log in replay.
+    /// Whether the store is empty, so that every query finds nothing. The disk may know better than a log in replay.
     pub(crate) fn is_unused(&self) -> bool {
         self.cluster.is_unused()
             && !self.disk.is_caught_up()

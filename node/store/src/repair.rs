@@ -1,4 +1,4 @@
-//! Follows the changes of the other voters, fetches what this node lacks, and decides when it is whole (S4).
+//! Follows the changes of the other voters, fetches what this node lacks, and decides when this node is caught up (S4).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::{CHUNK_MAX, Error, Key, Result};
 #[derive(Default)]
 struct Trail {
     cursor: Cursor,
-    /// What it has told and this node has not yet taken.
+    /// Changes that the peer has reported and this node has not fetched yet.
     wanted: BTreeMap<Key, State>,
     leads: bool,
 }
@@ -28,7 +28,7 @@ impl Node {
     pub(crate) async fn repair(self: &Arc<Self>) {
         let (mut rounds, mut busy) = (JoinSet::new(), BTreeSet::new());
         let mut trails = BTreeMap::<u64, Trail>::new();
-        // The peers that this node has caught up with under these voters, and whether they were whole.
+        // The peers that this node has caught up with under these voters, and whether they were caught up themselves.
         let (mut voters, mut reached) = (Vec::new(), BTreeMap::new());
         let mut haste = 0.02;
         loop {
@@ -67,7 +67,7 @@ impl Node {
 
     fn has_all(&self, voters: &[Vec<u64>], reached: &BTreeMap<u64, bool>) -> bool {
         let me = self.cluster.me();
-        // Majorities are formed without a learner, so what it has today says nothing of the day when it votes.
+        // Majorities are formed without a learner, so its data today says nothing about when it becomes a voter.
         if !voters.iter().any(|set| set.contains(&me)) {
             return false;
         }
@@ -76,14 +76,14 @@ impl Node {
         if voters.iter().all(vouched) {
             return true;
         }
-        // No node has more, but the archive may. Only a whole peer can stand in for one that is away.
+        // No node has more, but the archive may. Only a caught-up peer can stand in for one that is away.
         voters.iter().all(|set| vouched(set) || exhausted(set))
             && self.archive.as_ref().is_none_or(|archive| {
                 archive.need() || (archive.is_unavailable(self.pace) && reached.values().any(|whole| *whole))
             })
     }
 
-    /// Takes all that was acknowledged before now.
+    /// Fetches all that was acknowledged before now.
     pub(crate) fn catch_up(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
         let each = move |peer| async move {
             let own = peer == self.cluster.me();
@@ -96,7 +96,7 @@ impl Node {
         async move { self.majority(each).await.map(drop) }.boxed()
     }
 
-    /// Takes all that `peer` has now, and says whether it was whole. One message if nothing has changed.
+    /// Fetches all that `peer` has now, and returns whether it was caught up. One message if nothing has changed.
     async fn round(self: &Arc<Self>, peer: u64, trail: &mut Trail) -> Result<bool> {
         let (whole, mut outcome) = (self.follow(peer, trail).await?, Ok(()));
         let (wanted, leads) = (std::mem::take(&mut trail.wanted), trail.leads);
@@ -132,7 +132,7 @@ impl Node {
             let led = std::mem::replace(&mut trail.leads, reply.leads);
             if let (Some(archive), true) = (&self.archive, reply.leads) {
                 archive.hear(reply.archive_error);
-                // What it said of the archive did not count before it led.
+                // The peer's reports about the archive did not count before it became leader.
                 if !led {
                     trail.cursor = Cursor::default();
                     continue;
@@ -169,7 +169,7 @@ impl Node {
         }
     }
 
-    /// Asks for bytes, not for pieces: the peer may have cut them otherwise (S5).
+    /// Asks for bytes, not for pieces: the peer may have split them differently (S5).
     async fn copy(self: &Arc<Self>, peer: u64, key: &Key, theirs: State) -> Result<()> {
         let _turn =
             self.pulls[crc32fast::hash(key.path().as_bytes()) as usize % self.pulls.len()].lock().await;
@@ -205,7 +205,7 @@ impl Node {
         let key = key.clone();
         match self.majority(agrees).await {
             Ok(_) => self.work(move |node| node.disk.discard_diverged(&key, theirs)).await,
-            // Not worth holding up a new node. A whole one asks again until one of the two has yielded.
+            // Not worth delaying a new node. A caught-up node asks again until one of the two copies has yielded.
             Err(Error::Conflict(_)) if !self.disk.is_caught_up() => Ok(()),
             Err(error) => Err(error),
         }

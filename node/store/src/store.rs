@@ -1,4 +1,4 @@
-//! The handle that a node holds. It checks what it is given, and begins a new life when the directory is lost.
+//! The handle that a node holds. It validates its input, and reopens the store when the directory is lost.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -28,7 +28,7 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Makes no file and no thread. The caller sees to it that nobody else uses the directory.
+    /// Creates no file and no thread. The caller ensures exclusive use of the directory.
     pub fn open(config: Config, cluster: Arc<dyn Cluster>) -> Result<Self> {
         Self::open_paced(config, cluster, Pace::default())
     }
@@ -42,7 +42,7 @@ impl Store {
         lock(&self.node).clone()
     }
 
-    /// Repair, joining, index, archive and eviction. Never returns; dropping it stops them.
+    /// Runs repair, compaction, indexing, archiving and eviction. Never returns; dropping it stops them.
     pub async fn run(&self) {
         while !self.closed.load(SeqCst) {
             let node = self.node();
@@ -94,8 +94,8 @@ impl Store {
         self.node().with_retries(|| operation(self.node())).await
     }
 
-    /// Makes the reachable voters whole, a majority at least. Only for the node whose commit has just ended
-    /// [`Cluster::is_unused`]: later it would vouch for a node that has lost its disk.
+    /// Marks the reachable voters, at least a majority, as caught up. Only for the node whose commit has just ended
+    /// [`Cluster::is_unused`]: called later, it would attest a node that has lost its disk.
     pub async fn found(&self) -> Result<()> {
         let request = &Request::new(Verb::Found, &Key::default());
         let found =
@@ -124,7 +124,7 @@ impl Store {
         )))
     }
 
-    /// Gives the length that is now synced on a majority. If that is less than `offset`, nothing was written.
+    /// Returns the length that is now synced on a majority. If that is less than `offset`, nothing was written.
     pub async fn append(&self, key: &Key, offset: u64, bytes: Bytes) -> Result<u64> {
         key.check()?;
         check_length(&bytes)?;
@@ -132,7 +132,7 @@ impl Store {
         self.attempt(|node| async move { node.append(key, offset, bytes.clone()).await }).boxed().await
     }
 
-    /// The longest length at a majority, which a majority has when this returns.
+    /// The longest length among a majority; when this returns, a majority has that length.
     pub async fn secure(&self, key: &Key) -> Result<u64> {
         if self.is_unused(key)? { Ok(0) } else { self.append(key, 0, Bytes::new()).await }
     }
@@ -187,7 +187,7 @@ impl Store {
         self.attempt(|node| async move { node.search(words, limit).await }).boxed().await
     }
 
-    /// As far as this node has heard.
+    /// As far as this node knows.
     pub fn is_deleted(&self, scope: &str) -> bool {
         self.node().disk.state(&Key::of_scope(scope)).is_err()
     }

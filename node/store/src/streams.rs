@@ -1,4 +1,4 @@
-//! The operations on streams, as the node that was called leads them.
+//! The operations on streams, coordinated by the node that was called.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::wire::{Chunk, Entry, PAGE, Point, Request, State, Verb};
 use crate::{CHUNK_MAX, Error, Key, Result, Stream};
 
-/// What some nodes have just said of a stream.
+/// The states of a stream that some nodes have just reported.
 #[derive(Default)]
 pub(crate) struct View(BTreeMap<u64, State>);
 
@@ -36,7 +36,7 @@ impl Node {
         Ok(View(replies.into_iter().map(|(peer, reply)| (peer, reply.state)).collect()))
     }
 
-    /// Looks before it writes: else a node that lags would take bytes that contradict acknowledged ones.
+    /// Reads before it writes: otherwise a lagging node would accept bytes that contradict acknowledged ones.
     pub(crate) async fn append(
         self: &Arc<Self>,
         key: &Key,
@@ -120,7 +120,7 @@ impl Node {
         let mut sources = self.sources(key, offset, view)?.into_iter();
         let (mut running, mut outcome) = (FuturesUnordered::new(), Ok(None));
         loop {
-            // The next one is asked when one has failed or is slow.
+            // The next source is asked when one has failed or is slow.
             if let Some(source) = sources.next() {
                 running.push(self.take(source, key, offset, max.min(CHUNK_MAX as u64)));
             }
@@ -165,7 +165,7 @@ impl Node {
         Ok(Chunk { start: start.unwrap_or_default(), bytes: bytes.into() })
     }
 
-    /// The longest of each name in the lists of a majority, unless one of them has its tombstone.
+    /// For each name, the longest stream in a majority's lists, unless one of them has its tombstone.
     pub(crate) async fn gather(self: &Arc<Self>, verb: Verb, first: &Key) -> Result<Vec<Stream>> {
         self.disk.state(first)?;
         if self.is_unused() {

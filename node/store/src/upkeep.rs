@@ -1,4 +1,4 @@
-//! The loops over this node's files: remove what is deleted, join small pieces, find damage and mend it.
+//! The loops over this node's files: remove deleted streams, compact small pieces, find damage and repair it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::streams::View;
 use crate::wire::{Entry, State};
 use crate::{CHUNK_MAX, Key, Result};
 
-/// Joining copies the whole file, so a longer one must have gathered more pieces.
+/// Compaction copies the whole file, so a longer file must have accumulated more pieces.
 fn surplus_pieces(state: State) -> u64 {
     state.pieces.saturating_sub(16 + (state.held() >> 15))
 }
@@ -70,7 +70,7 @@ impl Node {
         }
     }
 
-    /// Writes the file anew in large pieces, from its own sound bytes or else from those of others.
+    /// Rewrites the file in large pieces, from its own intact bytes or else from other copies.
     async fn rewrite(self: &Arc<Self>, key: &Key) -> Result<()> {
         let state = self.disk.state(key)?;
         if self.cluster.voters().is_empty() {
@@ -91,7 +91,7 @@ impl Node {
         self.work(move |node| node.disk.replace(&key, draft)).await
     }
 
-    /// Reads everything slowly, so that damage is noted while other copies are still sound.
+    /// Reads everything slowly, so that damage is found while other copies are still intact.
     pub(crate) async fn scrub(self: &Arc<Self>) {
         self.rest(60.0).await;
         let mut last = Key::default();

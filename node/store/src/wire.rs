@@ -1,4 +1,4 @@
-//! What nodes say to each other: one byte of version, then a protobuf message.
+//! The store's node-to-node messages: one version byte, then a protobuf message.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,7 +10,7 @@ const VERSION: u8 = 1;
 /// Entries in one answer. Each has less than 400 bytes.
 pub(crate) const PAGE: usize = 1000;
 
-/// A place in a stream with the CRC-32 of all before it, which is the same however the bytes were cut (S5).
+/// A position in a stream with the CRC-32 of everything before it, which is the same however the bytes were split (S5).
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub(crate) struct Point {
     #[prost(uint64, tag = "1")]
@@ -60,12 +60,12 @@ impl Chunk {
 /// What one node has of a stream.
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub(crate) struct State {
-    /// The node's file begins here. What lies before is in the archive.
+    /// The node's file begins here. Earlier bytes are in the archive.
     #[prost(message, required, tag = "1")]
     pub base: Point,
     #[prost(message, required, tag = "2")]
     pub end: Point,
-    /// What the leader says the archive has. Nothing is dropped on this word alone.
+    /// The archived length, as the leader reports it. Nothing is dropped on this report alone.
     #[prost(uint64, tag = "3")]
     pub archived: u64,
     /// Of the file.
@@ -95,7 +95,7 @@ pub(crate) struct Entry {
     pub state: State,
 }
 
-/// How far somebody has followed a node's changes, which are numbered anew in each life of its store.
+/// A position in a node's changes, which are renumbered in each lifetime of its store.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Cursor {
     #[prost(fixed64, tag = "1")]
@@ -108,9 +108,9 @@ pub(crate) struct Cursor {
 pub(crate) enum Verb {
     /// The state of `key`.
     Look = 0,
-    /// Take `chunk` if it leaves no gap, and sync. What lies before `base` may be left to the archive.
+    /// Append `chunk` if it leaves no gap, and sync. Bytes before `base` may be left to the archive.
     Write = 1,
-    /// At most `max` bytes from `offset`; none if the node has no sound ones.
+    /// At most `max` bytes from `offset`; none if the node has no intact ones.
     Read = 2,
     /// The streams of its scope that follow `key`.
     List = 3,
@@ -119,7 +119,7 @@ pub(crate) enum Verb {
     Delete = 5,
     /// What changed after `cursor`.
     Changes = 6,
-    /// Nothing was ever stored, so the node is whole.
+    /// Nothing was ever stored, so the node is caught up.
     Found = 7,
     /// Fetch now what the other voters have.
     CatchUp = 8,
@@ -213,7 +213,7 @@ impl Reply {
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     let mut bytes = Vec::with_capacity(1 + message.encoded_len());
     bytes.push(VERSION);
-    // Fails only for lack of room, and a vector grows.
+    // Fails only for lack of buffer space, and a vector grows.
     message.encode(&mut bytes).ok();
     bytes.into()
 }

@@ -1,4 +1,4 @@
-//! What an agent sees: orders, acknowledgements, grants, and its removal.
+//! Tests what an agent sees: commands, acknowledgements, grants, and its removal.
 
 use stratavore_certs::{KeyPair, PublicKey};
 use stratavore_proto::v1::{self, agent_message, node_message};
@@ -116,7 +116,7 @@ async fn a_new_connection_brings_the_full_set_and_replaces_the_old_one() {
     soon("the end of the second connection", new.quic.closed()).await;
     assert!(new.messages.recv().await.is_some() || new.quic.close_reason().is_some());
 
-    // A connection that is older than the present one gets no place.
+    // A connection that is older than the current one is not accepted.
     let stale = v1::Hello { connection: 1, ..host.hello() };
     let mut late = host.greet(&node, stale).await;
     let refused =
@@ -209,9 +209,9 @@ async fn a_removed_host_is_told_and_cut_and_stays_out() {
         .await;
     soon("the end of the connection", agent.quic.closed()).await;
     assert!(began.elapsed().as_secs() < 20, "took {:?}", began.elapsed());
-    // P10: nobody has heard that it runs, so it has nothing to lose and waits for another host.
+    // P10: the runner was never reported as running, so it has nothing to lose and waits for another host.
     assert_eq!(client.runner(&id).await.state(), v1::RunnerState::Pending);
-    // Alert 44 in the handshake, or right behind it.
+    // Alert 44 in the handshake, or right after it.
     match soon("the refusal", host.quic(node.at.quic)).await {
         Err(error) => assert!(error.to_string().contains("44"), "{error}"),
         Ok(quic) => {

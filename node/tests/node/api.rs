@@ -1,4 +1,4 @@
-//! Projects, launches, retries, explanations: what people ask a node that has no host yet.
+//! Tests user requests to a node that has no host yet: projects, launches, retries, explanations.
 
 use stratavore_proto::v1;
 use tonic::Code;

@@ -1,4 +1,4 @@
-//! Who gets in: nobody without a registered certificate, hosts not on the API port, removed keys not at all.
+//! Tests admission: a registered certificate is required, hosts are refused on the API port, and removed keys are refused everywhere.
 
 use prost::Message;
 use stratavore_certs::{Ca, Credentials, Identity, KeyPair, Role, Validity, tls};
@@ -10,8 +10,8 @@ use crate::client::{self, Client, joined, reason};
 use crate::fake_agent::Host;
 use crate::harness::{Node, soon};
 
-/// Calls a method with an empty message, as far as the headers of the answer: streams may never end. The refusal of a
-/// stranger comes before any handler.
+/// Calls a method with an empty message and reads only the response headers, since streams may never end. An unauthenticated caller is
+/// refused before any handler.
 async fn call(channel: &Channel, path: &str) -> Result<(), tonic::Status> {
     let mut grpc = tonic::client::Grpc::new(channel.clone());
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(format!("{error:?}")))?;
@@ -120,7 +120,7 @@ async fn without_a_certificate_nobody_gets_in() {
             Ok(channel) => assert!(call(&channel, "/stratavore.v1.ClusterService/GetStatus").await.is_err()),
         }
     }
-    // A user is nobody on the raft port.
+    // A user has no access to the raft port.
     match client::channel(node.at.raft, tls::grpc_client(&admin).unwrap()).await {
         Err(_) => {}
         Ok(channel) => assert!(call(&channel, "/stratavore.raft.v1.RaftService/Vote").await.is_err()),

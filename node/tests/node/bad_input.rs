@@ -57,7 +57,7 @@ async fn broken_frames_end_the_connection_and_nothing_else() {
         bytes
     };
     for bytes in [oversized, vec![0xff; 16], vec![3, 0xff, 0xff, 0xff]] {
-        // As first frame, and behind a hello.
+        // As the first frame, and after a hello.
         let quic = host.quic(node.at.quic).await.unwrap();
         let (mut send, _recv) = quic.open_bi().await.unwrap();
         send.write_all(&bytes).await.unwrap();

@@ -1,4 +1,4 @@
-//! Agents of any node: grants, orders, reports and terminals find their way.
+//! Tests that grants, commands, reports and terminals are routed correctly for agents of any node.
 
 use stratavore_proto::v1::{self, agent_message, attach_response, host_stream_reply, node_message};
 use tokio::sync::mpsc;
@@ -42,7 +42,7 @@ struct Scene {
 
 impl Scene {
     async fn new() -> Self {
-        // What is sent by and by hides what should have been sent at once.
+        // Periodic sends would hide a message that should have been sent immediately.
         let seldom =
             |config: &mut stratavore_node::config::Config| config.daemon.reconcile_interval_seconds = 3600;
         let cluster = Cluster::start_with(3, seldom).await;
@@ -127,7 +127,7 @@ async fn p5_a_leader_without_its_quorum_grants_nothing() {
     for other in (0..3).filter(|other| *other != leader) {
         cluster.nodes[other].halt().await;
     }
-    // It takes itself for the leader still, but nobody confirms that.
+    // It still considers itself the leader, but no other node confirms that.
     let renewal = v1::Renewal { b0_ns: 7_000, ..agent.renewal() };
     agent.say(agent_message::Message::Renewal(renewal)).await;
     let late = |message| grant(message).filter(|grant| grant.renewal.as_ref().unwrap().b0_ns == 7_000);
@@ -220,7 +220,7 @@ async fn a_terminal_is_reached_through_any_node() {
     host.await.unwrap();
 }
 
-/// Its first agent was killed: nobody closes that connection, and for long it looks alive.
+/// Its first agent was killed: nothing closes that connection, and it looks alive for a long time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_has_come_back_through_another_node_is_asked_there() {
     let scene = Scene::new().await;

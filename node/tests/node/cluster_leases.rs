@@ -1,4 +1,4 @@
-//! Leases over several nodes: hosts that fall silent are fenced, and what may be replaced is (P7, P8, P13).
+//! Leases over several nodes: unresponsive hosts are fenced, and their replaceable runners are replaced (P7, P8, P13).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ fn short(config: &mut stratavore_node::config::Config) {
     config.lease.hold_max_ms = 20_000;
 }
 
-/// An agent whose shims hold deadlines, as far as its renewals say: they go on until it falls silent.
+/// An agent whose renewals report that its shims hold deadlines; it keeps renewing until it falls silent.
 struct Renewing {
     agent: Agent,
     say: mpsc::Sender<agent_message::Message>,
@@ -34,7 +34,7 @@ struct Renewing {
 
 impl Renewing {
     async fn of(mut agent: Agent) -> Self {
-        // The control stream is the renewer's now; nobody sees a stream on which nothing is written.
+        // The renewer owns the control stream now; a stream with nothing written to it is invisible to the peer.
         let (unused, _) = agent.quic.open_bi().await.unwrap();
         let mut control = std::mem::replace(&mut agent.send, unused);
         let (renewal, phase) = (agent.renewal(), agent.phase.clone());
@@ -91,7 +91,7 @@ async fn bounded(node: &Node, host: &str) {
     .await;
 }
 
-/// Whether `others` takes anything new, so that what is launched goes elsewhere.
+/// Sets whether `others` accepts new runners, so that launches go elsewhere.
 async fn only(client: &mut Client, others: &str, cordoned: bool) {
     let request = v1::SetHostCordonRequest { request_id: request_id(), host: others.into(), cordoned };
     client.hosts.set_host_cordon(request).await.unwrap();

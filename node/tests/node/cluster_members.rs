@@ -194,7 +194,7 @@ async fn a_token_for_something_else_or_a_directory_in_use_is_refused() {
     assert_eq!(failure.code, Code::Permission, "{failure}");
 }
 
-/// One node's certificate at another one's address: whoever dials must not take it for the node that is meant.
+/// One node's certificate at another node's address: the dialling node must not mistake it for the intended one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_dialled_under_a_wrong_identity_is_refused() {
     let cluster = Cluster::start(3).await;

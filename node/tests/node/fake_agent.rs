@@ -126,7 +126,7 @@ impl Agent {
         soon("a frame", self.messages.recv()).await.expect("stream ended")
     }
 
-    /// The next frame of one kind; others are passed over.
+    /// The next frame of one kind; others are skipped.
     pub(crate) async fn wait_for<T>(&mut self, pick: impl Fn(node_message::Message) -> Option<T>) -> T {
         loop {
             let message = self.next().await;
@@ -188,7 +188,7 @@ pub(crate) fn observation(line: &v1::DesiredRunner, rev: u64, state: v1::RunnerS
     }
 }
 
-/// How a command ended well.
+/// A report that the command exited successfully.
 pub(crate) fn exited(line: &v1::DesiredRunner, rev: u64) -> v1::Observation {
     v1::Observation {
         exit: Some(v1::Exit { code: Some(7), reason: "exited".into(), ..Default::default() }),

@@ -23,10 +23,10 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Ports that one process of tests takes from.
 const BLOCK: u16 = 200;
-/// Blocks above 10,000. Above them lie the ports of the tests from outside, and above those the ones that the kernel gives out.
+/// Blocks above 10,000. Above them are the ports of the black-box tests, and above those the ones that the kernel assigns.
 const BLOCKS: u16 = 50;
 
-/// The first port of a block that is this process's until it ends: the port of a stopped node looks free to everybody else.
+/// The first port of a block that this process owns until it exits, since the port of a stopped node looks free to other processes.
 static PORTS: LazyLock<(File, u16)> = LazyLock::new(|| {
     let locks =
         std::env::temp_dir().join(format!("stratavore-node-ports-{}", rustix::process::getuid().as_raw()));
@@ -119,7 +119,7 @@ impl Node {
         join::join(dir.path(), request, &config).await.unwrap();
         let mut node = Self { at: first.at, dir, config, server: None };
         node.start_again().await;
-        // Until it has some state it knows nobody, and nobody is admitted.
+        // Until the node has some state it knows no keys, and admits no peer.
         eventually("the first state", || async {
             let raft = node.raft();
             (raft.is_fresh() && raft.read(|state| state.cluster().is_some())).then_some(())

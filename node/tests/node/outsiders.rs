@@ -1,5 +1,5 @@
-//! Who is let in, and who learns of whom: registered keys only, whatever a CA has signed. Every node that was ever removed keeps
-//! the key of the CA of its time.
+//! Tests which peers are admitted, and how they learn of each other: only registered keys are, whatever a CA has signed. Every node that
+//! was ever removed keeps the key of the CA of its time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ fn ca_of(node: &Node) -> (String, Ca) {
     (cluster, Ca::from_parts(&certificate, key.reveal()).unwrap())
 }
 
-/// What somebody with the CA's key can make of it.
+/// Credentials forged with the CA's key.
 fn forged(node: &Node, id: u64) -> Credentials {
     let (cluster, ca) = ca_of(node);
     forged_by(&ca, Identity::Node { cluster, id })
@@ -72,7 +72,7 @@ async fn p18_a_removal_leaves_the_removed_node_with_a_ca_that_nobody_needs() {
     let mut client = cluster.client(0).await;
     let removed = client.cluster.remove_node(request.clone()).await.unwrap().into_inner();
     assert!(removed.changes_ca);
-    // P25: whoever did not get the answer asks again.
+    // P25: a client that did not get the answer retries.
     let again = client.cluster.remove_node(request).await.unwrap().into_inner();
     assert_eq!(again.node.unwrap().id, 2);
     let present = eventually("another CA", || async {
@@ -82,7 +82,7 @@ async fn p18_a_removal_leaves_the_removed_node_with_a_ca_that_nobody_needs() {
     .await;
     cluster.nodes[second].halt().await;
 
-    // Somebody who has not heard of it gets in, and hears of it; then he believes nobody whom the former one has certified.
+    // A client that does not know the new CA is admitted and learns of it; then it trusts no node that the old CA certified.
     let at = cluster.nodes[0].at;
     let follows = away.trusting(present.certificate_der()).unwrap();
     for person in [&away, &follows] {

@@ -47,7 +47,7 @@ async fn metrics_show_state_and_flow() {
     let mut client = Client::admin(&node).await;
     client.project("demo").await;
     client.launch("demo", 2).await;
-    // Counters follow the state by a moment.
+    // Counters lag the state by a moment.
     let expected = [
         "stratavore_runners{state=\"starting\"} 2",
         "stratavore_runners_by_project{project=\"demo\"} 2",

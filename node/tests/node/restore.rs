@@ -1,4 +1,4 @@
-//! A node from a backup, and what a program that is too old or a directory that is in use says.
+//! Tests restoring a node from a backup, and the errors for a program that is too old or a directory that is in use.
 
 use std::path::Path;
 

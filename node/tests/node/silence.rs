@@ -1,4 +1,4 @@
-//! Whoever says nothing keeps nobody out.
+//! Tests that idle connections do not lock out other clients.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::fake_agent::Host;
 use crate::harness::Node;
 
-/// More than one port has places for.
+/// More than one port has pre-auth slots for.
 const SILENT: usize = 1_200;
 
 async fn silent(port: SocketAddr) -> Vec<TcpStream> {
@@ -22,7 +22,7 @@ async fn silent(port: SocketAddr) -> Vec<TcpStream> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_speaks_gets_in_where_the_silent_have_taken_all_places() {
-    // Both ends are in this process; the usual limit is for less.
+    // Both ends are in this process, and the usual limit is too low for that.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).unwrap();
     let node = Node::start().await;

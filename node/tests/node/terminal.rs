@@ -253,7 +253,7 @@ async fn what_cannot_be_attached_says_why_at_once() {
         let mut terminal = scene.client.terminal.clone();
         let status = terminal.get_screen(screen(&runner)).await.unwrap_err();
         assert_eq!(reason(&status), "host_disconnected");
-        // Until the node has heard of the end, it is a stream that broke, and of no host by name.
+        // Until the node has learned of the end, the error is a broken stream and names no host.
         status.message().contains("h1").then_some(())
     })
     .await;

@@ -1,7 +1,6 @@
 //! The client of the join port: a token and a key become a certificate.
 //!
-//! Redeeming a token twice with one key is redeeming it once. So callers store the key first, and a call whose answer may
-//! have been lost is repeated.
+//! Redeeming a token is idempotent for one key. So callers store the key first, and repeat a call whose answer may have been lost.
 
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ pub enum JoinError {
     Setup(#[from] stratavore_certs::Error),
     #[error("this is not the cluster that the token was made for; the secret was not sent")]
     OtherCluster(#[source] Refusal),
-    /// The cluster's last word; `reason` and `next` are empty where it gave none.
+    /// The cluster's final refusal; `reason` and `next` are empty where it gave none.
     #[error("the join was refused: {message}")]
     Refused { kind: Kind, reason: String, message: String, next: String },
     /// Another server, or the same one later, may answer.
@@ -51,7 +50,7 @@ pub enum Kind {
 }
 
 impl JoinError {
-    /// For whoever typed `join`; empty when there is none to name.
+    /// Advice for the person who ran `join`; empty when there is none.
     #[must_use]
     pub fn next_step(&self) -> &str {
         match self {
@@ -92,7 +91,7 @@ pub fn request(token: &JoinToken, key: &KeyPair) -> Result<JoinRequest, JoinErro
 /// Asks every server in turn until one has answered.
 ///
 /// # Errors
-/// The first that is final, or the last [`JoinError::Unanswered`].
+/// The first final error, or the last [`JoinError::Unanswered`].
 pub async fn redeem(
     servers: &[String],
     token: &JoinToken,
@@ -159,7 +158,7 @@ fn error_of(status: &Status) -> JoinError {
     JoinError::Refused { kind, reason, message, next: metadata.remove("next_step").unwrap_or_default() }
 }
 
-/// The certificate of an answer, believed only as far as it fits the token and the key.
+/// The certificate of an answer, trusted only if it matches the token and the key.
 ///
 /// # Errors
 /// [`JoinError::Unusable`].

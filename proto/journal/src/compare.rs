@@ -1,4 +1,4 @@
-//! Two checkpoints compared from the store alone, for a machine that has no clone of their repository.
+//! Compares two checkpoints using only the store, for a machine that has no clone of their repository.
 
 use std::path::Path;
 

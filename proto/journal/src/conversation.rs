@@ -1,4 +1,4 @@
-//! A conversation: journals, each up to the joint that the next one names (S2). What lies behind a joint is late.
+//! A conversation: a chain of journals, each up to the resume point that the next one names (S2). Records after a resume point are late.
 
 use std::collections::VecDeque;
 
@@ -58,18 +58,18 @@ pub struct Records {
     /// Of the first part.
     fetched: u64,
     buffer: BytesMut,
-    /// So many bytes of the buffer hold no line end.
+    /// This many bytes of the buffer contain no line end.
     searched: usize,
 }
 
 impl Records {
-    /// Of these journals, each from its beginning.
+    /// The records of these journals, each from its beginning.
     #[must_use]
     pub fn of(scope: &str, parts: Vec<Point>) -> Self {
         Self { scope: scope.into(), parts: parts.into(), fetched: 0, buffer: BytesMut::new(), searched: 0 }
     }
 
-    /// Of the conversation that ends at `end`.
+    /// The records of the conversation that ends at `end`.
     pub async fn until<R: Remote>(remote: &R, scope: &str, end: Option<Point>) -> Result<Self, R::Error> {
         Ok(Self::of(scope, parts(remote, scope, end).await?))
     }
@@ -80,7 +80,7 @@ impl Records {
         Self { fetched: bytes, ..self }
     }
 
-    /// The place behind the record that was read last.
+    /// The position after the record that was read last.
     #[must_use]
     pub fn place(&self) -> Point {
         let epoch = self.parts.front().map_or(0, |part| part.epoch);

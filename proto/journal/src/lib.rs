@@ -1,5 +1,5 @@
-//! What a session is in the store: one journal for each epoch, and the packs of its checkpoints. Nodes, hosts and the
-//! command line read and write it alike, each through its own [`Remote`]. `docs/sessions.md` has the format.
+//! A session's form in the store: one journal for each epoch, and the packs of its checkpoints. Nodes, hosts and the command line all
+//! read and write it, each through its own [`Remote`]. `docs/sessions.md` has the format.
 
 pub mod compare;
 pub mod conversation;

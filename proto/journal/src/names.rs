@@ -6,17 +6,17 @@ use stratavore_checkpoint::Pack;
 use stratavore_proto::v1::{Epoch, StoreKey};
 
 pub const JOURNAL: &str = "journal";
-/// Beginnings of file names.
+/// Prefixes of file names.
 pub const PACK: &str = "pack.";
 pub const HISTORY: &str = "history.";
 pub const HOME: &str = "home.";
-/// Beginnings of the scopes that are no sessions.
+/// Prefixes of the scopes that are not sessions.
 pub const PROJECT: &str = "project.";
 pub const SEED: &str = "seed.";
 
 const INDEX_BITS: u32 = 48;
 
-/// An epoch as the store numbers it, in the same order. 0 is what a session was given at its birth.
+/// An epoch as the store numbers it, in the same order. 0 holds what a session was given at its creation.
 #[must_use]
 pub const fn number(epoch: Epoch) -> u64 {
     epoch.incarnation << INDEX_BITS | epoch.index
@@ -50,13 +50,13 @@ pub fn pack(scope: &str, project: &str, pack: &Pack) -> StoreKey {
     if pack.shared { shared(project, &file) } else { object(scope, &file) }
 }
 
-/// The beginning of the names of a person's memory.
+/// The name prefix of a person's memory.
 #[must_use]
 pub fn memory(person: &str) -> String {
     by_content("memory.", person.as_bytes()) + "."
 }
 
-/// A name under which two writers cannot differ.
+/// A content-addressed name, under which two writers cannot differ.
 #[must_use]
 pub fn by_content(beginning: &str, content: &[u8]) -> String {
     format!("{beginning}{}", HEXLOWER.encode(&Sha256::digest(content)[..16]))

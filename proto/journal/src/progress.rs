@@ -1,4 +1,4 @@
-//! Words for work that takes longer than a second.
+//! Progress messages for work that takes longer than a second.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ pub enum Unit {
 #[derive(Debug)]
 pub struct Meter {
     told: Instant,
-    /// The present step: its total, and since when it has come how far.
+    /// The current step: its total, and its progress at a starting time.
     step: (u64, Instant, u64),
 }
 
@@ -26,7 +26,7 @@ impl Default for Meter {
 }
 
 impl Meter {
-    /// Whether it is time for a line; it then counts as told.
+    /// Whether it is time for a line; it then counts as printed.
     pub fn is_due(&mut self, now: Instant) -> bool {
         let is_due = now.duration_since(self.told) >= PERIOD;
         if is_due {

@@ -15,7 +15,7 @@ pub struct Point {
 #[serde(rename_all = "snake_case")]
 pub enum Record {
     Begin(Box<Begin>),
-    /// A line of one of the program's transcripts; `end` is the length of the host's file behind it.
+    /// A line of one of the program's transcripts; `end` is the length of the host's file after it.
     Line {
         file: String,
         end: u64,
@@ -26,18 +26,18 @@ pub enum Record {
         role: String,
         text: String,
     },
-    /// So many turns have ended.
+    /// This many turns have ended.
     Turn(u32),
     Checkpoint(Box<Mark>),
     Totals(Totals),
-    /// The program has ended and all its lines stand above; `cut` if it was stopped within a turn.
+    /// The program has ended and all its lines precede this record; `cut` if it was stopped within a turn.
     End {
         cut: bool,
         by_itself: bool,
     },
 }
 
-/// The first record. It says enough to give the session a row again.
+/// The first record. It has enough data to recreate the session's row.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Begin {
@@ -71,7 +71,7 @@ pub struct Mark {
     pub checkpoint: Checkpoint,
 }
 
-/// The occasion of a checkpoint.
+/// The reason for a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Why {

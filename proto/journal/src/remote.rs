@@ -8,9 +8,9 @@ use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{StoreKey, StoreRequest, StoreResponse, StoreStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt, AsyncWriteExt};
 
-/// Of one call: well within a frame, and a few seconds on a slow line.
+/// Bytes per call: well within a frame, and a few seconds on a slow line.
 pub const PIECE_BYTES: u32 = 512 * 1024;
-/// Answers that bring an upload no further, before it is given up.
+/// How many answers without progress an upload tolerates before it fails.
 const SETBACKS_MAX: u32 = 8;
 
 /// What is wrong with a local file, or missing in the store.
@@ -73,7 +73,7 @@ pub async fn get<R: Remote>(remote: &R, key: &StoreKey, from: u64, end: u64) -> 
     Ok(all)
 }
 
-/// All small objects whose names begin with the key's. One that is being written is not whole.
+/// All small objects whose names begin with the key's. One that is being written is incomplete.
 pub async fn get_all<R: Remote>(remote: &R, key: &StoreKey) -> Result<Vec<Vec<u8>>, R::Error> {
     let mut all = Vec::new();
     for StoreStream { file, length, .. } in list(remote, key).await? {
@@ -87,7 +87,7 @@ pub async fn put<R: Remote>(remote: &R, key: &StoreKey, content: &[u8]) -> Resul
     send(remote, key, Cursor::new(content), 0, content.len() as u64).await
 }
 
-/// Stores a file up to `end`. `from` is what the store is believed to have; it gets more if it has less (S6).
+/// Stores a file up to `end`. `from` is the length that the store is assumed to have; if it has less, the missing part is sent too (S6).
 pub async fn upload<R: Remote>(
     remote: &R,
     key: &StoreKey,
@@ -129,7 +129,7 @@ async fn send<R: Remote>(
     Ok(())
 }
 
-/// Makes a file reach `end`; what it has stays.
+/// Extends a local file to `end`, keeping its existing bytes.
 pub async fn download<R: Remote>(remote: &R, key: &StoreKey, path: &Path, end: u64) -> Result<(), R::Error> {
     let mut file =
         tokio::fs::OpenOptions::new().create(true).append(true).open(path).await.map_err(at(path))?;

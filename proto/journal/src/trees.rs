@@ -1,11 +1,11 @@
-//! Checkpoints between a vault and the store.
+//! Transfers checkpoints between a vault and the store.
 
 use stratavore_checkpoint::{History, Pack, Taken, Vault};
 
 use crate::names;
 use crate::remote::{self, Remote, RemoteError};
 
-/// Whose checkpoints they are.
+/// The owner of the checkpoints.
 #[derive(Debug, Clone, Copy)]
 pub struct Trees<'a> {
     pub scope: &'a str,
@@ -19,7 +19,7 @@ impl Trees<'_> {
         Ok(all.iter().filter_map(|object| serde_json::from_slice(object).ok()).collect())
     }
 
-    /// Stores the new packs, and then what names them (S6). Their files go, also after a failure.
+    /// Stores the new packs, and then the objects that name them (S6). The pack files are deleted, even after a failure.
     pub async fn send<R: Remote>(self, remote: &R, vault: &Vault, taken: &Taken) -> Result<(), R::Error> {
         let mut sent = Ok(());
         for pack in &taken.new_packs {
@@ -53,7 +53,7 @@ impl Trees<'_> {
         Ok(())
     }
 
-    /// Whether the store has each of the packs whole.
+    /// Whether the store has each of the packs completely.
     pub async fn has<R: Remote>(self, remote: &R, packs: &[Pack]) -> Result<bool, R::Error> {
         let mut stored = remote::list(remote, &names::object(self.scope, names::PACK)).await?;
         stored.extend(remote::list(remote, &names::shared(self.project, names::PACK)).await?);

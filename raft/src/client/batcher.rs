@@ -1,6 +1,9 @@
-//! Proposals that wait together travel as one entry: log, replication, apply and answers are paid once for all of them.
-//! Nothing waits for company while nothing is on its way. A second entry leaves beside the first when it carries its
-//! share of the callers: many small ones would cost more than they hasten.
+//! Combines waiting proposals into one Raft log entry, so that logging, replication, apply and replies are paid once for all of them.
+//! Rule numbers (P7, P23) refer to docs/protocol.md.
+//!
+//! An entry is *in flight* from when it is sent until its result is known. While none is in flight, a proposal is sent at once. While
+//! one is, a second is sent only when half of the recent peak number of callers are waiting, or enough to fill a batch: many small
+//! entries would cost more than they gain.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,21 +22,23 @@ use crate::error::ProposeError;
 use crate::record::{batch_of, encode_batch};
 use crate::types::Command;
 
-/// Entries of callers on their way: one is being synced while the one before it is being applied.
+/// Maximum entries in flight, not counting those that bypass batching. With two, one can be synced to disk while the previous one is
+/// being applied.
 const IN_FLIGHT_MAX: usize = 2;
 
-/// Proposals of one entry, well below the model's own bound: the answer to the first waits for the last.
+/// Maximum proposals per entry, well below the model's own limit: the reply to the first waits for the last.
 const BATCH_PROPOSALS_MAX: usize = 256;
 
-/// Their bytes: a quarter of an entry's bound (P23), so that one more of any size that fits still does.
+/// Maximum total size of the proposals in a batch. It is a quarter of the 1 MiB limit of an entry (P23), which leaves ample room, and
+/// larger than any proposal that is batched, so the first waiting one always fits.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
-/// Proposals above this go alone: they would gain nothing and hold up others.
+/// Proposals of this size or more bypass batching: they would gain nothing and delay others.
 const ALONE_BYTES_MIN: usize = 32 << 10;
 
 type ProposeResult = Result<Applied, ProposeError>;
 
-/// The proposals of this node while it leads. Cheap to clone.
+/// Batches and writes the proposals of this node while it leads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Batcher {
     core: Core,
@@ -41,16 +46,18 @@ pub(crate) struct Batcher {
     open_batch: Arc<Mutex<OpenBatch>>,
 }
 
+/// The proposals that wait for the next entry, and the counts that decide when to send it.
 #[derive(Default)]
 struct OpenBatch {
+    /// The number of entries in flight.
     underway: usize,
     waiting: VecDeque<Proposal>,
-    /// Of proposals that wait or are on their way.
+    /// Counts proposals that are waiting or in flight.
     concurrency: Concurrency,
 }
 
 impl OpenBatch {
-    /// One caller more; whether it may leave at once, by itself.
+    /// Registers a caller; returns whether its proposal may be sent immediately, alone.
     fn arrived(&mut self) -> bool {
         self.concurrency.arrived();
         let alone = self.underway == 0;
@@ -58,19 +65,20 @@ impl OpenBatch {
         alone
     }
 
-    /// The proposals of an entry that is to leave now; none when it is not worth one yet. Whoever waits then is taken
-    /// along when an entry has ended.
-    fn leave(&mut self) -> Vec<Proposal> {
+    /// Removes and returns the proposals to send now as one entry, and counts that entry as in flight. Returns none if an entry is not
+    /// worthwhile yet; this is checked again whenever a proposal arrives or an entry completes.
+    fn take_ready(&mut self) -> Vec<Proposal> {
         let share = self.concurrency.share(IN_FLIGHT_MAX).min(BATCH_PROPOSALS_MAX);
         let due = self.underway == 0 || (self.underway < IN_FLIGHT_MAX && self.waiting.len() >= share);
-        let leaving = if due { take(&mut self.waiting) } else { Vec::new() };
-        self.underway += usize::from(!leaving.is_empty());
-        leaving
+        let to_send = if due { take_batch(&mut self.waiting) } else { Vec::new() };
+        self.underway += usize::from(!to_send.is_empty());
+        to_send
     }
 
-    fn ended(&mut self, carried: usize) {
+    /// Records that an entry with `proposal_count` proposals has completed.
+    fn ended(&mut self, proposal_count: usize) {
         self.underway -= 1;
-        self.concurrency.left(carried);
+        self.concurrency.left(proposal_count);
     }
 }
 
@@ -80,25 +88,25 @@ struct Proposal {
     answer: oneshot::Sender<ProposeResult>,
 }
 
-/// One of the [`IN_FLIGHT_MAX`] places, and how many proposals are in it; who waits may leave when it is dropped.
+/// One of the [`IN_FLIGHT_MAX`] slots, and how many proposals it holds; dropping it lets waiting proposals be sent.
 struct InFlightSlot {
     batcher: Batcher,
-    carried: usize,
+    proposal_count: usize,
 }
 
 impl Drop for InFlightSlot {
     fn drop(&mut self) {
-        let leaving = {
+        let to_send = {
             let mut open_batch = self.batcher.lock();
-            open_batch.ended(self.carried);
-            open_batch.leave()
+            open_batch.ended(self.proposal_count);
+            open_batch.take_ready()
         };
-        self.batcher.send(leaving);
+        self.batcher.send(to_send);
     }
 }
 
-/// The next entry's proposals.
-fn take(waiting: &mut VecDeque<Proposal>) -> Vec<Proposal> {
+/// Removes and returns the oldest waiting proposals, as many as fit in one batch.
+fn take_batch(waiting: &mut VecDeque<Proposal>) -> Vec<Proposal> {
     let mut bytes = 0;
     let fits = |proposal: &&Proposal| {
         bytes += proposal.bytes.len();
@@ -117,65 +125,71 @@ impl Batcher {
         self.open_batch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replicates an entry, on the leader only; alone when it must be (P7: what names a term is judged by itself).
+    /// Replicates an entry; on the leader only. Three kinds bypass batching: a large entry, one that is already a batch, and one that
+    /// is valid in one Raft term only, because that term is checked for the log entry as a whole (P7).
     pub(crate) async fn write(&self, entry: Entry, bytes: Bytes) -> ProposeResult {
-        let apart = entry.term.is_some() || matches!(entry.command, ModelCommand::Batch(_));
-        if apart || bytes.len() >= ALONE_BYTES_MIN {
-            return self.alone(entry, bytes).await;
+        let unbatchable = entry.term.is_some() || matches!(entry.command, ModelCommand::Batch(_));
+        if unbatchable || bytes.len() >= ALONE_BYTES_MIN {
+            return self.write_alone(entry, bytes).await;
         }
-        match self.enter(entry, bytes) {
-            Ok((_place, entry, bytes)) => self.alone(entry, bytes).await,
-            // The sender goes unused only with the runtime.
+        match self.slot_or_enqueue(entry, bytes) {
+            Ok((_slot, entry, bytes)) => self.write_alone(entry, bytes).await,
+            // The sender is only dropped unused when the runtime shuts down.
             Err(answer) => {
                 answer.await.unwrap_or_else(|_| Err(ProposeError::Stopped("shutting down".into())))
             }
         }
     }
 
-    /// A place for the proposal, or where its answer will be: it goes with others.
-    fn enter(
+    /// If nothing is in flight, returns `Ok` with a slot, and the caller writes the proposal itself. Otherwise queues the proposal and
+    /// returns `Err` with the receiver for its reply; that is not a failure.
+    fn slot_or_enqueue(
         &self,
         entry: Entry,
         bytes: Bytes,
     ) -> Result<(InFlightSlot, Entry, Bytes), oneshot::Receiver<ProposeResult>> {
         let (answer, waiter) = oneshot::channel();
-        let leaving = {
+        let to_send = {
             let mut open_batch = self.lock();
             if open_batch.arrived() {
-                return Ok((InFlightSlot { batcher: self.clone(), carried: 1 }, entry, bytes));
+                return Ok((InFlightSlot { batcher: self.clone(), proposal_count: 1 }, entry, bytes));
             }
             open_batch.waiting.push_back(Proposal { entry, bytes, answer });
-            open_batch.leave()
+            open_batch.take_ready()
         };
-        self.send(leaving);
+        self.send(to_send);
         Err(waiter)
     }
 
-    fn send(&self, leaving: Vec<Proposal>) {
-        if !leaving.is_empty() {
-            let place = InFlightSlot { batcher: self.clone(), carried: leaving.len() };
-            self.runtime.spawn(self.clone().carry(place, leaving));
+    /// Writes the proposals, if there are any, in a background task.
+    fn send(&self, to_send: Vec<Proposal>) {
+        if !to_send.is_empty() {
+            let slot = InFlightSlot { batcher: self.clone(), proposal_count: to_send.len() };
+            self.runtime.spawn(self.clone().write_queued(slot, to_send));
         }
     }
 
-    async fn alone(&self, entry: Entry, bytes: Bytes) -> ProposeResult {
+    /// Writes one proposal as a log entry of its own.
+    async fn write_alone(&self, entry: Entry, bytes: Bytes) -> ProposeResult {
         let Written { id, reply } =
             self.core.write(Command { bytes, decoded: Some(Arc::new(entry)) }).await?;
         applied_reply(&id, reply)
     }
 
-    async fn carry(self, place: InFlightSlot, mut proposals: Vec<Proposal>) {
-        // Whoever gave up before it was written need not be heard.
+    /// Writes proposals taken from the queue, as a batch if there are several, and answers their callers.
+    async fn write_queued(self, slot: InFlightSlot, mut proposals: Vec<Proposal>) {
+        // Skip proposals whose callers gave up before the write.
         proposals.retain(|proposal| !proposal.answer.is_closed());
         if proposals.len() > 1 {
-            return self.carry_many(place, proposals).await;
+            return self.write_batch(slot, proposals).await;
         }
         for Proposal { entry, bytes, answer } in proposals {
-            drop(answer.send(self.alone(entry, bytes).await));
+            drop(answer.send(self.write_alone(entry, bytes).await));
         }
     }
 
-    async fn carry_many(self, place: InFlightSlot, proposals: Vec<Proposal>) {
+    /// Writes several proposals as one batch entry, and gives each caller its own reply or the common error.
+    async fn write_batch(self, slot: InFlightSlot, proposals: Vec<Proposal>) {
         let newest = proposals.iter().map(|proposal| proposal.entry.at).max().unwrap_or_default();
         let at = self.core.stamp().unwrap_or(newest);
         let bytes = encode_batch(at, proposals.iter().map(|proposal| &proposal.bytes));
@@ -183,8 +197,8 @@ impl Batcher {
             proposals.into_iter().map(|proposal| (proposal.entry, proposal.answer)).unzip();
         let entry = Entry { command: ModelCommand::Batch(entries), ..batch_of(at) };
         let written = self.core.write(Command { bytes, decoded: Some(Arc::new(entry)) }).await;
-        // The next entry need not wait until all these have their answers.
-        drop(place);
+        // Free the slot first, so that the next entry need not wait until these callers are answered.
+        drop(slot);
         match written {
             Ok(Written { id, reply: Some(Reply::Batch(replies)) }) if replies.len() == waiters.len() => {
                 for (waiter, reply) in waiters.into_iter().zip(replies) {
@@ -210,25 +224,26 @@ mod tests {
     use crate::record::encode_entry;
     use crate::tests::three_nodes::{Node, TIMEOUT, project};
 
-    /// How many leave when `callers` more arrive.
+    /// Lets `callers` more callers arrive; returns the number of proposals in each entry that is sent as a result.
     fn arrive(open_batch: &mut OpenBatch, callers: usize) -> Vec<usize> {
-        let mut leaving = Vec::new();
+        let mut to_send = Vec::new();
         for _ in 0..callers {
             if open_batch.arrived() {
-                leaving.push(1);
+                to_send.push(1);
                 continue;
             }
             let (entry, answer) = (batch_of(model::Millis(0)), oneshot::channel().0);
             open_batch.waiting.push_back(Proposal { entry, bytes: Bytes::new(), answer });
-            leaving.push(open_batch.leave().len());
+            to_send.push(open_batch.take_ready().len());
         }
-        leaving.retain(|count| *count > 0);
-        leaving
+        to_send.retain(|count| *count > 0);
+        to_send
     }
 
-    fn end(open_batch: &mut OpenBatch, carried: usize) -> usize {
-        open_batch.ended(carried);
-        open_batch.leave().len()
+    /// Completes an entry; returns the number of proposals that are sent as a result.
+    fn end(open_batch: &mut OpenBatch, proposal_count: usize) -> usize {
+        open_batch.ended(proposal_count);
+        open_batch.take_ready().len()
     }
 
     #[test]
@@ -248,26 +263,28 @@ mod tests {
         let mut left = 62;
         while entries < 100 {
             // The oldest entry ends, and its callers come back one after the other.
-            let Some(carried) = underway.pop_front() else { panic!("{left} wait and nothing is on its way") };
-            let mut leaving = vec![end(&mut open_batch, carried)];
-            leaving.extend(arrive(&mut open_batch, carried));
-            underway.extend(leaving.into_iter().filter(|count| *count > 0));
+            let Some(proposal_count) = underway.pop_front() else {
+                panic!("{left} wait and nothing is on its way")
+            };
+            let mut to_send = vec![end(&mut open_batch, proposal_count)];
+            to_send.extend(arrive(&mut open_batch, proposal_count));
+            underway.extend(to_send.into_iter().filter(|count| *count > 0));
             left = open_batch.waiting.len();
             entries += 1;
         }
         assert_eq!(underway.iter().sum::<usize>() + left, 64);
-        assert!(underway.iter().all(|carried| *carried >= 20), "{underway:?}");
+        assert!(underway.iter().all(|proposal_count| *proposal_count >= 20), "{underway:?}");
     }
 
-    /// A leader with an entry on its way, which is over when the place is dropped. Nothing else leaves before: there were
-    /// many callers of late.
+    /// A leader with an entry in flight, which completes when the slot is dropped. Nothing else is sent before then, since there were
+    /// many callers recently.
     async fn busy() -> (Node, Batcher, InFlightSlot) {
         let node = Node::start(1).await;
         let batcher = Batcher::new(node.handle().core().clone());
         batcher.lock().concurrency.most = IN_FLIGHT_MAX * BATCH_PROPOSALS_MAX;
-        let entered = batcher.enter(project(0), Bytes::new()).ok();
-        let (place, ..) = entered.expect("nothing is on its way");
-        (node, batcher, place)
+        let started = batcher.slot_or_enqueue(project(0), Bytes::new()).ok();
+        let (slot, ..) = started.expect("nothing is on its way");
+        (node, batcher, slot)
     }
 
     async fn write(batcher: &Batcher, entry: Entry) -> ProposeResult {
@@ -277,7 +294,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn p7_what_names_a_term_and_what_is_a_batch_wait_for_no_company() {
-        let (node, batcher, _place) = busy().await;
+        let (node, batcher, _slot) = busy().await;
         let pinned = Entry { term: Some(node.handle().metrics().term), ..project(1) };
         let batch = Entry { command: ModelCommand::Batch(vec![project(2)]), ..batch_of(model::Millis(1000)) };
         for entry in [pinned, batch] {
@@ -288,10 +305,10 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn what_a_caller_gave_up_before_it_left_is_not_written() {
-        let (node, batcher, place) = busy().await;
+        let (node, batcher, slot) = busy().await;
         let [mut given_up, mut kept] = [1, 2].map(|n| Box::pin(write(&batcher, project(n))));
         assert!((&mut given_up).now_or_never().is_none() && (&mut kept).now_or_never().is_none());
-        drop((given_up, place));
+        drop((given_up, slot));
         timeout(TIMEOUT, kept).await.expect("it leaves now").unwrap();
         let written =
             |name: &str| node.handle().read(|state| state.project(&name.parse().unwrap()).is_some());

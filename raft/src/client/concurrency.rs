@@ -1,6 +1,6 @@
-//! How many callers there are, for what is cheaper done for many at once.
+//! Estimates the number of concurrent callers, for work that is cheaper in batches.
 
-/// Who waits for an answer, and the most of them of late: whoever has an answer usually comes back with the next wish.
+/// The number of waiting callers, and its recent peak: a caller that got its reply usually comes back with another request.
 #[derive(Debug, Default)]
 pub(crate) struct Concurrency {
     pub(crate) present: usize,
@@ -18,7 +18,7 @@ impl Concurrency {
         self.most = self.present.max(self.most - self.most.div_ceil(8));
     }
 
-    /// Of the callers to expect, what one of `parts` equal parts has.
+    /// The expected number of callers, divided into `parts` equal parts.
     pub(crate) fn share(&self, parts: usize) -> usize {
         self.most.div_ceil(parts)
     }

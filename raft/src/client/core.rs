@@ -1,5 +1,5 @@
-//! The consensus core as this crate uses it: writing and confirming on the node that leads. Holds no store, so that
-//! a peer's open stream does not keep the databases open.
+//! Wraps the consensus core for writing and confirming on the leader. Holds no store, so that a peer's open stream does not keep the
+//! databases open.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -23,7 +23,7 @@ use crate::types::{Command, LogId, TypeConfig};
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASE_RETRY: Duration = Duration::from_millis(10);
 
-/// What the leader calls "now" (P4).
+/// The leader's source of the current time (P4).
 pub type Stamp = Arc<dyn Fn() -> Millis + Send + Sync>;
 
 /// Cheap to clone.
@@ -116,8 +116,8 @@ impl Core {
         .await
     }
 
-    /// Confirms with a quorum that this node leads. Whoever has applied the returned index after that has seen
-    /// everything that was committed before the call.
+    /// Confirms with a quorum that this node leads. A node that has applied the returned index has seen everything that was committed
+    /// before the call.
     pub(crate) async fn read_index(&self) -> Result<u64, ReadError> {
         self.with_lease(|| async {
             self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.map(|(id, _)| id.index())
@@ -150,7 +150,7 @@ impl Core {
         let me = *self.raft.node_id();
         match forward.reason {
             ForwardReason::LeaseExpired => true,
-            // It gave leadership away: nothing here will settle.
+            // This node transferred leadership, so waiting will not help.
             ForwardReason::LeadershipTransfer => false,
             ForwardReason::NotLeader => forward.leader_id.is_none_or(|leader| leader == me) && self.now().me,
         }
@@ -175,21 +175,21 @@ impl Core {
             .map_err(|fatal| ReadError::Stopped(self.stop_reason(&fatal)))
     }
 
-    /// Where a node of the newest configuration has its raft port.
+    /// The raft address of a node in the newest configuration.
     pub(crate) fn raft_address(&self, node: NodeId) -> Option<String> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&node.0).map(|member| member.raft_address.clone())
     }
 
-    /// Who has a vote in the newest configuration.
+    /// The voters of the newest configuration.
     pub(crate) fn voters(&self) -> std::collections::BTreeSet<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().voter_ids().map(NodeId).collect()
     }
 
-    /// Whether this node leads a cluster of nobody else.
+    /// Whether this node leads a single-node cluster.
     pub(crate) fn leads_alone(&self) -> bool {
         leads_alone(&self.raft.metrics().borrow_watched())
     }
@@ -207,8 +207,7 @@ impl Core {
     }
 }
 
-/// Whether the node of these metrics leads a cluster of nobody else: no heartbeat is due to anyone, and no election
-/// to hold.
+/// Whether the node of these metrics leads a single-node cluster, which needs no heartbeats and no elections.
 pub(crate) fn leads_alone(core: &openraft::RaftMetrics<TypeConfig>) -> bool {
     core.state == openraft::ServerState::Leader && core.membership_config.membership().nodes().count() == 1
 }

@@ -1,4 +1,4 @@
-//! The one way in: propose, read, watch. Cheap to clone; no openraft type shows.
+//! The crate's only entry point: propose, read, watch. Cheap to clone; exposes no openraft type.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -34,8 +34,8 @@ use crate::types::{LogId, TypeConfig};
 /// P23: bytes of one encoded entry.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Proposals waiting for their commit on one node; more wait here. Above what one sync batches, below what
-/// would hold gigabytes in flight.
+/// Maximum proposals awaiting commit on one node; further ones wait here. More than one sync batches, and less than would hold gigabytes
+/// in flight.
 const PROPOSALS_MAX: usize = 4096;
 
 /// Dropping the last references takes a few milliseconds after the core has ended.
@@ -79,7 +79,7 @@ pub(crate) struct Shared {
     pub(crate) confirmed: Confirmed,
     pub(crate) removed: watch::Sender<bool>,
     tasks: [AbortHandle; 3],
-    /// They hold a handle while they ask, so they must have ended before the databases can close.
+    /// These tasks hold a handle while they make requests, so they must end before the databases can close.
     asking: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -149,7 +149,7 @@ impl Handle {
         self.shared.core.fatal.get()
     }
 
-    /// Reads the state applied on this node. The state is locked meanwhile: keep `f` short, and read nothing again within it.
+    /// Reads the state applied on this node. The state is locked meanwhile: keep `f` short, and do not nest another read in it.
     pub fn read<R>(&self, f: impl FnOnce(&model::State) -> R) -> R {
         self.read_with_index(|state, _| f(state))
     }
@@ -159,7 +159,7 @@ impl Handle {
         self.read_with_index(|state, index| (index, f(state)))
     }
 
-    /// As [`Self::read`], for what needs the index that the state is at while it reads.
+    /// As [`Self::read`], for closures that need the state's index.
     pub fn read_with_index<R>(&self, f: impl FnOnce(&model::State, u64) -> R) -> R {
         let _reading = super::nested_read::NestedReadGuard::begin();
         let image = self.shared.state.image();
@@ -178,11 +178,10 @@ impl Handle {
         self.shared.state.changes()
     }
 
-    /// Events behind `after` (from the oldest kept one for none), oldest first, at most `limit` and
-    /// [`crate::EVENTS_READ_MAX`].
+    /// Events after `after` (from the oldest kept one for none), oldest first, at most `limit` and [`crate::EVENTS_READ_MAX`].
     ///
     /// # Errors
-    /// [`EventError::Trimmed`] when retention deleted events behind `after`.
+    /// [`EventError::Trimmed`] when retention deleted events after `after`.
     pub fn events_after(
         &self,
         after: Option<EventId>,
@@ -215,7 +214,7 @@ impl Handle {
         Ok(events::newest(&self.shared.state.db())?)
     }
 
-    /// The newest event up to `id`, also when it was the last one to be cut; none when later ones were.
+    /// The newest event up to `id`, even if it was the last one trimmed; none if later ones were trimmed.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -223,7 +222,7 @@ impl Handle {
         Ok(events::newest_upto(&self.shared.state.db(), id)?)
     }
 
-    /// The last event that was cut: everything behind it is kept.
+    /// The last trimmed event: everything after it is kept.
     ///
     /// # Errors
     /// When the database cannot be read.
@@ -239,7 +238,7 @@ impl Handle {
         events::of_runner(&self.shared.state.db(), runner, limit)
     }
 
-    /// One look at the node's raft figures.
+    /// A sample of the node's raft metrics.
     #[must_use]
     pub fn metrics(&self) -> RaftMetrics {
         let core = self.raft().metrics();
@@ -278,8 +277,7 @@ impl Handle {
         self.shared.core.fatal.wait().await
     }
 
-    /// Stops cleanly: the core ends, the log is synced, the mark written, and, when this was the last
-    /// handle, the databases closed.
+    /// Stops cleanly: ends the core, syncs the log, writes the high-water mark and, if this was the last handle, closes the databases.
     pub async fn shutdown(self) {
         self.shared.in_flight.close();
         let asking = std::mem::take(&mut *self.shared.asking.lock().unwrap_or_else(PoisonError::into_inner));
@@ -302,7 +300,7 @@ impl Handle {
         drop(self);
         let all = async {
             for mut closed in closed {
-                // The sender goes when the database is closed; it never sends.
+                // The sender is dropped when the database is closed; it never sends.
                 while closed.changed().await.is_ok() {}
             }
         };

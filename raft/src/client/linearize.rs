@@ -12,10 +12,10 @@ use crate::client::handle::{Handle, Shared};
 use crate::client::propose::LEADER_TIMEOUT;
 use crate::error::ReadError;
 
-/// How long a read waits for a quorum and for the own apply.
+/// How long a read waits for a quorum and for the local apply.
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Pause between two looks for a leader.
+/// Pause between two checks for a leader.
 const READ_RETRY: Duration = Duration::from_millis(20);
 
 /// P17: a node whose state was not confirmed for this long serves no secret, opens no attach, pushes no desired state.
@@ -24,14 +24,14 @@ pub const FRESH: Duration = Duration::from_secs(2);
 /// How often freshness is renewed in the background: four chances within [`FRESH`], one message each.
 const CONFIRM_PERIOD: Duration = Duration::from_millis(500);
 
-/// P17: after so many of the longest election timeouts without confirmation a node sends its agents away.
+/// P17: after this many of the longest election timeouts without confirmation, a node disconnects its agents.
 const CONTACT_TIMEOUTS: u32 = 3;
 
 /// When this node's state was last known to be current. Instants are kept as microseconds since the start.
 #[derive(Debug)]
 pub(crate) struct Confirmed {
     opened: Instant,
-    /// 0 = never; else one more than the microseconds.
+    /// 0 = never; otherwise the microseconds plus one.
     newest: AtomicU64,
     election_max: Duration,
 }
@@ -72,9 +72,9 @@ impl Handle {
         Ok(index)
     }
 
-    /// Has a quorum confirm that this node leads, by a round that begins after the call, and waits until everything that
-    /// was committed before it is applied here. What only a leader may promise rests on it (P5): a round of another
-    /// leader, which [`Self::linearize`] may bring, says that this one's promises count no more.
+    /// Has a quorum confirm that this node leads, in a round that begins after the call, and waits until everything committed before it
+    /// is applied here. Promises that only a leader may make depend on this (P5). [`Self::linearize`] is not enough: it may use another
+    /// leader's round, which means that this node's promises no longer count.
     ///
     /// # Errors
     /// When this node does not lead, or no quorum answers within its lease.
@@ -149,8 +149,8 @@ impl Handle {
         }
     }
 
-    /// When the newest round began after which this node had applied everything that the leader had committed
-    /// (P17); none before the first. Renewed twice a second in the background; a node without others is current.
+    /// The start of the newest round after which this node had applied everything that the leader had committed (P17); none before the
+    /// first. Renewed twice a second in the background; a single node is always current.
     #[must_use]
     pub fn confirmed(&self) -> Option<Instant> {
         if self.shared.core.leads_alone() {
@@ -171,14 +171,14 @@ impl Handle {
         self.since_confirmed() > CONTACT_TIMEOUTS * self.shared.confirmed.election_max
     }
 
-    /// Since this node's state was confirmed by a leader, or since its start.
+    /// Time since a leader confirmed this node's state, or since the node started.
     pub(crate) fn since_confirmed(&self) -> Duration {
         self.confirmed().unwrap_or(self.shared.confirmed.opened).elapsed()
     }
 }
 
-/// Keeps [`Handle::confirmed`] fresh while there are other nodes. Rests while this node leads alone: an idle cluster
-/// of one would wake up for nothing.
+/// Keeps [`Handle::confirmed`] fresh while there are other nodes. Sleeps while this node leads alone, so that an idle single-node
+/// cluster does not wake up needlessly.
 pub(crate) async fn keep_fresh(shared: Weak<Shared>) {
     let Some(raft) = shared.upgrade().map(|shared| shared.core.raft.clone()) else { return };
     let mut metrics = raft.metrics();

@@ -1,4 +1,4 @@
-//! What callers ask of the cluster: proposals and confirmed reads, brought to whoever leads.
+//! The client side of the cluster: proposals and confirmed reads, routed to the leader.
 
 pub(crate) mod batcher;
 pub(crate) mod concurrency;

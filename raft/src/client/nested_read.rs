@@ -1,5 +1,5 @@
-//! A read of the state within another one freezes the node if an apply comes between them, since a waiting writer goes first.
-//! That is rare, so debug builds refuse every such read.
+//! Detects nested reads of the state. They deadlock the node if an apply comes between them, since a waiting writer goes first. That is
+//! rare, so debug builds refuse every nested read.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! Proposals, on any node: written here when this node leads, brought to the leader when it does not.
+//! Proposals, on any node: written locally when this node leads, forwarded to the leader otherwise.
 
 use std::time::{Duration, Instant};
 
@@ -19,24 +19,23 @@ pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a proposal that is not written anywhere looks for a leader: two elections at the default timings.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause between two looks for the leader; news of one ends it early. Short, because a planned hand-over takes a
-/// few round trips only.
+/// Pause between two checks for the leader; news of a leader ends it early. Short, because a planned hand-over takes only a few round
+/// trips.
 const LEADER_RETRY: Duration = Duration::from_millis(5);
 
-/// After another node is known to lead, an answer of the one before is not worth a longer wait: it may have been
-/// cut off from the others, and its callers have a request id to ask the new one with.
+/// How long to wait for the previous leader's answer once another node is known to lead. It may have been cut off from the others, and
+/// callers can retry with the new leader under their request id.
 const DEPOSED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time that an entry carries which its proposer made at `at`, on a node that stamps `stamp` while it leads. `pinned`:
-/// decided by a loop of the leader for its term. Such a loop has asked [`Handle::stamped`], and apply must not judge by an
-/// earlier time than the decision was made at: it would be refused, and decided again, for ever.
+/// The timestamp of an entry that its proposer created at `at`, on a node that stamps `stamp` while it leads. `pinned`: a leader loop
+/// decided the entry for its term. Such a loop has used [`Handle::stamped`], and apply must not use an earlier time than the decision
+/// did: the entry would be refused and decided again forever.
 fn entry_time(at: Millis, pinned: bool, stamp: Option<Millis>) -> Millis {
     stamp.filter(|_| !pinned).unwrap_or(at)
 }
 
-/// P4: gives `entry`, and each part of one that carries others, the time that counts: that of the node which stamps, but for
-/// what a loop of the leader has decided. A part is made where its host is connected, and before cluster version 6 apply goes
-/// by what the part says.
+/// P4: sets the effective time of `entry`, and of each part if it is a batch: the stamping node's time, except for decisions of a leader
+/// loop. A part is created where its host is connected, and before cluster version 6 apply uses the part's own time.
 pub fn stamp(entry: &mut Entry, stamp: Option<Millis>) {
     entry.at = entry_time(entry.at, entry.term.is_some(), stamp);
     if let Command::Batch(parts) = &mut entry.command {
@@ -48,25 +47,24 @@ pub fn stamp(entry: &mut Entry, stamp: Option<Millis>) {
 
 /// Why a proposal was not answered by one leader.
 enum Unanswered {
-    /// Nothing was written: look further, there if somebody is named.
+    /// Nothing was written: try another node, the named one if any.
     Elsewhere(Option<NodeId>),
     Final(ProposeError),
 }
 
 impl Handle {
-    /// Replicates `entry` and returns its answer once it is committed and applied on this node. Works on every
-    /// node: one that does not lead brings the entry to the leader, looks for a new one for at most five seconds,
-    /// and takes the answer from its own apply. An entry with a term is never forwarded (P7). Concurrent
-    /// proposals share syncs. The time is the leader's (P4). Cancelling the future does not withdraw the proposal. Its events
-    /// can be read when [`Self::applied`] has come to its index.
+    /// Replicates `entry` and returns its answer once it is committed and applied on this node. Works on every node: a non-leader
+    /// forwards the entry to the leader, looks for a new leader for at most five seconds, and takes the answer from its own apply. An
+    /// entry with a term is never forwarded (P7). Concurrent proposals share syncs. The time is the leader's (P4). Cancelling the future
+    /// does not withdraw the proposal. Its events can be read once [`Self::applied`] has reached its index.
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`], [`ProposeError::Refused`] and [`ProposeError::TooLarge`] mean that nothing
     /// was written; [`ProposeError::Unknown`] that it may have been.
     pub async fn propose(&self, mut entry: Entry) -> Result<Applied, ProposeError> {
         let started = Instant::now();
-        // P4: if this node leads, its stamp is what counts; if not, the leader puts its own in place. Its own loops
-        // have asked for it.
+        // P4: if this node leads, its stamp counts; otherwise the leader replaces it. The leader's own loops have already used that
+        // stamp.
         stamp(&mut entry, self.shared.core.stamp());
         let bytes = encode_entry(&entry);
         if bytes.len() > ENTRY_BYTES_MAX {
@@ -81,7 +79,7 @@ impl Handle {
         Ok(applied)
     }
 
-    /// A place among the proposals in flight.
+    /// A permit for one proposal in flight.
     pub(crate) async fn permit(&self) -> Result<SemaphorePermit<'_>, ProposeError> {
         self.shared.in_flight.acquire().await.map_err(|_| ProposeError::Stopped("shutting down".into()))
     }
@@ -99,7 +97,7 @@ impl Handle {
                 return Err(self.nobody_leads());
             };
             let unanswered = if leader == core.id() {
-                // Decoded again only when an attempt was in vain.
+                // Decoded again only after a failed attempt.
                 let mut entry = match entry.take() {
                     Some(entry) => entry,
                     None => decode_entry(bytes.clone())
@@ -142,7 +140,7 @@ impl Handle {
         }
     }
 
-    /// The leader as far as anybody knows; waits for one until `give_up`, unless the entry would be stale then.
+    /// The leader, as far as known; waits for one until `give_up`, unless the entry would be stale by then.
     pub(crate) async fn leader_within(
         &self,
         hint: Option<NodeId>,
@@ -165,7 +163,7 @@ impl Handle {
     pub(crate) async fn leadership_moves(&self, pause: Duration) {
         let mut leadership = self.shared.core.leadership.clone();
         leadership.mark_unchanged();
-        // Both outcomes mean the same: look again. A closed channel must not make a hot loop.
+        // Both outcomes mean the same: check again. A closed channel must not cause a busy loop.
         if let Ok(Err(_)) = tokio::time::timeout(pause, leadership.changed()).await {
             tokio::time::sleep(pause).await;
         }
@@ -205,7 +203,7 @@ impl Handle {
         }
     }
 
-    /// Ends [`DEPOSED_TIMEOUT`] after another node than `leader` is known to lead.
+    /// Completes [`DEPOSED_TIMEOUT`] after a node other than `leader` is known to lead.
     async fn deposed(&self, leader: NodeId) {
         let mut leadership = self.shared.core.leadership.clone();
         let other = |now: &crate::Leadership| now.leader.is_some_and(|now| now != leader);

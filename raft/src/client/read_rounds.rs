@@ -1,8 +1,8 @@
-//! Reads that wait together share a round of confirmation. A round that has begun confirms nothing for whoever comes
-//! behind its beginning, so they wait for the next one.
+//! Lets waiting reads share one round of leadership confirmation. A round confirms nothing for readers that arrive after it began, so
+//! they wait for the next one.
 //!
-//! A round costs the nodes as much as a dozen reads do. While many ask, the next one therefore begins when half of them
-//! are there, and not with the few that came while the last one was under way.
+//! A round costs the nodes as much as a dozen reads. With many readers, the next round therefore begins once half of them are waiting,
+//! not with the few that arrived while the last one was in flight.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::client::concurrency::Concurrency;
 use crate::client::core::Core;
 use crate::error::ReadError;
 
-/// How long readers wait for the company that they had of late: the grain of the timer. It ends a wait only when others
-/// stay away.
+/// How long readers wait for a batch of the recent size: the timer's granularity. It only ends a wait when the other readers do not
+/// come.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// Readers share this many rounds: one is under way, one gathers.
+/// Readers share this many rounds: one in flight, and one collecting readers.
 const ROUNDS: usize = 2;
 
 type ReadIndexResult = Result<u64, ReadError>;
@@ -34,15 +34,15 @@ pub(crate) struct ReadRounds {
 #[derive(Default)]
 struct Gate {
     running: bool,
-    /// A timer runs that begins the next round with whoever is there.
+    /// A timer is running that begins the next round with the readers waiting by then.
     timed: bool,
     waiting: Vec<oneshot::Sender<ReadIndexResult>>,
-    /// Of those who wait, or are in the round under way.
+    /// Counts readers that are waiting or in the round in flight.
     concurrency: Concurrency,
 }
 
 impl Gate {
-    /// One reader more; whether its round may begin at once, for itself alone.
+    /// Registers a reader; returns whether a round may begin immediately, for it alone.
     fn arrived(&mut self) -> bool {
         self.concurrency.arrived();
         let alone = !self.running && self.waiting.is_empty() && self.concurrency.share(ROUNDS) == 1;
@@ -60,7 +60,7 @@ impl Gate {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Whether somebody waits for company, and no timer runs yet that ends it.
+    /// Whether a reader is waiting for a batch, and no timer is running yet to end that wait.
     fn wants_timer(&mut self) -> bool {
         let wants = !self.running && !self.timed && !self.waiting.is_empty();
         self.timed |= wants;
@@ -73,7 +73,7 @@ impl Gate {
     }
 }
 
-/// The round under way, for so many readers; the next one may begin when it is dropped, however it ended.
+/// The round in flight, with its number of readers; the next round may begin when this is dropped, however it ended.
 struct Round {
     rounds: ReadRounds,
     readers: usize,
@@ -92,7 +92,7 @@ impl Round {
         let answer = self.rounds.core.confirm().await;
         drop(self);
         for waiter in waiting {
-            // Whoever gave up does not need it.
+            // A reader that gave up does not need the answer.
             drop(waiter.send(answer.clone()));
         }
     }
@@ -111,7 +111,7 @@ impl ReadRounds {
     pub(crate) async fn confirm(&self) -> ReadIndexResult {
         match self.enter() {
             Ok(_round) => self.core.confirm().await,
-            // The sender goes unused only with the runtime.
+            // The sender is only dropped unused when the runtime shuts down.
             Err(answer) => answer.await.unwrap_or_else(|_| Err(ReadError::Stopped("shutting down".into()))),
         }
     }
@@ -128,7 +128,7 @@ impl ReadRounds {
         Err(waiter)
     }
 
-    /// Begins the next round if it is due, and sees to it that nobody waits for long.
+    /// Begins the next round if it is due, and makes sure that no reader waits long.
     fn go_on(&self, mut gate: MutexGuard<'_, Gate>, timed_out: bool) {
         let (next, timer) = (gate.begin(timed_out), gate.wants_timer());
         drop(gate);
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
     use crate::tests::three_nodes::{Node, TIMEOUT};
 
-    /// Lets so many more readers come; who began a round by that.
+    /// Adds this many readers; returns the rounds that began as a result.
     fn arrive(gate: &mut Gate, readers: usize) -> Vec<usize> {
         let mut begun = Vec::new();
         for _ in 0..readers {
@@ -184,12 +184,12 @@ mod tests {
             rounds.push(readers);
             gate.ended(readers);
             under_way.extend(Some(gate.begin(false).len()).filter(|begun| *begun > 0));
-            // They come back one after the other, while the next round may be under way.
+            // They come back one after the other, while the next round may be in flight.
             under_way.extend(arrive(&mut gate, readers));
         }
         assert!(rounds[1..].iter().all(|readers| *readers >= 28), "{rounds:?}");
 
-        // The others stay away: a timer ends the wait, shorter each time, until there is none.
+        // The other readers do not come back: a timer ends the wait, which gets shorter each time until there is none.
         let mut alone = 0;
         while gate.concurrency.present > 0 {
             let readers = under_way.pop_front().unwrap_or_else(|| gate.begin(true).len());
@@ -205,7 +205,7 @@ mod tests {
         assert!(alone < 40, "{alone}");
     }
 
-    /// On one thread: what is spawned runs only while the test waits.
+    /// Single-threaded: spawned tasks run only while the test waits.
     #[tokio::test]
     async fn p5_a_round_answers_only_those_that_came_before_it_began() {
         let node = Node::start(1).await;

@@ -1,4 +1,4 @@
-//! Two proposals in one append and one sync: what is decided, and what follows from it unless apply says no.
+//! Two proposals in one append and one sync: a command, and a speculative follow-up that holds unless apply refuses it.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,9 +14,9 @@ use crate::record::encode_entry;
 use crate::types::{Command, TypeConfig};
 
 impl Handle {
-    /// Proposes `first` as [`Self::propose`] does, and `second` right behind it, sharing its append, sync and apply.
-    /// The answer to `second` is `None` when only `first` was proposed: `second` is an optimisation that whoever
-    /// proposes it must be able to do without, and is never forwarded nor repeated (P7).
+    /// Proposes `first` as [`Self::propose`] does, and `second` right after it, sharing its append, sync and apply. The answer to
+    /// `second` is `None` when only `first` was proposed: `second` is an optimisation that the caller must be able to do without, and is
+    /// never forwarded or retried (P7).
     ///
     /// # Errors
     /// As [`Self::propose`], about `first` only.
@@ -26,7 +26,7 @@ impl Handle {
         mut second: Entry,
     ) -> Result<(Applied, Option<Applied>), ProposeError> {
         let started = Instant::now();
-        // P4: the leader's stamp, as for any proposal; what follows from the first was decided at the same time.
+        // P4: the leader's stamp, as for any proposal; the follow-up was decided at the same time as the first.
         first.at = self.stamped(first.at);
         second.at = first.at;
         let commands = [command(&first), command(&second)];

@@ -1,5 +1,5 @@
-//! A backup in one file: the state as it is at one applied index, checksummed. It holds the cluster's signing key, so
-//! nobody but its owner may read it.
+//! A backup in one file: the state at one applied index, checksummed. It holds the cluster's signing key, so only the file's owner may
+//! read it.
 //!
 //! The file is a magic line, then frames: length, checksum, bytes. The first frame is the header, the others are the
 //! parts of a snapshot as they go to a peer.
@@ -27,33 +27,33 @@ use crate::types::{SnapshotMeta, Vote};
 
 const MAGIC: &[u8] = b"stratavore backup 1\n";
 
-/// Larger frames than any writer makes are damage: a chunk is a megabyte with one large row on top.
+/// A frame larger than any writer produces is corrupt: a chunk is a megabyte plus one large row.
 const FRAME_BYTES_MAX: u32 = 16 << 20;
 
 /// Only the owner: the cluster's signing key is inside.
 const MODE: u32 = 0o600;
 
-/// What a backup says about itself.
+/// A backup's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupHeader {
     pub cluster_id: ClusterId,
     /// P1: number and nonce of the incarnation it was taken in.
     pub incarnation: u64,
     pub nonce: [u8; 16],
-    /// Everything up to here is inside.
+    /// The backup includes everything up to this index.
     pub index: u64,
     pub term: u64,
-    /// P22: a program that knows less cannot restore it.
+    /// P22: a program that only knows an older version cannot restore it.
     pub cluster_version: u32,
     /// Who made it.
     pub node_id: NodeId,
     /// The state's clock when it was taken.
     pub at: Millis,
-    /// None of a cluster that reserved no node for it: its version was too old (P22).
+    /// None if the cluster's version was too old to reserve a node for the backup (P22).
     pub reserved: Option<ReservedNode>,
 }
 
-/// The node that a restore of this backup is: registered before the backup was made, so that agents know its key (P18).
+/// The node that a restore of this backup becomes. Registered before the backup was made, so that agents know its key (P18).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReservedNode {
     pub node: NodeId,
@@ -101,9 +101,9 @@ impl BackupHeader {
 }
 
 impl Handle {
-    /// Writes everything that was acknowledged before the call into `path`: consistent, checksummed, readable by the
-    /// owner only, synced, and renamed into place, so that the name never holds a part. Works on every node that
-    /// reaches the leader. `reserved` goes into the header; its registration must be acknowledged already.
+    /// Writes everything that was acknowledged before the call into `path`: consistent, checksummed, readable by the owner only, synced,
+    /// and renamed into place, so that `path` is never a partial file. Works on every node that reaches the leader. `reserved` goes into
+    /// the header; its registration must be acknowledged already.
     ///
     /// # Errors
     /// When the leader does not confirm, the state is damaged, or the disk refuses; `path` is untouched then.
@@ -155,7 +155,7 @@ fn write_file(
         Ok(header)
     };
     write().map_err(failed).inspect_err(|_| {
-        // It may not have been made at all.
+        // It may not have been created at all.
         drop(fs::remove_file(&temporary));
     })
 }

@@ -1,4 +1,4 @@
-//! Founds a cluster of one node, offline.
+//! Creates a single-node cluster, offline.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -83,7 +83,7 @@ pub fn prepare_learner(data_dir: &Path, node_id: NodeId, cluster_id: ClusterId) 
     create_stores(&layout, &Identity { node_id, cluster_id }).inspect_err(|_| remove_all(&layout))
 }
 
-/// Creates empty databases and the mark.
+/// Creates empty databases and the high-water mark.
 pub(crate) fn create_stores(layout: &Layout, identity: &Identity) -> Result<(), OpenError> {
     fs::create_dir_all(layout.root()).map_err(OpenError::io(layout.root()))?;
     drop(create_log(layout, identity)?);
@@ -92,7 +92,7 @@ pub(crate) fn create_stores(layout: &Layout, identity: &Identity) -> Result<(), 
     sync_dir(layout.root()).map_err(OpenError::io(layout.root()))
 }
 
-/// Creates an empty log database that says whose it is.
+/// Creates an empty log database that records its owner's identity.
 pub(crate) fn create_log(layout: &Layout, identity: &Identity) -> Result<rocksdb::DB, OpenError> {
     let path = layout.log();
     let log = db::open_log(&path, true, Recovery::RefuseDamage)?;

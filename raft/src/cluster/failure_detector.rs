@@ -1,12 +1,11 @@
-//! A leader whose process has ended is replaced without waiting for its lease and an election timeout.
+//! Detects that the leader's process has exited, and replaces it without waiting for its lease and an election timeout.
 //!
-//! Every follower has a stream open to its leader and asks something on it twice a second. When that stream breaks, the
-//! follower dials the leader's raft port: a machine that refuses the connection is there, and nobody listens on it. Then
-//! it sets the dead leader's lease aside and asks for a pre-vote. Nothing of an election is left out: a quorum must agree
-//! to hold one, which others do only if they have found the same or have not heard of the leader for its lease, then the
-//! term is counted up and votes are synced. No read and no grant rests on that lease (P5: they are confirmed by a round
-//! of the quorum). A leader that is cut off, frozen or on a machine without power refuses nothing; for it the ordinary
-//! timeouts decide.
+//! Every follower keeps a stream open to its leader and sends a request on it twice a second. When that stream breaks, the follower
+//! dials the leader's raft port: a refused connection means that the machine is up and nothing listens there. The follower then
+//! disregards the dead leader's lease and asks for a pre-vote. No step of the election is skipped: a quorum must agree to hold one,
+//! which other nodes do only if they have detected the same or have not heard from the leader for its lease; then the term is
+//! incremented and votes are synced. No read or grant depends on that lease (P5: they are confirmed by a quorum round). A leader that is
+//! cut off, frozen or without power refuses no connection; the ordinary timeouts handle that case.
 
 use std::io;
 use std::time::Duration;
@@ -21,27 +20,27 @@ use crate::client::core::Core;
 use crate::client::handle::Leadership;
 use crate::network::client::Network;
 
-/// Broken streams that wait to be looked at. One node leads, so more of them say nothing new.
+/// Maximum broken streams waiting to be checked. Only one node leads, so more would add no information.
 pub(crate) const LOSSES_MAX: usize = 4;
 
-/// For all looks at the port: a process that ends closes its streams and its port within milliseconds of each other, in
-/// any order. What takes longer is not faster than an election timeout.
+/// Timeout for all probes of the port: an exiting process closes its streams and its port within milliseconds of each other, in any
+/// order. Anything longer is no faster than an election timeout.
 const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Between two looks.
 const LOOK_PAUSE: Duration = Duration::from_millis(5);
 
-/// Between the turns of two voters, so that they do not split the votes: a pre-vote and a vote are two connections, two
-/// round trips and two syncs.
+/// Delay between two voters' turns, so that they do not split the vote: a pre-vote and a vote take two connections, two round trips and
+/// two syncs.
 const TURN: Duration = Duration::from_millis(150);
 
-/// A pre-vote is asked for again this often: the others notice at their own time.
+/// Interval between repeated pre-votes: the other nodes notice the failure at different times.
 const AGAIN: Duration = Duration::from_millis(25);
 
-/// So many pre-votes; after them the ordinary timeouts decide.
+/// Maximum pre-votes; after them the ordinary timeouts decide.
 const ROUNDS: u32 = 20;
 
-/// The task that looks at broken streams.
+/// The task that investigates broken streams.
 pub(crate) struct FailureDetector {
     pub(crate) core: Core,
     pub(crate) network: Network,
@@ -60,7 +59,7 @@ impl FailureDetector {
         }
     }
 
-    /// Whether the node's machine says that nobody listens there.
+    /// Whether the node's machine refuses connections to its port.
     async fn is_gone(&self, node: NodeId) -> bool {
         let Some(address) = self.core.raft_address(node) else { return false };
         let looks = async {
@@ -83,7 +82,7 @@ impl FailureDetector {
         let mut leadership = self.core.leadership.clone();
         let mut wait = TURN * turn;
         for _ in 0..=ROUNDS {
-            // An election of another counts up the term, also here.
+            // Another node's election increments the term here too.
             let moved = leadership.wait_for(|now| now.term != seen.term || now.leader != seen.leader);
             if timeout(wait, moved).await.is_ok() || self.core.raft.trigger().elect(true).await.is_err() {
                 return;
@@ -104,7 +103,7 @@ impl FailureDetector {
         }
     }
 
-    /// How many voters are asked to lead before this one; `None` without a vote.
+    /// How many voters campaign before this one; `None` if it is not a voter.
     fn turn(&self, dead: NodeId) -> Option<u32> {
         let me = self.core.id();
         let voters = self.core.voters();
@@ -120,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// No election by timeout happens within any patience of a test.
+    /// Timings with which no election timeout fires during a test.
     fn endless() -> RaftTimings {
         RaftTimings { election_min_ms: 3_600_000, election_max_ms: 7_200_000, ..RaftTimings::slow() }
     }
@@ -130,7 +129,7 @@ mod tests {
         let mut nodes = cluster_with(endless()).await;
         let last = propose(nodes[&2].handle(), 10..20).await;
         reaches(&nodes[&3], last).await;
-        // Followers have asked their leader something by now: that is the stream which breaks.
+        // After this, followers have sent their leader a request: that opens the stream that will break.
         nodes[&3].handle().linearize().await.unwrap();
         nodes.get_mut(&1).unwrap().stop().await;
         for id in [2, 3] {
@@ -163,7 +162,7 @@ mod tests {
         let nodes = cluster_with(endless()).await;
         let leader = nodes[&1].handle();
         let term = leader.metrics().term;
-        // Nobody listens on the discard port, and the leader's own streams go on.
+        // Nothing listens on the discard port, and the leader's own streams keep working.
         leader.set_address(&leader.membership(), NodeId(1), "127.0.0.1:9".into()).await.unwrap();
         let last = propose(leader, 10..20).await;
         for id in [2, 3] {

@@ -1,20 +1,20 @@
-//! P24: a node that may not lead does not campaign; but when it alone has the last committed entry of those that live, nobody
-//! else can be elected. Its log and its vote are sound, so it is elected then all the same, to give what it has to another
-//! node and to hand over at once. What only a leader does is not begun meanwhile: that asks [`Handle::may_lead`] too.
+//! P24: a node that may not lead does not campaign; but if it is the only running node with the last committed entry, no other can be
+//! elected. Its log and its vote are intact, so it is then elected anyway, to replicate its log to another node and hand over
+//! immediately. Leader-only work does not start meanwhile: it checks [`Handle::may_lead`] too.
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use crate::client::handle::{Handle, Shared};
 
-/// So many of the longest election timeouts without a leader: any other node that can win has won one by then. Above
-/// what sends agents away, since an agent elsewhere is better off than one that waits for this.
+/// After this many of the longest election timeouts without a leader, any other node that can win has done so. Longer than the time
+/// after which agents are disconnected, since an agent is better off elsewhere than waiting for this.
 const TIMEOUTS: u32 = 5;
 
-/// Looks per such timeout.
+/// Checks per such timeout.
 const LOOKS: u32 = 2;
 
-/// Runs as long as the node: whether it may lead changes at any time.
+/// Runs for the node's lifetime: whether it may lead can change at any time.
 pub(crate) async fn run(shared: Weak<Shared>, election_max: Duration) {
     loop {
         tokio::time::sleep(election_max / LOOKS).await;
@@ -60,7 +60,7 @@ mod tests {
         nodes[&3].handle().set_may_lead(false);
         nodes.get_mut(&1).unwrap().stop().await;
         nodes.get_mut(&2).unwrap().restart().await;
-        // Node 2 lacks what is committed, and node 3 does not campaign.
+        // Node 2 lacks committed entries, and node 3 does not campaign.
         for id in [2, 3] {
             let mut leadership = nodes[&id].handle().leadership();
             let other = leadership.wait_for(|now| now.leader == Some(NodeId(2)));

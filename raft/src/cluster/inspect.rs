@@ -1,4 +1,4 @@
-//! What the directory of a stopped node says of its cluster, without changing anything in it.
+//! Reads a stopped node's view of its cluster from its directory, without changing anything.
 
 use std::path::Path;
 

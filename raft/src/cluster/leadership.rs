@@ -1,4 +1,4 @@
-//! Who leads: the watch, the refusal to lead, and the planned hand-over.
+//! Leadership: watching it, declining it, and the planned hand-over.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::client::handle::{Handle, Leadership, Raft};
 use crate::error::TransferError;
 use crate::fatal::Fatal;
 
-/// How long a successor may take to have this leader's log, while this one still leads.
+/// How long a successor may take to catch up with this leader's log, while this one still leads.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A successor this close behind has the rest within a round trip.
@@ -25,11 +25,11 @@ pub(crate) const CAUGHT_UP_LAG: u64 = 100;
 /// How long the one hand-over may take before the next candidate is asked: a vote is two round trips and two syncs.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A leader that gave leadership away accepts no proposals any more. When nobody took it, it stops its heartbeats,
-/// so that the others hold an ordinary election; that takes a few of the longest timeouts.
+/// A leader that has handed over accepts no more proposals. If no node takes over, it stops its heartbeats, so that the others hold an
+/// ordinary election; that takes a few of the longest timeouts.
 const ELECTIONS: u32 = 6;
 
-/// Pause between two looks at a successor's log.
+/// Pause between two checks of a successor's log.
 const LOOK_PERIOD: Duration = Duration::from_millis(5);
 
 impl Handle {
@@ -39,37 +39,35 @@ impl Handle {
         self.shared.core.leadership.clone()
     }
 
-    /// Whether this node takes part in elections as a candidate and accepts a hand-over (P24). It still votes and keeps
-    /// its log. One that leads, or is elected because nobody else can be, hands over as soon as another can take it. Not
-    /// remembered over a restart.
+    /// Whether this node stands for election and accepts a hand-over (P24). If not, it still votes and keeps its log; and if it leads,
+    /// or is elected because no other node can be, it hands over as soon as another can take over. Not persisted across restarts.
     pub fn set_may_lead(&self, may: bool) {
         self.shared.core.set_may_lead(may);
     }
 
-    /// Whether this node would lead.
+    /// Whether this node is willing to lead.
     #[must_use]
     pub fn may_lead(&self) -> bool {
         self.shared.core.may_lead()
     }
 
-    /// What this node stamps on entries while it leads (P4), its own and those that other nodes bring. Without it they
-    /// keep the time of the node that took the request.
+    /// Sets the clock with which this node stamps entries while it leads (P4), both its own and forwarded ones. Without it they keep the
+    /// time of the node that received the request.
     pub fn set_stamp(&self, stamp: Stamp) {
         self.shared.core.set_stamp(stamp);
     }
 
-    /// The time as this node stamps it (P4): what the leader's loops decide by. `own`: what its clock says, for a node
-    /// that was given no stamp.
+    /// The time as this node stamps it (P4), which the leader's loops decide by. `own`: the node's own clock, used if no stamp was set.
     #[must_use]
     pub fn stamped(&self, own: Millis) -> Millis {
         self.shared.core.stamp().unwrap_or(own)
     }
 
-    /// Hands leadership to `to`, or to the voter with the longest log that would lead, and waits until another node
-    /// leads. Returns who does.
+    /// Hands leadership to `to`, or to the willing voter with the longest log, and waits until another node leads. Returns the new
+    /// leader.
     ///
     /// # Errors
-    /// See [`TransferError`]; only after [`TransferError::Failed`] leadership may have moved all the same.
+    /// See [`TransferError`]; only after [`TransferError::Failed`] may leadership have moved anyway.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let now = self.shared.core.now();
         if !now.me {
@@ -100,7 +98,7 @@ impl Handle {
         self.force_election(&mut leadership).await
     }
 
-    /// Voters that answer and would lead, the best first.
+    /// Voters that respond and are willing to lead, best first.
     async fn candidates(&self, to: Option<NodeId>) -> Result<Vec<NodeId>, TransferError> {
         let me = self.shared.core.id();
         let view = self.membership();
@@ -149,7 +147,7 @@ impl Handle {
         true
     }
 
-    /// Nobody took over in time; as a leader that gave leadership away this one is of no use.
+    /// No node took over in time, and this one is useless as a leader once it has handed over.
     async fn force_election(
         &self,
         leadership: &mut watch::Receiver<Leadership>,
@@ -170,8 +168,8 @@ async fn moved(leadership: &mut watch::Receiver<Leadership>, max_wait: Duration)
     tokio::time::timeout(max_wait, other).await.ok()?.ok()?.leader
 }
 
-/// Turns the core's metrics into leadership, and its end into a fatal report. The core's clock rests while this node
-/// leads alone: an idle cluster of one would wake up fifty times a second for nothing.
+/// Turns the core's metrics into leadership, and its end into a fatal report. The core's clock is paused while this node leads alone: an
+/// idle single-node cluster would wake up fifty times a second for nothing.
 pub(crate) async fn watch_core(
     raft: Raft,
     leadership: watch::Sender<Leadership>,

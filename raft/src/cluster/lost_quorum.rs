@@ -1,5 +1,5 @@
-//! `recover --accept-loss` of a cluster that lost most of its voters for good: one of them goes on alone, with all it
-//! has, under a raised incarnation (P1, P19). The others must never start again with their old directories.
+//! `recover --accept-loss` for a cluster that has permanently lost most of its voters: one voter continues alone, with all its data,
+//! under a raised incarnation (P1, P19). The others must never start again with their old directories.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,9 +29,9 @@ use crate::types::{LogId, Member, Membership, StoredMembership, Vote};
 /// Entries applied at a time.
 const CHUNK: u64 = 1024;
 
-/// Makes this node the only member of its cluster and raises the incarnation. Everything in its log is kept, also what
-/// was not known to be committed: nobody is left who could say. The other nodes are removed. Interrupted, it has to be
-/// repeated before the node runs again.
+/// Makes this node the only member of its cluster and raises the incarnation. Its whole log is kept, including entries not known to be
+/// committed, since no node is left that could tell. The other nodes are removed. If interrupted, it must be repeated before the node
+/// runs again.
 ///
 /// # Errors
 /// When the directory holds no cluster, another one, one in which this node is no member, or nothing readable.
@@ -63,7 +63,7 @@ pub async fn recover_lost_quorum(data_dir: &Path, params: RecoverParams) -> Resu
     Ok(recovered)
 }
 
-/// Who and what is left behind.
+/// The nodes and log positions that the recovery leaves behind.
 struct Abandoned {
     others: Vec<NodeId>,
     /// The last entry in this node's log, and the last that it knew to be committed.
@@ -71,7 +71,7 @@ struct Abandoned {
     committed: u64,
 }
 
-/// Applies the whole log, then begins a log of its own behind it.
+/// Applies the whole log, then starts a new log after it.
 async fn stand_alone(layout: &Layout, stores: Stores, me: NodeId) -> Result<Abandoned, OpenError> {
     let failed = OpenError::io(layout.root());
     let known = stores.state.image().applied.max(stores.log.committed());
@@ -86,7 +86,7 @@ async fn stand_alone(layout: &Layout, stores: Stores, me: NodeId) -> Result<Aban
     let closed = [stores.log.closed(), stores.state.closed()];
     drop(stores);
     for mut closed in closed {
-        // The sender goes when the database is closed; it never sends.
+        // The sender is dropped when the database is closed; it never sends.
         while closed.changed().await.is_ok() {}
     }
     write(layout, me, applied, own).map_err(OpenError::io(layout.root()))?;
@@ -118,11 +118,11 @@ fn write(layout: &Layout, me: NodeId, applied: LogId, own: Member) -> io::Result
         let mut batch = WriteBatch::default();
         put_membership(raw, &mut batch, &StoredMembership::new(Some(applied), membership))?;
         raw.write(batch).map_err(to_io)?;
-        // No log will be behind this state: it must be on disk itself.
+        // No log will back this state, so the state itself must be on disk.
         raw.flush_wal(true).map_err(to_io)?;
     }
     sync_point::reached();
-    // They name the old members; the next start builds one that does not.
+    // The snapshots name the old members; the next start builds one that does not.
     fs::remove_dir_all(layout.snapshots())?;
     sync_point::reached();
     let log = db::open_log(&layout.log(), false, Recovery::RefuseDamage).map_err(io::Error::other)?;

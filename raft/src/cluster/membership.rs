@@ -1,4 +1,4 @@
-//! Who is in the raft cluster. Changes are one at a time, by compare-and-swap on the last one (P21).
+//! Raft membership. Changes happen one at a time, by compare-and-swap on the previous one (P21).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::types::{LogId, Member, StoredMembership, TypeConfig};
 /// Voters that lose their vote stay as learners until [`Handle::remove_learner`].
 const KEEP_AS_LEARNERS: bool = true;
 
-/// A member as the configuration has it.
+/// A member as the configuration records it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
     pub node: NodeId,
@@ -25,23 +25,23 @@ pub struct MemberInfo {
     pub voter: bool,
 }
 
-/// The configuration, and what a change of it must name.
+/// The configuration, and the version that a change must name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MembershipView {
     pub members: Vec<MemberInfo>,
-    /// A change is under way.
+    /// A change is in progress.
     pub joint: bool,
     version: Option<LogId>,
 }
 
-/// How far a member's log is.
+/// A member's replication progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberProgress {
     pub node: NodeId,
     pub voter: bool,
     /// Its log is known to agree with the leader's up to here; 0 when nothing is known.
     pub matched: u64,
-    /// Entries of the leader's log behind that.
+    /// Entries of the leader's log after that.
     pub lag: u64,
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn view(stored: &StoredMembership) -> MembershipView {
 }
 
 impl Handle {
-    /// The voters of [`Self::membership`]: two sets while a change is under way.
+    /// The voters of [`Self::membership`]: two sets while a change is in progress.
     #[must_use]
     pub fn voter_sets(&self) -> Vec<Vec<u64>> {
         let metrics = self.raft().metrics();
@@ -82,7 +82,7 @@ impl Handle {
         view(&metrics.membership_config)
     }
 
-    /// Adds a node without vote, or changes the address of one that has none.
+    /// Adds a node as a learner, or changes a learner's address.
     ///
     /// # Errors
     /// See [`MembershipError`]; a conflict means that `seen` is not the newest configuration any more.
@@ -96,7 +96,7 @@ impl Handle {
         self.change(seen, ChangeMembers::AddNodes(nodes)).await
     }
 
-    /// Tells all members where `node`, which is one of them, is reached from now on (P21).
+    /// Tells all members the new address of the member `node` (P21).
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -110,9 +110,8 @@ impl Handle {
         self.change(seen, ChangeMembers::SetNodes(nodes)).await
     }
 
-    /// Gives the vote to exactly these members, in one joint change: learners are promoted in pairs and a dead voter is
-    /// exchanged for a learner this way (P21). Members left out stay as learners: who votes is one question, who leaves
-    /// another.
+    /// Makes exactly these members the voters, in one joint change: this is how learners are promoted in pairs and a dead voter is
+    /// exchanged for a learner (P21). Members left out stay as learners, since losing the vote and leaving are separate steps.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -125,7 +124,7 @@ impl Handle {
         self.change(seen, ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
-    /// Removes a node without vote. Its id is never used again.
+    /// Removes a learner. Its id is never reused.
     ///
     /// # Errors
     /// See [`MembershipError`].
@@ -133,7 +132,7 @@ impl Handle {
         self.change(seen, ChangeMembers::RemoveNodes(BTreeSet::from([node.0]))).await
     }
 
-    /// How far the members' logs are, as this leader knows it; empty on other nodes.
+    /// The members' replication progress, as this leader knows it; empty on other nodes.
     #[must_use]
     pub fn progress(&self) -> Vec<MemberProgress> {
         let core = self.core();
@@ -154,18 +153,18 @@ impl Handle {
     #[must_use]
     pub fn is_caught_up(&self, node: NodeId) -> bool {
         let caught_up = |progress: &MemberProgress| progress.matched > 0 && progress.lag <= CAUGHT_UP_LAG;
-        // One that has never answered may not even run.
+        // A member that has never answered may not even be running.
         self.progress().iter().any(|progress| progress.node == node && caught_up(progress))
     }
 
-    /// Turns true when this node is out of the cluster for good: the program must say so and exit. Its id is never
-    /// used again, so it may only come back as a new node with an empty directory.
+    /// Turns true when this node has been permanently removed from the cluster: the program must report that and exit. Its id is never
+    /// reused, so it may only come back as a new node with an empty directory.
     #[must_use]
     pub fn removed(&self) -> watch::Receiver<bool> {
         self.shared.removed.subscribe()
     }
 
-    /// Where a member is, by the newest configuration.
+    /// A member's address, according to the newest configuration.
     pub(crate) fn member(&self, node: NodeId) -> Option<Member> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster and who leads it, from its founding to its recovery.
+//! Cluster membership and leadership, from bootstrap to recovery.
 
 pub(crate) mod backup;
 pub(crate) mod bootstrap;

@@ -1,5 +1,5 @@
-//! Which voters are there, and which of them are about to go (P13). Asked of the nodes themselves, at a planned stop and
-//! after it, so it costs nothing in between.
+//! Finds out which voters are up, and which of them are about to stop (P13). The nodes are asked directly, at a planned stop and after
+//! it, so this costs nothing in between.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use stratavore_proto::raft as pb;
 
 use crate::client::handle::Handle;
 
-/// How long a node may take to say how it stands.
+/// How long a node may take to report its status.
 const STANDING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The voters, as this node sees them now.
@@ -18,7 +18,7 @@ pub struct Presence {
     pub voters: usize,
     /// They answer.
     pub present: usize,
-    /// They answer, and were not told to stop.
+    /// Voters that respond and were not told to stop.
     pub staying: usize,
 }
 
@@ -29,7 +29,7 @@ impl Presence {
         self.present > self.voters / 2
     }
 
-    /// Whether something can be committed when those that leave are gone.
+    /// Whether something can still be committed once the leaving voters are gone.
     #[must_use]
     pub const fn keeps_quorum(&self) -> bool {
         self.staying > self.voters / 2
@@ -37,8 +37,8 @@ impl Presence {
 }
 
 impl Handle {
-    /// This node was told to stop. Say so before [`Self::presence`]: of several that stop at once the one that asks last
-    /// then knows of all the others.
+    /// Marks this node as told to stop. Call it before [`Self::presence`]: when several nodes stop concurrently, the last to ask then
+    /// knows of all the others.
     pub fn set_leaving(&self) {
         self.core().set_leaving();
     }
@@ -59,10 +59,10 @@ impl Handle {
         presence
     }
 
-    /// What a node says of itself.
+    /// A node's own report of its status.
     ///
     /// # Errors
-    /// Why it says nothing, for a person.
+    /// A human-readable reason why the node did not answer.
     pub(crate) async fn standing(&self, node: NodeId) -> Result<pb::StandingResponse, String> {
         let member = self.member(node).ok_or_else(|| format!("node {node} is not known"))?;
         let mut client = self.shared.forwarder.network().client(node.0, &member.raft_address);

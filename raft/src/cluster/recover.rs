@@ -1,5 +1,5 @@
-//! `recover --accept-loss`: makes a damaged or shortened node of a one-node cluster usable again, keeping
-//! what is readable, and raises the incarnation so that nothing from before can be mistaken (P1, P19).
+//! `recover --accept-loss`: makes the node of a one-node cluster usable again after damage or truncation, keeping what is readable, and
+//! raises the incarnation so that nothing from before can be mistaken for current (P1, P19).
 
 use std::fs;
 use std::io;
@@ -32,31 +32,31 @@ use crate::state::db::Identity;
 use crate::state::store::{self, StateStore};
 use crate::types::Vote;
 
-/// Who recovers, and what the caller must make up.
+/// The recovering node, and the values that the caller must generate.
 #[derive(Debug, Clone)]
 pub struct RecoverParams {
     pub node_id: NodeId,
     pub cluster_id: ClusterId,
-    /// Random, of the new incarnation.
+    /// Random nonce of the new incarnation.
     pub nonce: [u8; 16],
     /// The wall clock.
     pub at: Millis,
 }
 
-/// What recovery kept and gave up.
+/// What recovery kept and discarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
     /// The new incarnation.
     pub incarnation: u64,
     /// Index of the last entry that was kept, before the new ones.
     pub last_kept: u64,
-    /// What is known to be lost, one sentence each, for people.
+    /// The known losses, one human-readable sentence each.
     pub dropped: Vec<String>,
 }
 
-/// Accepts what the data directory still holds and raises the incarnation. Damaged databases are kept aside
-/// with the ending `.damaged`. Interrupted, it has to be repeated before the node runs again; a lost quorum that was being
-/// recovered is gone on with, whichever way it is asked for.
+/// Accepts what the data directory still holds and raises the incarnation. Damaged databases are set aside with the suffix `.damaged`.
+/// If interrupted, it must be repeated before the node runs again; an interrupted recovery from a lost quorum is continued, whichever
+/// kind is requested.
 ///
 /// # Errors
 /// When the directory holds no cluster, another one, or one with more than one voter, or when neither log
@@ -72,7 +72,7 @@ pub async fn recover_accept_loss(data_dir: &Path, params: RecoverParams) -> Resu
     let stores = salvage(&layout, identity, &mut dropped)?;
     let voters: Vec<u64> = stores.state.image().membership.voter_ids().collect();
     if voters.iter().any(|voter| *voter != params.node_id.0) {
-        // With something dropped the log is below what this node acknowledged, and nothing else says so any more (P19).
+        // If something was dropped, the log has less than this node acknowledged, and nothing else records that any more (P19).
         if dropped.is_empty() {
             recovering::end(&layout)?;
         }
@@ -83,8 +83,8 @@ pub async fn recover_accept_loss(data_dir: &Path, params: RecoverParams) -> Resu
     Ok(recovered)
 }
 
-/// Opens what was made recoverable, raises the incarnation, and removes the nodes that are left behind: their keys and
-/// their state of an older incarnation must not come back (P1).
+/// Opens the salvaged databases, raises the incarnation, and removes the other nodes: their keys and their state from an older
+/// incarnation must not come back (P1).
 pub(crate) async fn raise_incarnation_alone(
     layout: &Layout,
     params: RecoverParams,
@@ -120,7 +120,7 @@ async fn raise(
     Ok(Recovered { incarnation: n, last_kept, dropped })
 }
 
-/// Commits an entry that nothing may refuse.
+/// Commits an entry that must not be refused.
 pub(crate) async fn propose(handle: &Handle, entry: Entry) -> Result<(), OpenError> {
     let name = entry.command.name();
     let applied = handle.propose(entry).await.map_err(|error| OpenError::Core(error.to_string()))?;
@@ -182,7 +182,7 @@ fn salvage_state(
     open()
 }
 
-/// Opens the log as far as it is readable; everything behind the first bad entry goes.
+/// Opens the log as far as it is readable; everything after the first bad entry is dropped.
 fn salvage_log(
     layout: &Layout,
     identity: &Identity,
@@ -225,7 +225,7 @@ fn scan(path: &Path, log: &DB) -> Result<Scan, OpenError> {
     Tail::scan(log).map_err(|error| db::corrupt(path.to_path_buf(), error.to_string()))
 }
 
-/// Makes the kept log fit the kept state and the votes that were given.
+/// Makes the kept log consistent with the kept state and the votes that were cast.
 fn settle(
     log: &DB,
     mut tail: Tail,
@@ -252,7 +252,7 @@ fn settle(
         && tail.purged < state.image().applied
         && let Some(applied) = state.image().applied
     {
-        // Nothing of the log is left: it begins again behind what is applied.
+        // Nothing of the log is left: it restarts after the applied position.
         batch.put_cf(meta, Cell::Purged.key(), Cell::Purged.seal(&log_id_to_pb(&applied).encode_to_vec()));
         tail.purge(applied);
     }

@@ -1,6 +1,6 @@
-//! A forced recovery that was begun and is not through. Until it is, the directory holds neither the node that it was nor
-//! the one that it is to be: it may look like a healthy cluster of one, under the incarnation of before (P1). So a file says
-//! so, and nobody runs it until the recovery was repeated.
+//! Marks a forced recovery as unfinished. Until it finishes, the directory holds neither the old node nor the new one, and may look like
+//! a healthy single-node cluster under the old incarnation (P1). So a marker file keeps the node from running until the recovery has
+//! been repeated.
 
 use std::fs;
 use std::io;
@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::error::OpenError;
 use crate::layout::{Layout, replace_file, sync_dir};
 
-/// What is asked for besides `--accept-loss`.
+/// The kind of recovery requested with `--accept-loss`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Alone,
@@ -25,13 +25,13 @@ impl Kind {
     }
 }
 
-/// Before anything is changed.
+/// Call before anything is changed.
 pub(crate) fn begin(layout: &Layout, kind: Kind) -> Result<(), OpenError> {
     let path = layout.recovering();
     replace_file(&path, kind.flags().as_bytes()).map_err(OpenError::io(path))
 }
 
-/// The recovery is through, or has changed nothing.
+/// Call when the recovery has finished, or has changed nothing.
 pub(crate) fn end(layout: &Layout) -> Result<(), OpenError> {
     let path = layout.recovering();
     fs::remove_file(&path).and_then(|()| sync_dir(layout.root())).map_err(OpenError::io(path))

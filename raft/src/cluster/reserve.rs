@@ -1,5 +1,5 @@
-//! The reserve file (P26): disk space that is given back when the disk is full, so that the node can be
-//! started and administered instead of failing to open.
+//! The reserve file (P26): disk space that is released when the disk is full, so that the node can be started and administered instead
+//! of failing to open.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use rustix::fs::FallocateFlags;
 /// with the write buffers of `db.rs`.
 pub(crate) const RESERVE_BYTES: usize = 32 << 20;
 
-/// Makes sure that the file exists in full size, with blocks behind it: a hole would reserve nothing.
+/// Makes sure that the file exists at full size, with blocks allocated: a sparse file would reserve nothing.
 ///
 /// # Errors
 /// When the disk is full or refuses; a partial file is removed again.
@@ -38,7 +38,7 @@ fn fill(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives the space back; false when there was nothing to give.
+/// Releases the space; false when there was none to release.
 pub(crate) fn free(path: &Path) -> bool {
     fs::remove_file(path).is_ok()
 }

@@ -1,4 +1,4 @@
-//! A cluster of one node from a backup, under a raised incarnation (P1, P30).
+//! Restores a backup as a single-node cluster, under a raised incarnation (P1, P30).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,22 +29,22 @@ use crate::state::snapshot_stream::{Received, Writer};
 use crate::state::store::database_name;
 use crate::types::{LogId, Member, Membership, StoredMembership, Vote};
 
-/// Who the restored cluster begins with.
+/// The first node of the restored cluster.
 #[derive(Debug, Clone)]
 pub struct RestoreParams {
     /// A number that the cluster has never used: `ClusterRecord::next_node` of the backup or above.
     pub node_id: NodeId,
-    /// The cluster that the backup must be of; none takes any.
+    /// The cluster that the backup must belong to; none accepts any.
     pub cluster_id: Option<ClusterId>,
     /// `HOST:PORT` under which other nodes will reach this node's raft port.
     pub raft_address: String,
-    /// Random, of the new incarnation.
+    /// Random nonce of the new incarnation.
     pub nonce: [u8; 16],
     /// P1: the new incarnation is at least this, where the old cluster is known to have gone further than the backup.
     pub incarnation_min: u64,
     /// The wall clock.
     pub at: Millis,
-    /// Proposed in order once the incarnation is raised: the new node's registration, for one.
+    /// Proposed in order once the incarnation is raised, e.g. the new node's registration.
     pub then: Vec<Entry>,
 }
 
@@ -59,17 +59,16 @@ pub struct Restored {
 /// Reads a backup's header only.
 ///
 /// # Errors
-/// When it is no backup, damaged, or of a newer program.
+/// When the file is not a backup, is damaged, or was written by a newer program.
 pub fn read_backup_header(file: &Path) -> Result<BackupHeader, BackupError> {
     Ok(Backup::open(file)?.header)
 }
 
-/// Writes the backup into an empty data directory, as the only voter of its cluster, and raises the incarnation (P1).
-/// `plan` sees what is in the backup, checked, and says who the cluster begins with, and whatever else the caller wants
-/// to have of it.
+/// Writes the backup into an empty data directory, as the only voter of its cluster, and raises the incarnation (P1). `plan` sees the
+/// backup's verified content, and returns the cluster's first node and anything else that the caller wants from the backup.
 ///
 /// # Errors
-/// What `plan` refuses, too. Whatever was created is removed again then.
+/// Also when `plan` refuses. Anything already created is removed then.
 pub async fn restore_from_file<P, T>(
     file: &Path,
     data_dir: &Path,
@@ -121,7 +120,7 @@ where
     Ok((Restored { backup: header, incarnation: n }, more))
 }
 
-/// State from the backup, an empty log behind it, and a mark that says so.
+/// Writes the backup's state, an empty log after it, and a matching high-water mark.
 fn write_stores<T>(
     layout: &Layout,
     mut backup: Backup,
@@ -186,7 +185,7 @@ fn write_state(
             put_identity(db, &mut batch, identity)?;
             put_membership(db, &mut batch, &StoredMembership::new(Some(applied), membership))?;
             db.write(batch).map_err(to_io)?;
-            // No log is behind this state: it must be on disk itself.
+            // No log backs this state, so the state itself must be on disk.
             db.flush_wal(true).map_err(to_io)?;
         }
         sync_tree(&path)?;
@@ -196,7 +195,7 @@ fn write_state(
     place().map_err(BackupError::io(layout.root()))
 }
 
-/// Into a database that still says whose the backup was; who it is for is decided by what is in it.
+/// Reads into a database that still has the backup's identity; the new identity is decided from its content.
 fn read_parts(layout: &Layout, backup: &mut Backup) -> Result<Received, BackupError> {
     let identity = Identity { node_id: backup.header.node_id, cluster_id: backup.header.cluster_id };
     let file = backup.path.clone();

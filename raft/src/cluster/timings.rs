@@ -1,4 +1,4 @@
-//! Raft's clocks and bounds, as openraft's configuration.
+//! Raft's timeouts and limits, as openraft's configuration.
 
 use std::sync::Arc;
 
@@ -6,22 +6,22 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::error::OpenError;
 
-/// P19: entries kept behind a snapshot, so that live followers are fed entries and not snapshots.
+/// P19: entries kept before a snapshot's position, so that live followers are sent entries and not snapshots.
 pub const KEPT_LOG_ENTRIES: u64 = 200_000;
 
 /// Between two heartbeats of a leader.
 pub const HEARTBEAT_MS: u64 = 100;
 
-/// So many snapshots are made while as many entries as are kept are written: the work is milliseconds.
+/// Snapshots taken per kept log's worth of entries: each takes only milliseconds.
 const SNAPSHOTS_PER_KEPT_LOG: u64 = 4;
 
-/// A follower further behind is fed a snapshot; only a new or long dead one is.
+/// A follower further behind is sent a snapshot; only a new or long dead one lags that far.
 const LAG_MAX: u64 = 1_000_000;
 
-/// So many purges go over the kept log.
+/// Purges per kept log's worth of entries.
 const PURGES_PER_KEPT_LOG: u64 = 20;
 
-/// Entries of one append.
+/// Maximum entries per append.
 const PAYLOAD_ENTRIES_MAX: u64 = 1024;
 
 /// Heartbeats and elections, in milliseconds, and how much of the log is kept.
@@ -30,13 +30,13 @@ pub struct RaftTimings {
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// P19: a follower that is further behind is fed a snapshot.
+    /// P19: a follower that is further behind is sent a snapshot.
     pub kept_log_entries: u64,
 }
 
 impl Default for RaftTimings {
-    /// For one site: a leader that has fallen silent is replaced in about two seconds. One whose process has ended is
-    /// replaced without them, see `suspicion`.
+    /// For one site: an unresponsive leader is replaced in about two seconds. One whose process has exited is replaced without these
+    /// timeouts, see `failure_detector`.
     fn default() -> Self {
         Self::with_heartbeat(HEARTBEAT_MS)
     }

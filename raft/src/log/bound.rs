@@ -8,7 +8,7 @@ use crate::log::store::LogStore;
 /// A snapshot is milliseconds of work and a purge less; a disk that takes longer gets another try.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs until the core ends: whenever the log outgrows its bound, makes a snapshot and purges behind it.
+/// Runs until the core ends: whenever the log outgrows its limit, takes a snapshot and purges the entries that it covers.
 pub(crate) async fn run(raft: Raft, log: LogStore) {
     loop {
         let upto = log.wait_until_over_bound().await;

@@ -27,7 +27,7 @@ pub(crate) enum Waiter {
     Append(IOFlushed<TypeConfig>),
     /// A vote or a truncation, awaited in place.
     Inline(oneshot::Sender<io::Result<()>>),
-    /// Nobody: the write only has to be in order.
+    /// No waiter: the write only has to be in order.
     Nobody,
 }
 

@@ -1,7 +1,7 @@
-//! The high-water mark (P19): the least a restarted node must still have, kept outside the log database.
+//! The high-water mark (P19): the minimum that a restarted node must still have, kept outside the log database.
 //!
-//! Two slots in one small file are written in turn, in place, so that a write neither changes the file's
-//! size nor tears the mark before it. A background thread writes it at most once a second while it moves.
+//! Two slots in one small file are written alternately, in place, so that a write neither changes the file's size nor tears the previous
+//! mark. A background thread writes the mark at most once a second while it changes.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -22,7 +22,7 @@ use crate::types::{LogId, Vote};
 /// One slot; a page, so that two slots share no sector.
 const SLOT_BYTES: usize = 4096;
 
-/// P19 asks for a second at most between what is durable and what the mark says.
+/// P19 allows the mark to lag behind what is durable by at most a second.
 const INTERVAL: Duration = Duration::from_millis(900);
 
 /// What is known to be on disk.
@@ -53,7 +53,7 @@ impl Mark {
     }
 }
 
-/// A step of the mark, in the order in which the log was written.
+/// An update of the mark, in the order in which the log was written.
 #[derive(Debug, Clone)]
 pub(crate) enum MarkUpdate {
     Vote(Vote),
@@ -61,7 +61,7 @@ pub(crate) enum MarkUpdate {
     Purged(LogId),
 }
 
-/// The file and what it says. All writes go through the owner's lock.
+/// The file and its content. All writes go through the owner's lock.
 #[derive(Debug)]
 pub(crate) struct MarkFile {
     file: File,
@@ -139,7 +139,7 @@ struct Shared {
     stopping: bool,
 }
 
-/// The running mark: takes steps from the group-commit thread, lowers at once, writes in the background.
+/// The live mark: receives updates from the group-commit thread, is lowered immediately, and is written in the background.
 #[derive(Debug, Clone)]
 pub(crate) struct MarkKeeper {
     shared: Arc<(Mutex<Shared>, Condvar)>,
@@ -174,7 +174,7 @@ impl MarkKeeper {
         self.shared.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records steps that a completed sync made durable.
+    /// Records updates that a completed sync made durable.
     pub(crate) fn advance(&self, steps: impl IntoIterator<Item = MarkUpdate>) {
         let mut shared = self.lock();
         for step in steps {
@@ -189,7 +189,7 @@ impl MarkKeeper {
         }
     }
 
-    /// Lowers the mark to `last`, synced, before the log is truncated behind it (P19).
+    /// Lowers the mark to `last`, synced, before the log after it is truncated (P19).
     pub(crate) fn lower(&self, last: Option<LogId>) -> io::Result<()> {
         let mut shared = self.lock();
         shared.durable.last = last;
@@ -235,7 +235,7 @@ impl Drop for MarkThread {
         self.keeper.lock().stopping = true;
         self.keeper.shared.1.notify_all();
         if let Some(thread) = self.thread.take() {
-            // A panic of the thread was its own report; there is nothing to add while closing.
+            // A panic in the thread has already been reported; there is nothing to add while closing.
             drop(thread.join());
         }
     }

@@ -22,10 +22,10 @@ use crate::metrics::Counters;
 use crate::record::position::{decode, entry_from_pb, entry_to_pb, log_id_to_pb, vote_to_pb};
 use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 
-/// One read for replication stays below tonic's 4 MiB message with room for the envelope.
+/// One read for replication stays below tonic's 4 MiB message limit, with room for the envelope.
 const READ_BYTES_MAX: usize = 2 << 20;
 
-/// P19: stored bytes of the kept log, and how far it is purged when it has more.
+/// P19: limit on the kept log's stored bytes, and how far it is purged when it exceeds that.
 const LOG_BYTES_MAX: u64 = 1 << 30;
 const LOG_BYTES_AIM: u64 = LOG_BYTES_MAX / 8 * 7;
 
@@ -61,7 +61,7 @@ struct Inner {
     mark: MarkKeeper,
     fatal: Fatal,
     db: Arc<DB>,
-    /// Told when the log has more than [`LOG_BYTES_MAX`].
+    /// Notified when the log exceeds [`LOG_BYTES_MAX`].
     wait_until_over_bound: Notify,
     _commit_thread: CommitThread,
     _mark_thread: MarkThread,
@@ -99,7 +99,7 @@ impl LogStore {
         self.inner.tail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until the log has outgrown its bound, and says up to which entry it must be purged.
+    /// Waits until the log has outgrown its limit, and returns the entry up to which it must be purged.
     pub(crate) async fn wait_until_over_bound(&self) -> u64 {
         loop {
             self.inner.wait_until_over_bound.notified().await;
@@ -109,7 +109,7 @@ impl LogStore {
         }
     }
 
-    /// Ends when the database is closed.
+    /// The channel closes when the database is closed.
     pub(crate) fn closed(&self) -> watch::Receiver<()> {
         self.inner.closed.subscribe()
     }
@@ -201,13 +201,13 @@ impl LogStore {
         (start.max(first), end.min(next))
     }
 
-    /// The last entry there is or was.
+    /// The last entry, even if it has been purged.
     pub(crate) fn last(&self) -> Option<LogId> {
         let tail = self.tail();
         tail.last.or(tail.purged)
     }
 
-    /// What this node knows to be committed.
+    /// The last entry that this node knows to be committed.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.tail().committed
     }
@@ -316,7 +316,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // Written with the next append: a restart that finds an older one only applies less before it joins (P20).
+        // Written with the next append: a restart that finds an older position only applies less before it joins (P20).
         self.tail().committed = committed;
         Ok(())
     }
@@ -369,7 +369,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if from >= next {
             return Ok(());
         }
-        // Earlier appends must not raise the mark again behind the lowering.
+        // Earlier appends must not raise the mark again after it is lowered.
         self.inner.commits.synced(Vec::new()).await?;
         let kept = if from > first { last } else { None };
         let purged = self.tail().purged;

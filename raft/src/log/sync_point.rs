@@ -1,5 +1,5 @@
-//! Places around each sync, rename and write of the storage. They do nothing, except that a test's child process dies
-//! at the one it was told to (P19), and that a test can keep the log of one node from being synced.
+//! Test hooks around each sync, rename and write of the storage. They do nothing, except that a test's child process dies at the chosen
+//! one (P19), and that a test can keep one node's log from being synced.
 
 #[cfg(not(test))]
 #[inline]
@@ -21,7 +21,7 @@ mod armed {
     static PASSED: AtomicU64 = AtomicU64::new(0);
     static FATAL: AtomicU64 = AtomicU64::new(u64::MAX);
 
-    /// From now on, the process dies at the `n`th place it reaches, counted from 1.
+    /// From now on, the process dies at the `n`th sync point it reaches, counted from 1.
     pub(crate) fn arm(n: u64) {
         PASSED.store(0, Ordering::SeqCst);
         FATAL.store(n, Ordering::SeqCst);
@@ -29,7 +29,7 @@ mod armed {
 
     pub(crate) fn reached() {
         if PASSED.fetch_add(1, Ordering::SeqCst) + 1 == FATAL.load(Ordering::SeqCst) {
-            // As a kill does: no destructor, no flush.
+            // Like a kill: no destructor, no flush.
             std::process::abort();
         }
     }
@@ -47,7 +47,7 @@ mod stuck {
         STUCK.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// While it lives, no sync of a log below its directory begins.
+    /// While this exists, no sync of a log under its directory begins.
     pub(crate) struct StuckDisk(PathBuf);
 
     impl StuckDisk {

@@ -1,4 +1,4 @@
-//! What the log store knows without reading: positions, the chain's end, and the newest entries.
+//! The log store's in-memory state: positions, the end of the chain, and the newest entries.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,9 +13,9 @@ use crate::log::store::{Cell, decode_entry, read_cell};
 use crate::record::position::{log_id_from_pb, vote_from_pb};
 use crate::types::{LogEntry, LogId, Vote};
 
-/// Newest entries kept for apply and replication; a follower further behind is read from disk.
+/// Newest entries cached for apply and replication; a follower further behind is served from disk.
 const CACHE_ENTRIES_MAX: usize = 4096;
-/// Stored bytes; the leader's entries are kept decoded as well, in several times as many.
+/// Counts stored bytes; the leader also keeps its entries decoded, which takes several times as much.
 const CACHE_BYTES_MAX: usize = 2 << 20;
 
 /// Entries counted together for the log's size: purging is no finer than this.
@@ -25,10 +25,10 @@ const SIZE_STEP: u64 = 1024;
 pub(crate) struct Tail {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
-    /// What the database says of it.
+    /// The committed position as stored in the database.
     pub(crate) stored_committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
-    /// Of the last entry present; `None` when the log is empty or all of it is purged.
+    /// Id of the last entry present; `None` when the log is empty or all of it is purged.
     pub(crate) last: Option<LogId>,
     /// Index of the first entry present.
     first: Option<u64>,
@@ -134,8 +134,7 @@ impl Tail {
         self.bytes
     }
 
-    /// The entry up to which the log must be purged so that it holds at most `bytes_max`; none when it does.
-    /// The newest step always stays.
+    /// The entry up to which the log must be purged to hold at most `bytes_max`; none if it already does. The newest step always stays.
     pub(crate) fn excess(&self, bytes_max: u64) -> Option<u64> {
         let mut bytes = self.bytes;
         let mut upto = None;
@@ -149,14 +148,14 @@ impl Tail {
         upto
     }
 
-    /// Forgets everything behind `kept`, whose checksum is given.
+    /// Forgets everything after `kept`, whose checksum is given.
     pub(crate) fn truncate(&mut self, kept: Option<LogId>, checksum: u32) {
         self.last = kept;
         self.checksum = checksum;
         if kept.is_none() {
             self.first = None;
         }
-        // What is left of a step that was cut keeps its whole size: too much counted is harmless.
+        // A partly truncated step keeps its whole size: overcounting is harmless.
         let next = kept.next_index();
         while self
             .sizes
@@ -182,7 +181,7 @@ impl Tail {
         while self.cache.front().is_some_and(|(entry, _)| entry.log_id.index() <= upto.index()) {
             self.forget_oldest();
         }
-        // A step goes when its last entry is gone, that is when the next one begins behind the line.
+        // A step is dropped when its last entry is gone, that is when the next step begins after the purge point.
         while let Some((_, size)) = self.sizes.front().copied() {
             let end =
                 self.sizes.get(1).map(|(next, _)| *next).or_else(|| self.last.map(|last| last.index() + 1));

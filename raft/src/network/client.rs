@@ -32,16 +32,16 @@ use crate::state::machine::SnapshotData;
 use crate::state::snapshot_stream;
 use crate::types::{Member, TypeConfig, Vote};
 
-/// How long a connection may be silent before it is probed, and the probe unanswered before it is dropped.
+/// How long a connection may be idle before it is probed, and the probe unanswered before the connection is dropped.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A whole snapshot; matches `install_snapshot_timeout`.
+/// Timeout for a whole snapshot; matches `install_snapshot_timeout`.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) type Client = RaftServiceClient<InterceptedService<Channel, Headers>>;
 
-/// Makes clients for peers.
+/// Creates clients for peers.
 #[derive(Clone)]
 pub(crate) struct Network {
     cluster: ClusterId,
@@ -62,7 +62,7 @@ impl Network {
         connector(Peer { node, address: address.to_string() }).await.map(drop)
     }
 
-    /// A connection of its own, made when it is first used.
+    /// A client with its own connection, opened on first use.
     pub(crate) fn client(&self, target: u64, address: &str) -> Client {
         let peer = Peer { node: NodeId(target), address: address.to_string() };
         let connector = self.connector.clone();
@@ -95,7 +95,7 @@ fn ascii(text: &impl ToString) -> MetadataValue<Ascii> {
     MetadataValue::try_from(text.to_string()).unwrap_or_else(|_| MetadataValue::from_static("-"))
 }
 
-/// Says in every call which node of which cluster is meant.
+/// Adds the intended cluster and node to every call.
 #[derive(Clone)]
 pub(crate) struct Headers {
     cluster: MetadataValue<Ascii>,
@@ -139,7 +139,7 @@ pub(super) fn unreachable_peer(error: impl ToString) -> RPCError<TypeConfig> {
 
 pub(super) fn from_status(status: Status) -> RPCError<TypeConfig> {
     match status.code() {
-        // Not there, or not the node that is meant: wait before the next try.
+        // Unreachable, or not the intended node: wait before the next try.
         Code::Unavailable | Code::FailedPrecondition | Code::Unimplemented => {
             unreachable_peer(status.message())
         }

@@ -1,5 +1,5 @@
-//! Append exchanges of one peer over one open stream. openraft makes an exchange of every heartbeat, and opening a stream
-//! costs more than a heartbeat, so an exchange that ended well leaves its stream to the next one.
+//! Runs one peer's append exchanges over one open stream. openraft starts an exchange for every heartbeat, and opening a stream costs
+//! more than a heartbeat, so a successful exchange leaves its stream to the next one.
 //!
 //! Two rules of openraft's replication are kept: the first request is taken before the network is touched (else an
 //! unreachable peer is retried in a hot loop), and an exchange that answered everything ends without error (else a healthy
@@ -19,14 +19,14 @@ use super::client::{Client, RpcResult, from_record, from_status, unreachable_pee
 use super::wire;
 use crate::types::TypeConfig;
 
-/// An append without answer for twice this long is given up: above a slow disk's worst sync, so that a
-/// stalled follower is not put on back-off for being slow.
+/// An append unanswered for twice this long is abandoned. Above a slow disk's worst sync, so that a stalled follower is not put on
+/// back-off for being slow.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Requests ahead of the network; as many as openraft keeps in flight on the other side.
+/// Requests buffered for the network; as many as openraft keeps in flight on the other side.
 const REQUESTS_AHEAD: usize = 64;
 
-/// A stream that answered everything it was asked.
+/// A stream with no unanswered requests.
 pub(super) struct Open {
     requests: mpsc::Sender<pb::AppendRequest>,
     responses: Streaming<pb::AppendResponse>,
@@ -39,7 +39,7 @@ impl Open {
         Ok(Self { requests, responses })
     }
 
-    /// None when the peer has ended it meanwhile: nothing is due, so whatever is there is an end.
+    /// None if the peer has closed the stream meanwhile: no answer is due, so anything readable means that it has ended.
     fn alive(mut self) -> Option<Self> {
         self.responses.message().now_or_never().is_none().then_some(self)
     }
@@ -56,7 +56,7 @@ pub(super) struct Exchange<'s, S> {
     ready: Option<pb::AppendRequest>,
     sent: u64,
     answered: u64,
-    /// What was sent before `check_at - ANSWER_PATIENCE` must be answered by then.
+    /// Requests sent before `check_at - ANSWER_TIMEOUT` must be answered by then.
     due: u64,
     check_at: Instant,
 }
@@ -111,8 +111,8 @@ where
         self.exhausted && self.ready.is_none() && self.sent == self.answered
     }
 
-    /// Sends what there is until there is an answer; none when all is answered. Gives up when a request that was out a
-    /// whole period ago is still unanswered.
+    /// Sends pending requests until an answer arrives; none when all are answered. Gives up when a request sent a whole period ago is
+    /// still unanswered.
     async fn answer(&mut self) -> RpcResult<Option<pb::AppendResponse>> {
         loop {
             if self.is_complete() {
@@ -166,8 +166,8 @@ mod tests {
         node.cut_connections();
         let end = timeout(TIMEOUT, open.responses.message()).await.expect("the end is noticed");
         assert!(!matches!(end, Ok(Some(_))), "{end:?}");
-        // The client hears of the stream's end a moment before it gives up the connection; what it asks in between is
-        // cancelled, and openraft tries again.
+        // The client sees the stream's end a moment before it drops the connection; requests in between are cancelled, and openraft
+        // retries.
         let again = async { while Open::new(&mut client).await.is_err() {} };
         timeout(TIMEOUT, again).await.expect("the peer is reached again");
 

@@ -1,5 +1,5 @@
-//! Raft traffic over tonic. Connections are made by an injected connector, so this crate knows no
-//! certificates; it checks that both ends mean the same cluster and node.
+//! Raft traffic over tonic. An injected connector opens the connections, so this crate knows no certificates; it checks that both ends
+//! agree on the cluster and node.
 
 pub(crate) mod client;
 mod exchange;
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Metadata key with the cluster's id.
 const CLUSTER_KEY: &str = "stratavore-cluster";
-/// Metadata key with the id of the node that is meant.
+/// Metadata key with the id of the intended node.
 const TARGET_KEY: &str = "stratavore-target";
 
 /// Largest message on the raft port: a full append (64 entries of 1 MiB cannot be more) stays below.
@@ -35,5 +35,5 @@ pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Transport for T {}
 
-/// Connects to a peer's raft port, TLS included. It must end by itself within a second or so.
+/// Connects to a peer's raft port, TLS included. It must finish or time out within about a second.
 pub type Connector = Arc<dyn Fn(Peer) -> BoxFuture<'static, io::Result<Box<dyn Transport>>> + Send + Sync>;

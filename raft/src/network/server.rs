@@ -1,4 +1,4 @@
-//! The raft port: every call is checked for the cluster and node it means, then handed to the core.
+//! The raft port: checks that each call is for this cluster and node, then hands it to the core.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub struct RaftServer {
     identity: Identity,
     /// Weak: a peer's open connection must not keep the databases open.
     store: WeakStateStore,
-    /// Set from the offer of a snapshot to its switch: no append is taken meanwhile (P20).
+    /// Set from the offer of a snapshot until the switch to it: no append is accepted meanwhile (P20).
     installing: Arc<AtomicBool>,
 }
 
@@ -48,7 +48,7 @@ impl std::fmt::Debug for RaftServer {
     }
 }
 
-/// Ends the refusal of appends however the snapshot call ends.
+/// Guard that accepts appends again, however the snapshot call ends.
 struct Installing(Arc<AtomicBool>);
 
 impl Drop for Installing {
@@ -68,7 +68,7 @@ impl RaftServer {
         }
     }
 
-    /// The routes to add to a tonic server, behind a layer that says in [`crate::Caller`] whose certificate was shown.
+    /// The routes to add to a tonic server, behind a layer that records in [`crate::Caller`] whose certificate was presented.
     #[must_use]
     pub fn into_routes(self) -> Routes {
         let service = RaftServiceServer::new(self)
@@ -93,10 +93,10 @@ impl RaftServer {
         Ok(())
     }
 
-    /// P20: busy while anything committed waits to be applied; an installing, applying node is an open
-    /// upstream panic. Called after appends are refused, so that the answer stays true.
+    /// P20: busy while committed entries wait to be applied; installing while applying triggers an unfixed upstream panic. Called once
+    /// appends are being refused, so that the answer stays true.
     async fn check_idle(&self) -> Result<(), Status> {
-        // The core answers in order: every append taken before is counted in what it says.
+        // The core answers in order: its answer includes every append accepted before.
         let committed =
             self.raft.with_raft_state(|state| state.local_committed().copied()).await.map_err(stopped)?;
         let applied = self.raft.metrics().borrow_watched().last_applied;
@@ -192,7 +192,7 @@ impl RaftService for RaftServer {
         if installing.load(Ordering::SeqCst) {
             return Err(Status::unavailable("busy: a snapshot is being installed"));
         }
-        // Where it ends early, the leader sees unanswered requests and comes back.
+        // If the stream ends early, the leader sees unanswered requests and retries.
         let requests = request.into_inner().map(move |request| take(request, &installing));
         let requests = requests
             .take_while(|request| std::future::ready(request.is_some()))

@@ -135,7 +135,7 @@ pub(super) fn transfer_result_from_pb(
     })
 }
 
-/// Reads `bytes` as each message of the raft port and writes again what was read, or says what is wrong with it.
+/// Decodes `bytes` as each message of the raft port and re-encodes it, or returns what is wrong with it.
 pub fn peer_messages(bytes: &[u8]) -> [Result<Vec<u8>, String>; 6] {
     [
         again(bytes, append_from_pb, |request| append_to_pb(&request)),

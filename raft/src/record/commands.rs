@@ -1,4 +1,4 @@
-//! Every command's form in the log: the fields of its message in `record.proto`. A new one is a line.
+//! Maps every command to its message in `record.proto`, its form in the log. A new command takes one line.
 
 use model::command::{EventRetention, Joiner, Observation, Placement, Selector};
 use model::{Command, Entry};
@@ -123,7 +123,7 @@ impl Stored for Vec<Entry> {
     }
 }
 
-/// A key that is cut, and whose it was.
+/// A revoked key, and its owner.
 impl Stored for (model::SpkiHash, model::Actor) {
     type Pb = pb::CutKey;
 

@@ -1,4 +1,4 @@
-//! Events, with what the audit chain says of them.
+//! The stored form of events, including their audit chain data.
 
 use stratavore_model as model;
 use stratavore_proto::raft as pb;
@@ -40,7 +40,7 @@ mod tests {
     }
 
     proptest! {
-        /// I15: or cannot be read at all. A byte may also be written in another way that means the same.
+        /// I15: or the event cannot be read at all. An altered byte may also be another encoding of the same value.
         #[test]
         fn an_altered_byte_of_a_stored_event_breaks_its_link(at in any::<prop::sample::Index>(), bits in 1_u8..) {
             let before = [3; 32];

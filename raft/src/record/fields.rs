@@ -1,4 +1,4 @@
-//! Values and fields of messages: what makes a record's stored form one line for each of its fields.
+//! Traits and macros that convert values to and from message fields, so that a record's stored form takes one line per field.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::RecordError;
 
-/// A value and what stands for it in a message: a number, text, bytes, or a message of its own.
+/// A value and its representation in a message: a number, text, bytes, or a message of its own.
 pub(crate) trait Stored: Sized {
     type Pb;
     fn store(&self) -> Self::Pb;
@@ -21,7 +21,7 @@ pub(crate) trait Stored: Sized {
 pub(crate) trait Field: Sized {
     type Pb;
     fn put(&self) -> Self::Pb;
-    /// The name says what is missing.
+    /// `name` identifies a missing field in the error.
     fn take(field: Self::Pb, name: &'static str) -> Result<Self, RecordError>;
 }
 
@@ -80,7 +80,7 @@ macro_rules! pointer {
 pointer!(Arc);
 pointer!(Box);
 
-/// What is the same as a value and as a field.
+/// Types that are the same as a value and as a field.
 macro_rules! scalar {
     ($type:ty as $pb:ty: $store:expr, $load:expr) => {
         impl Stored for $type {
@@ -166,8 +166,8 @@ macro_rules! numbered {
     };
 }
 
-/// A struct and its message. A field `a` is called so in both, `a: b` is `b` in the message, and the parts of
-/// `a: T { c: d }` are fields of the message themselves.
+/// A struct and its message. A field `a` has that name in both, `a: b` is `b` in the message, and the parts of `a: T { c: d }` are
+/// fields of the message themselves.
 macro_rules! message {
     ($model:ty as $pb:ident { $($fields:tt)* }) => { message!(@ $model, $pb, [] [] $($fields)*); };
     (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*]
@@ -210,7 +210,7 @@ macro_rules! message {
     };
 }
 
-/// An enum and a `oneof` of the same names. One that is unset was written by a newer program.
+/// An enum and a `oneof` with the same names. An unset `oneof` was written by a newer program.
 macro_rules! choice {
     ($model:ty as $($pb:ident)::+, $what:literal, [$($variant:ident),* $(,)?]) => {
         impl Field for $model {

@@ -49,14 +49,14 @@ pub fn encode_entry(entry: &model::Entry) -> Bytes {
     entry.store().encode_to_vec().into()
 }
 
-/// What carries proposals that are made together; each of them is judged by itself.
+/// The entry that carries a batch of proposals; each of them is decided separately.
 pub(crate) fn batch_of(at: model::Millis) -> model::Entry {
     let command = model::Command::Batch(Vec::new());
     model::Entry { actor: model::Actor::System, request_id: None, at, term: None, command }
 }
 
-/// The bytes of a proposal that carries others, from theirs: what [`encode_entry`] gives for the whole, without storing
-/// each of them again.
+/// Encodes a batch from its already encoded parts: the same bytes as [`encode_entry`] gives for the whole, without encoding each part
+/// again.
 pub(crate) fn encode_batch<'a>(at: model::Millis, parts: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
     /// `Entry.batch` and `Batch.entries` in `record.proto`.

@@ -1,4 +1,4 @@
-//! What commands, rows and events share.
+//! Stored forms shared by commands, rows and events.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Tests: the log that a version stored gives the same state in every later version (P22). A file of `logs/` is written
-//! once, by the version whose name it has, and never again; another version adds its own.
+//! Tests: the log that a version stored gives the same state in every later version (P22). Each file in `logs/` is written once, by the
+//! version it is named after, and never changed; a new version adds its own.
 
 use std::io::Write;
 
@@ -12,7 +12,7 @@ mod lab;
 #[path = "../../../model/tests/story/mod.rs"]
 mod story;
 
-/// Term of every entry: that of the history.
+/// The term of every entry, as in the recorded history.
 const TERM: u64 = 3;
 
 fn stored(name: &str) -> Vec<u8> {
@@ -24,7 +24,7 @@ fn hex(digest: [u8; 32]) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The state after a stored log: entries, each behind its length in four big-endian bytes.
+/// The state after a stored log: entries, each prefixed with its length in four big-endian bytes.
 fn replayed(mut log: &[u8]) -> State {
     let (mut state, mut changes) = (State::new(), Changes::new());
     let mut index = 0;
@@ -38,7 +38,7 @@ fn replayed(mut log: &[u8]) -> State {
     state
 }
 
-/// The state after the log of that version, which has the digest that was stored with it; so has what is written of it.
+/// The state after that version's log. Checks that it has the digest stored with the log, also after being written out.
 fn gives_its_digest(version: u32) -> State {
     let state = replayed(&stored(&format!("version-{version}.log")));
     let digest = stored(&format!("version-{version}.digest"));

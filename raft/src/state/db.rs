@@ -1,4 +1,4 @@
-//! One state database on disk: its cells, keys and rows, and the directory's life.
+//! One state database on disk: its cells, keys and rows, and the lifetime of its directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,7 +41,7 @@ impl Identity {
         pb::StoreIdentity { node_id: self.node_id.0, cluster_id: self.cluster_id.to_string(), format: FORMAT }
     }
 
-    /// Compares with what a database in `dir` says.
+    /// Compares with the identity recorded in the database in `dir`.
     pub(crate) fn check(&self, dir: &Path, found: Option<pb::StoreIdentity>) -> Result<(), OpenError> {
         let found =
             found.ok_or_else(|| db::corrupt(dir.to_path_buf(), "the database has no node and cluster id"))?;
@@ -64,7 +64,7 @@ impl Identity {
     }
 }
 
-/// An open database and its directory, which goes with it once it is superseded.
+/// An open database and its directory, which is deleted with it once it is superseded.
 #[derive(Debug)]
 pub(crate) struct StateDb {
     db: Option<DB>,
@@ -147,14 +147,14 @@ impl StateDb {
         value.map(|value| open_digest(&value)).transpose()
     }
 
-    /// Why `loaded` cannot be what was written (P24): its rows were changed behind the program's back.
+    /// Why `loaded` differs from what was written (P24): its rows were changed outside the program.
     pub(crate) fn damage(&self, loaded: &model::State) -> io::Result<Option<String>> {
         let written = self.digest()?;
         Ok(written.filter(|written| *written != loaded.digest()).map(|_| altered(&self.path)))
     }
 
-    /// Reads every row again, at one moment, and compares with the digest written with them: the slow scrub of P24.
-    /// Returns what is wrong.
+    /// Rereads every row from one consistent view, and compares with the digest written with them: the slow scrub of P24. Returns what
+    /// is wrong.
     pub(crate) fn scrub(&self) -> io::Result<Option<String>> {
         let db = self.db()?;
         let moment = db.snapshot();
@@ -166,7 +166,7 @@ impl StateDb {
         Ok((read_rows(rows, |rows| model::State::digest_of(rows))? != written).then(|| altered(&self.path)))
     }
 
-    /// Every row, decoded; each must lie under its own key.
+    /// Every row, decoded; each must be stored under its own key.
     pub(crate) fn load(&self) -> io::Result<model::State> {
         let db = self.db()?;
         read_rows(db.iterator_cf(family(db, ROWS)?, IteratorMode::Start), |rows| {
@@ -221,7 +221,7 @@ fn invalid(detail: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
 
-/// Table number, then what names the row in it.
+/// Table number, then the row's key within the table.
 pub(crate) fn row_key(key: &model::RowKey) -> Vec<u8> {
     let mut bytes = vec![key.table().number()];
     bytes.extend_from_slice(&key.to_bytes());

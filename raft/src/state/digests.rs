@@ -1,5 +1,5 @@
-//! P24: digests of equal positions are compared between nodes; whoever differs from a majority of voters is
-//! quarantined by the program and rebuilds its state.
+//! P24: compares digests at equal positions between nodes. The program quarantines a node that differs from a majority of voters, and
+//! that node rebuilds its state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,7 +20,7 @@ const RECORD_EVERY: u64 = 16;
 /// Recorded digests: a node may be 16 k entries behind the others and still be compared.
 const RECORDED_MAX: usize = 1024;
 
-/// A peer that needs longer is silent this time.
+/// A peer that takes longer counts as unresponsive this time.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) type Digest = [u8; 32];
@@ -65,7 +65,7 @@ impl Digests {
     }
 }
 
-/// How far a node is, and its digest where it was asked for one.
+/// A node's position, and its digest at the requested index, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DigestProbe {
     applied: u64,
@@ -73,7 +73,7 @@ pub(crate) struct DigestProbe {
     digest: Option<Digest>,
 }
 
-/// This node's answer; `index` 0 asks only how far it is.
+/// This node's answer; `index` 0 asks only for its position.
 pub(crate) fn look(store: &StateStore, index: u64) -> DigestProbe {
     let (applied, current) = {
         let image = store.image();
@@ -103,19 +103,19 @@ impl DigestProbe {
 pub struct DigestReport {
     /// The position at which states were compared; 0 when there is no common one yet.
     pub index: u64,
-    /// What a majority of voters has; none when no majority agrees.
+    /// The digest of a majority of voters; none when no majority agrees.
     pub majority: Option<[u8; 32]>,
     /// Nodes with the majority's digest.
     pub agree: BTreeSet<NodeId>,
     /// Nodes with another one: each must be quarantined (P24).
     pub differ: BTreeSet<NodeId>,
-    /// Nodes that did not answer or were elsewhere.
+    /// Nodes that did not answer or were at another position.
     pub silent: BTreeSet<NodeId>,
-    /// Answers differ and no majority says who is right: alarm only.
+    /// Digests differ and there is no majority: alarm only.
     pub disputed: bool,
 }
 
-/// Judges answers at one index: only voters make a majority, but any node can differ from it.
+/// Evaluates the answers at one index: only voters make a majority, but any node can differ from it.
 fn judge(index: u64, voters: &BTreeSet<NodeId>, answers: &BTreeMap<NodeId, Option<Digest>>) -> DigestReport {
     let mut counts: BTreeMap<Digest, usize> = BTreeMap::new();
     let given = || answers.iter().filter_map(|(node, digest)| Some((*node, (*digest)?)));
@@ -140,8 +140,7 @@ fn judge(index: u64, voters: &BTreeSet<NodeId>, answers: &BTreeMap<NodeId, Optio
     }
 }
 
-/// The position to compare at: where everybody is when all are equally far, else the newest recorded one that a
-/// majority has reached.
+/// The position to compare at: the current one if all nodes share it, else the newest recorded one that a majority has reached.
 fn common_index(looks: &BTreeMap<NodeId, DigestProbe>, members: usize) -> u64 {
     let mut applied = looks.values().map(|look| look.applied);
     let first = applied.next().unwrap_or(0);
@@ -154,7 +153,7 @@ fn common_index(looks: &BTreeMap<NodeId, DigestProbe>, members: usize) -> u64 {
 }
 
 impl Handle {
-    /// The digest of this node's state at `index`, if it is where the state is now or a recorded position.
+    /// The digest of this node's state at `index`, if that is the current or a recorded position.
     #[must_use]
     pub fn digest_at(&self, index: u64) -> Option<[u8; 32]> {
         look(&self.shared.state, index).digest
@@ -211,7 +210,7 @@ mod tests {
         assert_eq!((report.agree, report.differ), (nodes(&[1, 3]), nodes(&[2, 4])));
         assert!(!report.disputed);
 
-        // Learners do not make a majority, a silent voter counts against one.
+        // Learners do not make a majority, and an unresponsive voter counts against one.
         let report = judge(32, &voters, &answers(&[(1, Some(7)), (2, None), (3, Some(8)), (4, Some(7))]));
         assert_eq!(report.majority, None);
         assert!(report.disputed && report.differ.is_empty());

@@ -1,4 +1,4 @@
-//! The event log in the state database: written in the batch of the change, read by range, cut in apply.
+//! The event log in the state database: written in the same batch as the change, read by range, trimmed in apply.
 
 use std::io;
 
@@ -52,7 +52,7 @@ pub(crate) fn put_event(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) 
     Ok(())
 }
 
-/// Adds the new events of a batch and cuts what it trims, new ones included.
+/// Adds a batch's new events and deletes those that it trims, new ones included.
 pub(crate) fn write(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::Result<()> {
     for event in changes.events() {
         put_event(db, batch, event)?;
@@ -74,7 +74,7 @@ pub(crate) fn write(db: &DB, batch: &mut WriteBatch, changes: &Changes) -> io::R
         forget(db, batch, event)?;
         newest = newest.max(Some(event.id));
     }
-    // Deletions come behind the puts of the same batch, so they win.
+    // Deletions come after the puts of the same batch, so they win.
     batch.delete_range_cf(family(db, EVENTS)?, [0; KEY_BYTES], event_key(before));
     match newest {
         Some(newest) => put_trimmed(db, batch, &newest),
@@ -89,7 +89,7 @@ fn forget(db: &DB, batch: &mut WriteBatch, event: &RecordedEvent) -> io::Result<
     Ok(())
 }
 
-/// Events behind `after` (all kept ones for none), oldest first, at most `limit` and [`EVENTS_READ_MAX`].
+/// Events after `after` (all kept ones for none), oldest first, at most `limit` and [`EVENTS_READ_MAX`].
 pub(crate) fn read_after(
     store: &StateDb,
     after: Option<EventId>,
@@ -101,7 +101,7 @@ pub(crate) fn read_after(
     {
         return Err(EventError::Trimmed { oldest: oldest(store)?.unwrap_or(trimmed) });
     }
-    // The successor of a key is the key with a zero byte behind it.
+    // The successor of a key is the key with a zero byte appended.
     let start = after.map(|after| [event_key(after).as_slice(), &[0]].concat()).unwrap_or_default();
     let items = db.iterator_cf(family(db, EVENTS)?, IteratorMode::From(&start, Direction::Forward));
     let mut events = Vec::new();
@@ -136,7 +136,7 @@ pub(crate) fn newest(store: &StateDb) -> io::Result<Option<EventId>> {
     first_of(store, IteratorMode::End)
 }
 
-/// The newest event up to `id`, also when it was the last one to be cut; none when later ones were.
+/// The newest event up to `id`, even if it was the last one trimmed; none if later ones were trimmed.
 pub(crate) fn newest_upto(store: &StateDb, id: EventId) -> io::Result<Option<EventId>> {
     match first_of(store, IteratorMode::From(&event_key(id), Direction::Reverse))? {
         None => Ok(store.trimmed_upto()?.filter(|cut| *cut <= id)),

@@ -14,7 +14,7 @@ use crate::state::snapshot::{self, SnapshotDir};
 use crate::state::store::StateStore;
 use crate::types::{LogId, Response, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// What openraft passes around as a snapshot: a directory, kept alive by whoever reads it.
+/// What openraft passes around as a snapshot: a directory, kept alive by its readers.
 pub(crate) type SnapshotData = Arc<SnapshotDir>;
 
 #[derive(Clone)]

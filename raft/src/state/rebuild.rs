@@ -1,4 +1,4 @@
-//! Damaged state: how a node learns of it by itself, and how it takes a peer's instead (P24).
+//! Damaged state: how a node detects it, and how it replaces it with a peer's state (P24).
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Handle {
-    /// Why this node's stored rows cannot be what it applied; none while they can. Found at the start and by
-    /// [`Self::scrub`]. The node must be quarantined then (P24).
+    /// Why this node's stored rows differ from what it applied; none if no damage is known. Found at startup and by [`Self::scrub`]. The
+    /// node must then be quarantined (P24).
     #[must_use]
     pub fn state_damage(&self) -> Option<String> {
         self.shared.state.damage()
@@ -40,8 +40,8 @@ impl Handle {
         Ok(found.await.map_err(|error| RebuildError::Stopped(error.to_string()))??)
     }
 
-    /// Discards this node's state and takes `peer`'s, while log, votes and replication go on (P24). Watchers see a
-    /// jump (P16). Returns the index the new state is at.
+    /// Discards this node's state and copies `peer`'s, while log, votes and replication continue (P24). Watchers see a jump (P16).
+    /// Returns the index of the new state.
     ///
     /// # Errors
     /// Nothing was changed then; try another peer.

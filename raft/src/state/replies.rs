@@ -1,5 +1,5 @@
-//! Answers of applied entries, kept while somebody on this node waits for one that the leader wrote for it. Apply is
-//! deterministic, so the answer computed here is the leader's: it need not travel.
+//! Keeps the answers of applied entries while a caller on this node waits for an entry that it forwarded to the leader. Apply is
+//! deterministic, so the answer computed here equals the leader's and need not be sent.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use stratavore_model::Reply;
 use tokio::sync::oneshot;
 
-/// Answers kept, counting each part of a batch. The leader's word comes within milliseconds of the own apply, so this
-/// is a second of a cluster at full speed; whoever is later is told that the outcome is unknown.
+/// Maximum answers kept, counting each part of a batch. The leader's reply arrives within milliseconds of the local apply, and this
+/// covers a second at full speed; a later caller is told that the outcome is unknown.
 const KEPT_MAX: usize = 65_536;
 
 /// Shared by apply and the waiting proposals.
@@ -73,7 +73,7 @@ impl Replies {
         let rest = kept.waiting.split_off(&(applied + 1));
         let due = std::mem::replace(&mut kept.waiting, rest);
         for (index, waiter) in due {
-            // Whoever gave up waiting does not need it.
+            // A caller that gave up waiting does not need it.
             drop(waiter.send(kept.find(index)));
         }
         while kept.weight > KEPT_MAX
@@ -91,7 +91,7 @@ impl KeptReply {
     }
 }
 
-/// While it lives, answers are kept.
+/// Answers are kept while this exists.
 pub(crate) struct Watch {
     replies: Replies,
 }
@@ -108,7 +108,7 @@ impl Watch {
             kept.waiting.insert(index, sender);
             waiter
         };
-        // The sender goes only with the store.
+        // The sender is only dropped with the store.
         waiter.await.ok().flatten()
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshots: a checkpoint of the state database here, a stream of rows on the way, a fresh database there.
+//! Snapshots: a checkpoint of the state database on the sender, a stream of rows in transit, a fresh database on the receiver.
 
 use std::fs;
 use std::io;
@@ -16,7 +16,7 @@ use crate::state::db::{StateDb, position_name, put_digest, put_identity, put_mem
 use crate::state::store::{Image, StateStore};
 use crate::types::SnapshotMeta;
 
-/// Names exports of one process apart.
+/// Gives the exports of one process distinct names.
 static EXPORTS: AtomicU64 = AtomicU64::new(0);
 
 /// A finished directory with a database that nobody writes to.
@@ -31,7 +31,7 @@ impl SnapshotDir {
         Self { path, superseded: AtomicBool::new(false) }
     }
 
-    /// A received one: it goes as soon as its rows are installed.
+    /// A received snapshot: deleted as soon as its rows are installed.
     pub(crate) fn temporary(path: PathBuf) -> Self {
         Self { path, superseded: AtomicBool::new(true) }
     }
@@ -81,8 +81,8 @@ pub(crate) fn read_meta(path: &Path) -> io::Result<SnapshotMeta> {
     Ok(SnapshotMeta { last_log_id: db.applied()?, last_membership: db.membership()? })
 }
 
-/// Makes a checkpoint durable and makes it the current snapshot. The checkpoint flushes the state database,
-/// so the log behind it may be purged (P19).
+/// Makes a checkpoint durable and makes it the current snapshot. The checkpoint flushes the state database, so the log that it covers
+/// may be purged (P19).
 pub(crate) fn build(store: &StateStore) -> io::Result<(SnapshotMeta, Arc<SnapshotDir>)> {
     let snapshots = store.layout().snapshots();
     let temporary = snapshots.join("building.tmp");
@@ -188,7 +188,7 @@ pub(crate) fn activate(
     image: Image,
     kept: PathBuf,
 ) -> io::Result<()> {
-    // What was replayed into it counts as applied before the log behind the snapshot may go.
+    // Entries replayed into it must count as applied before the log covered by the snapshot may be purged.
     db.db()?.flush_wal(true).map_err(to_io)?;
     sync_point::reached();
     sync_tree(db.path())?;
@@ -201,8 +201,7 @@ pub(crate) fn activate(
     Ok(())
 }
 
-/// A checkpoint of the state as it is now, outside the node's own snapshots: for a peer or a backup. It goes with the
-/// last reader.
+/// A checkpoint of the current state, outside the node's own snapshots: for a peer or a backup. Deleted when its last reader is done.
 pub(crate) fn export(store: &StateStore) -> io::Result<(SnapshotMeta, Arc<SnapshotDir>)> {
     let number = EXPORTS.fetch_add(1, Ordering::Relaxed);
     let path = store.layout().state().join(format!("incoming-export-{number}"));

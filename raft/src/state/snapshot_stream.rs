@@ -129,7 +129,7 @@ pub(crate) fn read_parts(
     push(Part::Trailer(tally.trailer()))
 }
 
-/// A snapshot that arrived whole, in a directory of its own.
+/// A completely received snapshot, in its own directory.
 pub(crate) struct Received {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
@@ -175,7 +175,7 @@ pub(crate) struct Writer {
     tally: Tally,
 }
 
-/// What the header of a snapshot says.
+/// The content of a snapshot's header.
 pub(crate) struct Opening {
     vote: Vote,
     meta: SnapshotMeta,
@@ -208,7 +208,7 @@ impl Opening {
     }
 }
 
-/// Whether a row of a snapshot can be read. Those of the state are read when the whole is loaded.
+/// Whether a row of a snapshot can be decoded. State rows are decoded later, when the whole snapshot is loaded.
 pub(crate) fn check_row(row: &pb::SnapshotRow) -> Result<(), RecordError> {
     match family_of(row.table)? {
         EVENTS => decode_event(&row.value).map(drop),

@@ -31,13 +31,13 @@ const CHANGES_MAX: usize = 4096;
 /// What one applied batch touched.
 #[derive(Debug, Clone, Default)]
 pub struct AppliedBatch {
-    /// State is at least here when the batch is seen.
+    /// The state is at least at this index when the batch is seen.
     pub index: u64,
     pub runners: Vec<RunnerId>,
     pub hosts: Vec<HostId>,
     pub sessions: Vec<uuid::Uuid>,
     pub events: Vec<Arc<RecordedEvent>>,
-    /// The state was replaced by a snapshot: the lists say nothing, read everything (P16).
+    /// The state was replaced by a snapshot: ignore the lists and read everything (P16).
     pub jumped: bool,
 }
 
@@ -81,9 +81,9 @@ struct Inner {
     changes: broadcast::Sender<Arc<AppliedBatch>>,
     replies: Replies,
     digests: Digests,
-    /// Why the rows cannot be what was applied (P24); none while they can.
+    /// Why the rows differ from what was applied (P24); none if no damage is known.
     damage: Mutex<Option<String>>,
-    /// Held by whoever moves image and database: apply, install, rebuild.
+    /// Held while changing image and database: by apply, install and rebuild.
     writing: tokio::sync::Mutex<()>,
     counters: Arc<Counters>,
     fatal: Fatal,
@@ -113,7 +113,7 @@ fn create_numbered(layout: &Layout, identity: &Identity, number: u64) -> Result<
     write().map_err(OpenError::io(&path))
 }
 
-/// Creates an empty database under a free name and points to it, whatever else lies there.
+/// Creates an empty database under an unused name and points to it, regardless of what else is stored there.
 pub(crate) fn create_beside(layout: &Layout, identity: &Identity) -> Result<(), OpenError> {
     let free = (1..).find(|number| !layout.state().join(database_name(*number)).exists());
     create_numbered(layout, identity, free.unwrap_or(1))
@@ -194,7 +194,7 @@ impl StateStore {
         WeakStateStore { inner: Arc::downgrade(&self.inner) }
     }
 
-    /// Ends when the database is closed.
+    /// The channel closes when the database is closed.
     pub(crate) fn closed(&self) -> watch::Receiver<()> {
         self.inner.closed.subscribe()
     }
@@ -239,7 +239,7 @@ impl StateStore {
         self.inner.changes.subscribe()
     }
 
-    /// Answers of applied entries, for those who wait here for what the leader wrote.
+    /// Answers of applied entries, for local callers that wait for an entry that the leader wrote.
     pub(crate) fn replies(&self) -> &Replies {
         &self.inner.replies
     }
@@ -253,7 +253,7 @@ impl StateStore {
         self.inner.damage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why the stored rows cannot be what was applied.
+    /// Why the stored rows differ from what was applied.
     pub(crate) fn damage(&self) -> Option<String> {
         self.damage_cell().clone()
     }
@@ -263,7 +263,7 @@ impl StateStore {
         self.damage_cell().get_or_insert(damage);
     }
 
-    /// Keeps image and database still. For threads that may block.
+    /// Locks image and database against changes. For threads that may block.
     pub(crate) fn writing(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.inner.writing.blocking_lock()
     }

@@ -37,7 +37,7 @@ async fn p24_altered_rows_are_found_and_the_state_is_rebuilt_from_a_peer() {
     alter_rows(nodes[&3].data_dir(), AlteredDigest::Kept).unwrap();
     propose(nodes[&1].handle(), 80..120).await;
     nodes.get_mut(&3).unwrap().restart().await;
-    // By itself, from what was written with the rows.
+    // The node detects it alone, from what was written with the rows.
     assert!(nodes[&3].handle().state_damage().is_some_and(|damage| damage.contains("digest")));
     // And by the majority, on every node.
     let last = propose(nodes[&1].handle(), 120..160).await;
@@ -61,7 +61,7 @@ async fn p24_altered_rows_are_found_and_the_state_is_rebuilt_from_a_peer() {
     agree(&nodes[&1], &nodes[&3], last).await;
     assert_eq!(nodes[&1].handle().compare_digests().await.differ, set(&[]));
 
-    // It stays so over a restart.
+    // The change persists across a restart.
     nodes.get_mut(&3).unwrap().stop().await;
     nodes.get_mut(&3).unwrap().restart().await;
     assert_eq!(nodes[&3].handle().state_damage(), None);
@@ -110,7 +110,7 @@ async fn p19_a_lost_quorum_is_recovered_from_one_node_under_a_raised_incarnation
     assert_eq!(alone.membership().voters().collect::<Vec<_>>(), [NodeId(2)]);
     assert_eq!(alone.read(|state| state.projects().len()), 60);
     propose(alone, 60..65).await;
-    // It grows again, from a snapshot: the log begins behind what was recovered.
+    // It grows again, from a snapshot: the log begins after the recovered state.
     let fresh = Node::start(4).await;
     alone.add_learner(&alone.membership(), NodeId(4), fresh.address.to_string()).await.unwrap();
     let last = propose(alone, 65..70).await;
@@ -139,7 +139,7 @@ async fn p1_a_backup_restores_everything_under_a_raised_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
     let last = propose(nodes[&1].handle(), 10..60).await;
-    // Through a follower: what was acknowledged before is inside.
+    // Through a follower: the backup includes everything acknowledged before.
     let header = backup_of(&nodes[&3], &file).await;
     assert!(header.index >= last && header.incarnation == 1 && header.node_id == NodeId(3), "{header:?}");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);

@@ -75,7 +75,7 @@ async fn p7_an_entry_of_one_term_is_never_forwarded() {
     let term = nodes[&1].handle().metrics().term;
     let mut pinned = project(77);
     pinned.term = Some(term);
-    // It may have applied what the leader sent before it has noted who that is.
+    // It may have applied the leader's entries before it has recorded who the leader is.
     let mut leadership = nodes[&2].handle().leadership();
     let knows = leadership.wait_for(|now| now.leader.is_some());
     tokio::time::timeout(TIMEOUT, knows).await.expect("a leader is known").unwrap();
@@ -225,7 +225,7 @@ async fn write_on(handle: Handle, first: usize, stop: Arc<AtomicBool>, done: Arc
         loop {
             match handle.propose(wish.clone()).await {
                 Ok(applied) => {
-                    // Done twice it would be refused: the name is taken.
+                    // Applied twice, it would be refused: the name is taken.
                     assert_eq!(applied.reply.rejected(), None, "project {n}");
                     break;
                 }
@@ -279,7 +279,7 @@ async fn a_leader_killed_under_writes_loses_and_doubles_nothing() {
     for n in &acknowledged {
         assert!(knows(reader, *n), "project {n} was acknowledged");
     }
-    // Ten of the cluster's start, and each of these once.
+    // Ten from the cluster's start, and each of these once.
     assert_eq!(reader.read(|state| state.projects().len()), 10 + acknowledged.len());
 }
 

@@ -1,5 +1,5 @@
-//! P19 under fire: a child process dies at each place where the storage writes, syncs or renames. Whatever it
-//! acknowledged before must be there when the directory is opened again.
+//! Crash tests for P19: a child process dies at each place where the storage writes, syncs or renames. Everything that it acknowledged
+//! before must be there when the directory is reopened.
 //!
 //! The child is this test binary, told by its environment to run one of the scripts below. It writes a line to its
 //! journal after each acknowledgement; the parent reads the journal and checks the directory against it.
@@ -61,7 +61,7 @@ impl Script {
         log.blocking_append(blanks(2, 10..20)).await.unwrap();
         self.acknowledged("last 2 19");
         log.close().await.unwrap();
-        // From here on the end may be either; behind it, the new one.
+        // From here on either end of the log is valid; after the truncation, only the new one.
         self.acknowledged("truncating 2 14");
         log.truncate_after(Some(log_id(2, 14))).await.unwrap();
         self.acknowledged("last 2 14");
@@ -90,7 +90,7 @@ impl Script {
         }
     }
 
-    /// One of three voters goes on alone.
+    /// One of three voters continues alone.
     async fn recover(&mut self) {
         recover_lost_quorum(self.layout.root(), recovery()).await.unwrap();
     }
@@ -119,7 +119,7 @@ async fn apply(machine: &mut StateMachine, entries: Vec<LogEntry>) {
     machine.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
 }
 
-/// The child's side of the tests below; by itself it has nothing to do.
+/// The child's side of the tests below; does nothing when run on its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run as a child process by the crash point tests"]
 async fn child() {
@@ -203,7 +203,7 @@ async fn check_log(stores: &Stores, journal: &[String]) {
     let needed = newest(journal, "last").map(|at| log_id(at[0], at[1]));
     let cutting = journal.last().is_some_and(|line| line.starts_with("truncating"));
     let cut = newest(journal, "truncating").map(|at| log_id(at[0], at[1])).filter(|_| cutting);
-    // Between the order and the end of a truncation both ends are right.
+    // Between the request for a truncation and its completion, both ends are valid.
     let needed = if last < needed && cut.is_some() { needed.min(cut) } else { needed };
     assert!(last >= needed, "acknowledged {needed:?}, found {last:?}: {journal:?}");
     if let Some(purged) = newest(journal, "purged") {
@@ -229,7 +229,7 @@ async fn p19_a_death_at_any_point_of_the_log_loses_nothing_acknowledged() {
 async fn check_state(stores: &Stores, journal: &[String]) {
     let image_at = |stores: &Stores| stores.state.image().applied.map_or(0, |id| id.index());
     let applied = image_at(stores);
-    // A process that dies leaves the page cache: the write-ahead log of the state is whole.
+    // The page cache survives a process's death, so the state's write-ahead log is intact.
     if let Some(acknowledged) = newest(journal, "applied") {
         assert!(applied >= acknowledged[0], "applied {acknowledged:?}, found {applied}: {journal:?}");
     }
@@ -270,7 +270,7 @@ async fn p19_a_death_at_any_point_of_a_snapshot_leaves_the_old_or_the_new_one() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p19_a_death_at_any_point_of_an_install_leaves_the_old_or_the_new_state() {
-    // One giver serves every run: its snapshot is only read.
+    // One source serves every run: its snapshot is only read.
     let source = tempfile::tempdir().unwrap();
     let giver = Layout::new(source.path());
     create_stores(&giver, &identity()).unwrap();
@@ -286,7 +286,7 @@ async fn p19_a_death_at_any_point_of_an_install_leaves_the_old_or_the_new_state(
     assert!(points > 8, "only {points} points");
 }
 
-/// What a voter of three has whose log is further than its state.
+/// The data of one of three voters whose log is ahead of its state.
 async fn of_three_voters(layout: &Layout) {
     create_stores(layout, &identity()).unwrap();
     let stores = open_stores(layout, identity()).unwrap();
@@ -328,7 +328,7 @@ async fn p1_a_forced_recovery_that_died_must_be_repeated_before_the_node_runs() 
                     assert!(flags.contains("--lost-quorum"), "{point}: {flags}");
                     refused += 1;
                 }
-                // Before the first change, or behind the last.
+                // Before the first change, or after the last.
                 Ok((handle, server)) => {
                     drop(server);
                     let voters = handle.membership().voters().count();

@@ -37,7 +37,7 @@ async fn leadership_is_handed_over_under_writes() {
         tokio::time::timeout(TIMEOUT, seen).await.expect("every node learns of it").unwrap();
     }
     let mut last = propose(nodes[&1].handle(), 100..140).await;
-    // An election would have needed the lease of three seconds: this was none. A busy machine may hold up one, not all of them.
+    // An election would have needed the three-second lease, so this was not one. A busy machine may delay one hand-over, but not all.
     for again in (140..240).step_by(20) {
         if *longest.lock().unwrap() < Duration::from_secs(3) {
             break;
@@ -61,11 +61,11 @@ async fn p24_a_node_that_may_not_lead_is_handed_nothing_and_does_not_campaign() 
     nodes[&2].handle().set_may_lead(false);
     let named = nodes[&1].handle().transfer_leadership(Some(NodeId(2))).await.unwrap_err();
     assert!(matches!(&named, TransferError::Refused(reason) if reason.contains("may not lead")), "{named}");
-    // Refused before anything was given away: it still leads.
+    // Refused before anything was handed over: it still leads.
     propose(nodes[&1].handle(), 50..55).await;
     assert_eq!(nodes[&1].handle().transfer_leadership(None).await.unwrap(), NodeId(3));
 
-    // The same in an election: only node 1 is left as a candidate, which it can be with all that is committed only.
+    // The same in an election: node 1 is the only candidate left, and it needs every committed entry to be one.
     let last = propose(nodes[&3].handle(), 55..60).await;
     agree(&nodes[&1], &nodes[&2], last).await;
     nodes.get_mut(&3).unwrap().stop().await;
@@ -90,8 +90,8 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     let mut nodes = cluster().await;
     nodes.get_mut(&3).unwrap().stop().await;
     let fourth = Node::start(4).await;
-    // It asks whom it knew as leader. After an election it may know nobody who leads, and is told by the refusal of its key
-    // instead, which is not played here.
+    // It asks the node that it knew as leader. After an election it may know no leader, and finds out from the refusal of its key
+    // instead, which is not simulated here.
     let others = [nodes[&2].handle(), fourth.handle()];
     others.iter().for_each(|other| other.core().set_may_lead(false));
     let leader = nodes[&1].handle();
@@ -111,7 +111,7 @@ async fn p21_a_dead_voter_is_replaced_in_one_joint_change() {
     let last = propose(fourth.handle(), 20..40).await;
     agree(&nodes[&1], &fourth, last).await;
 
-    // The one that came back too late is told, and keeps nobody from working.
+    // The node that came back too late is told so, and does not disrupt the others.
     nodes.get_mut(&3).unwrap().restart().await;
     nodes[&3].handle().core().set_may_lead(false);
     let mut removed = nodes[&3].handle().removed();

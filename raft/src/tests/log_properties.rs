@@ -19,12 +19,12 @@ enum Step {
         count: u64,
         bytes: usize,
     },
-    /// Keeps this share of what is there, in percent.
+    /// Keeps this percentage of the entries.
     Truncate(u64),
     Purge(u64),
     Vote,
     Restart,
-    /// Reads between two shares of what is there.
+    /// Reads between two percentages of the entries.
     Read(u64, u64),
 }
 
@@ -55,7 +55,7 @@ impl Expected {
         self.entries.last_key_value().map(|(_, (id, _))| *id).or(self.purged).next_index()
     }
 
-    /// The index at a share of the entries.
+    /// The index at a percentage of the entries.
     fn at(&self, percent: u64) -> u64 {
         let first = self.purged.next_index();
         first + (self.next() - first) * percent / 100

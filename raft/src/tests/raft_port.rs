@@ -48,7 +48,7 @@ fn leader() -> Vote {
     Vote::new_committed(1, 1)
 }
 
-/// What a leader without news appends.
+/// The append that an idle leader sends.
 pub(crate) fn heartbeat() -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest { vote: leader(), prev_log_id: None, entries: Vec::new(), leader_commit: None }
 }
@@ -94,7 +94,7 @@ async fn p20_no_append_is_taken_between_the_offer_and_the_end_of_a_snapshot() {
     assert_eq!(second.code(), Code::Unavailable);
     assert!(second.message().contains("another snapshot"), "{second}");
 
-    // The transfer breaks off: nothing of it stays, and appends are taken again.
+    // The transfer breaks off: nothing of it stays, and appends are accepted again.
     drop(parts);
     let broken = transfer.await.unwrap().unwrap_err();
     assert!(broken.message().contains("broke off"), "{broken}");
@@ -120,7 +120,7 @@ fn waits_to_apply(
     model::apply(state, changes, at, entry)
 }
 
-/// As `open_stores` puts them together, but for the hold.
+/// The stores as `open_stores` assembles them, except that applying can be held.
 fn stores_that_wait(layout: &Layout, identity: Identity) -> Stores {
     let log = db::open_log(&layout.log(), false, Recovery::RefuseDamage).unwrap();
     let Scan::Sound(tail) = Tail::scan(&log).unwrap() else { panic!("a damaged log") };
@@ -156,12 +156,12 @@ async fn p20_a_snapshot_is_taken_only_when_everything_committed_is_applied() {
     assert!(answers.collect::<Vec<_>>().await.iter().all(|answer| matches!(answer, Ok(Ok(_)))));
     let mut client = network(connector(Arc::default())).client(2, &address);
     let early = client.snapshot(futures::stream::iter([header()])).await.unwrap_err();
-    // Before anything can fail: what waits to apply keeps the process.
+    // Before anything can fail: a task that waits to apply keeps the process alive.
     HELD.store(false, Ordering::SeqCst);
     assert!(early.message().contains("busy: committed entries"), "{early}");
     assert_eq!(early.code(), Code::Unavailable, "the leader offers it again");
 
-    // As the leader does: openraft hears of what was applied a moment after the state has it.
+    // Retries as the leader does: openraft learns of an apply a moment after the state has it.
     let offered = async {
         loop {
             let refused = client.snapshot(futures::stream::iter([header()])).await.unwrap_err();
@@ -217,7 +217,7 @@ async fn p20_what_is_known_to_be_committed_is_applied_before_the_port_can_open()
     {
         let mut log = open_stores(&layout, identity()).unwrap().log;
         let mut entries = history(12);
-        // Two voters, and the other is not there: nobody leads, nothing new is committed.
+        // Two voters, and the other is down: there is no leader, and nothing new is committed.
         let nodes: std::collections::BTreeMap<u64, Member> =
             [1, 2].map(|id| (id, Member { raft_address: "127.0.0.1:9".into() })).into();
         let members = Membership::new(vec![[1, 2].into()], nodes).unwrap();

@@ -199,7 +199,7 @@ async fn p19_what_rocksdb_cannot_see_the_chain_sees() {
         .await;
 }
 
-/// Changes what a stopped node has, and expects to be told that it is less than it acknowledged.
+/// Changes a stopped node's data, and expects the error that it has less than it acknowledged.
 async fn below_after(change: impl FnOnce(&Node, &rocksdb::DB, &mut WriteBatch), detail: &str) {
     let node = Node::new();
     let mut log = node.log();

@@ -39,7 +39,7 @@ pub(crate) struct Node {
     connections: Connections,
 }
 
-/// What a node has accepted: cut when it is stopped, as the end of a process would.
+/// A node's accepted connections: cut when it is stopped, as if its process had exited.
 type Connections = Arc<Mutex<Vec<std::net::TcpStream>>>;
 
 pub(crate) fn connector(dials: Arc<AtomicUsize>) -> Connector {
@@ -96,7 +96,7 @@ impl Node {
         self.dir.path()
     }
 
-    /// As a process that is killed: nothing is handed over.
+    /// Like a killed process: nothing is handed over.
     pub(crate) async fn stop(&mut self) {
         self.server.abort();
         (&mut self.server).await.ok();
@@ -104,7 +104,7 @@ impl Node {
         self.handle.take().unwrap().shutdown().await;
     }
 
-    /// As a machine in between that forgets them: the port goes on listening.
+    /// Acts like a middlebox that forgets the connections: the port keeps listening.
     pub(crate) fn cut_connections(&self) {
         for connection in self.connections.lock().unwrap().drain(..) {
             connection.shutdown(std::net::Shutdown::Both).ok();
@@ -195,7 +195,7 @@ pub(crate) async fn reaches(node: &Node, index: u64) {
 pub(crate) async fn agree(a: &Node, b: &Node, index: u64) {
     reaches(a, index).await;
     reaches(b, index).await;
-    // An election on a busy machine puts an entry of its own behind that, which one of them may not have yet.
+    // An election on a busy machine appends its own entry after that, which one of them may not have yet.
     let equally_far = async {
         loop {
             let ((at_a, digest_a), (at_b, digest_b)) = (a.handle().digest(), b.handle().digest());
@@ -224,7 +224,7 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
     for id in 2..=3 {
         let seen = leader.membership();
         leader.add_learner(&seen, NodeId(id), nodes[&id].address.to_string()).await.unwrap();
-        // A second change with what was seen before the first is refused.
+        // A second change based on the view from before the first is refused.
         assert!(leader.add_learner(&seen, NodeId(9), "127.0.0.1:1".into()).await.is_err());
     }
     let seen = leader.membership();

@@ -1,4 +1,4 @@
-//! Damaged and shortened data: refused with the file and the way out, recovered only when asked (P19).
+//! Damaged and truncated data is refused, naming the file and the fix, and is recovered only on request (P19).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -130,7 +130,7 @@ async fn p19_a_flipped_bit_anywhere_in_the_log_never_loses_silently() {
                 assert!(file.starts_with(copy.join("raft-log")), "{}", file.display());
                 assert!(way_out.contains("recover --accept-loss"), "{way_out}");
             }
-            // A broken length looks like the end of the file: the mark knows better.
+            // A corrupt length looks like the end of the file, but the high-water mark detects it.
             Err(OpenError::BelowHighWaterMark { .. }) => {}
             Err(other) => panic!("byte {byte}: {other:?}"),
             Ok((handle, _)) => panic!("byte {byte}: opened with {} projects", project_names(&handle).len()),

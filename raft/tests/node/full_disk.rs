@@ -1,4 +1,4 @@
-//! A disk that takes no more: the node ends with the reason, and nothing acknowledged is lost (P26).
+//! A full disk: the node exits with the reason, and nothing acknowledged is lost (P26).
 
 use std::fs;
 use std::io::Write;

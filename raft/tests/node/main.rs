@@ -1,4 +1,4 @@
-//! One node from outside: restarts, damage, crashes.
+//! Black-box tests of one node: restarts, damage, crashes.
 
 // clippy exempts #[test] functions only, not what they call; a panic here is a failed test.
 #![allow(clippy::unwrap_used)]
@@ -18,7 +18,7 @@ use stratavore_raft::Handle;
 async fn done(handle: &Handle, entry: Entry) -> Reply {
     let applied = handle.propose(entry).await.unwrap();
     assert!(applied.reply.rejected().is_none(), "{:?}", applied.reply);
-    // Events are read from the rows, which are stored behind the answer.
+    // Events are read from the rows, which are stored after the answer.
     handle.applied().wait_for(|index| *index >= applied.index).await.unwrap();
     applied.reply
 }

@@ -1,4 +1,4 @@
-//! What a running node promises, and that a restart keeps it.
+//! Tests a running node's guarantees, and that they hold across a restart.
 
 use std::path::Path;
 
@@ -128,7 +128,7 @@ async fn watchers_see_what_a_batch_touched() {
     assert!(*handle.applied().borrow() >= applied.index);
     assert!(handle.linearize().await.unwrap() >= applied.index);
 
-    // Paging: each page goes on behind the last, nothing is missing or doubled.
+    // Paging: each page continues after the last; nothing is missing or duplicated.
     let all = handle.events_after(None, 1000).unwrap();
     let mut paged = Vec::new();
     while let Some(page) =
@@ -150,7 +150,7 @@ async fn refusals_are_answers_and_change_nothing() {
     let handle = founded(dir.path()).await;
     let refused = handle.propose(set_quota("absent", 3)).await.unwrap();
     assert_eq!(refused.reply.rejected().unwrap().code, Code::ProjectNotFound);
-    // What a person was refused leaves an event; what the cluster's own parts were refused leaves nothing.
+    // A refused user request leaves an event; a refused internal request leaves nothing.
     let digest = handle.digest().1;
     let stale = Entry { actor: Actor::System, term: Some(9999), ..create_project("p0") };
     let refused = handle.propose(stale).await.unwrap();

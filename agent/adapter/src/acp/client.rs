@@ -17,7 +17,7 @@ use crate::said::{self, Loose, TranscriptEntry};
 
 pub(super) const PROMPT: &str = "session/prompt";
 const AUTHENTICATION_REQUIRED: i64 = -32000;
-/// Of words that are neither shown nor recorded yet.
+/// Limit on text that is neither shown nor recorded yet.
 const SPOKEN_MAX: usize = 64 << 10;
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub(super) struct Client {
     cwd: String,
     pub(super) id: Option<String>,
     pub(super) may_load: bool,
-    /// Before that, updates replay what the transcript has already.
+    /// Until this is set, updates replay what the transcript already has.
     pub(super) open: bool,
     spoken: String,
     /// Calls that are announced but not shown: their input comes later.

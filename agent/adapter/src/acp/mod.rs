@@ -24,7 +24,7 @@ impl Adapter for Acp {
     fn recognises(&self, command: &[String]) -> bool {
         let Some((program, arguments)) = command.split_first() else { return false };
         let (program, has) = (files::base_name(program), |word| arguments.iter().any(|other| other == word));
-        // Not any `acp`: `mkdir acp` is no agent.
+        // Only for known programs: `mkdir acp` is not an agent.
         let known = ["opencode", "goose", "agy", "kiro-cli", "cursor-agent"].contains(&program);
         program.ends_with("-acp")
             || has("--acp")

@@ -1,6 +1,6 @@
-//! What OpenCode needs beyond ACP. Its conversation lies in SQLite, so we copy each message into our transcript and import
-//! them into a new database at each start. They come from the HTTP server that `opencode acp` runs anyway: `opencode export`
-//! costs two seconds each time. That server also knows retries, and the tokens of all steps where ACP tells only the last.
+//! What OpenCode needs beyond ACP. It stores its conversation in SQLite, so we copy each message into our transcript and import them
+//! into a new database at each start. They come from the HTTP server that `opencode acp` runs anyway: `opencode export` costs two
+//! seconds each time. That server also reports retries, and the tokens of all steps where ACP reports only the last.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -26,9 +26,9 @@ pub(super) struct OpenCode {
     authorization: String,
     /// The id of the last message that the transcript has.
     copied: Value,
-    /// The total at the last look; none before the first.
+    /// The total at the last poll; none before the first.
     counted: Option<Tokens>,
-    /// Looks for new messages that are still due: OpenCode stores one a moment after it has told of it.
+    /// Remaining polls for new messages: OpenCode stores a message a moment after announcing it.
     looks: u8,
 }
 
@@ -42,7 +42,7 @@ pub(super) fn prepare(
     let cannot = |why| Error::Program { program: program.clone(), why };
     let mut random = [0; 16];
     getrandom::fill(&mut random).map_err(|error| cannot(io::Error::other(error.to_string())))?;
-    // Without a password the server would obey everybody on the host.
+    // Without a password the server would accept requests from any user on the host.
     let password =
         (host.env)("OPENCODE_SERVER_PASSWORD").unwrap_or_else(|| data_encoding::HEXLOWER.encode(&random));
     let user = (host.env)("OPENCODE_SERVER_USERNAME").unwrap_or_else(|| "opencode".into());
@@ -68,7 +68,7 @@ pub(super) fn prepare(
     if !copied.is_null() {
         let mut import = Command::new(&program);
         import.arg("import").arg(&file).envs(launch.env.clone());
-        // To begin anew would give up a conversation that another try or host can load.
+        // Starting from scratch would discard a conversation that another attempt or host can load.
         run::output(&mut import).map_err(cannot)?.ok_or_else(|| {
             Error::Invalid(format!(
                 "OpenCode cannot load the conversation. `opencode import {}` on this host says why",
@@ -99,7 +99,7 @@ impl OpenCode {
     fn get(&self, path: &str) -> io::Result<Value> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
         stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-        // Version 1.0 has no chunks.
+        // HTTP/1.0 has no chunked encoding.
         let head = format!("GET /session/{path} HTTP/1.0\r\nhost: 127.0.0.1:{}", self.port);
         stream
             .write_all(format!("{head}\r\nauthorization: Basic {}\r\n\r\n", self.authorization).as_bytes())?;

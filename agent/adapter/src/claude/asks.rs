@@ -1,4 +1,4 @@
-//! Claude Code's requests for permission and their answers, which have one form in its stream and in its hook.
+//! Claude Code's permission requests and their answers, which have the same format in its stream and in its hook.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Arguments and configuration with which Claude Code starts without a dialog and stays inside its runner.
+//! Builds the arguments and configuration that make Claude Code start without a dialog and stay inside its runner.
 
 use std::path::Path;
 
@@ -69,7 +69,7 @@ fn object(host: &Host, path: &Path) -> Value {
     (host.read)(path).and_then(|bytes| json::parse(&bytes)).unwrap_or_else(|| json!({}))
 }
 
-/// Whatever stands in the way becomes an object.
+/// Any non-object along the path is replaced by an object.
 fn set(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
     for key in path {
         if !target.is_object() {
@@ -80,7 +80,7 @@ fn set(mut target: &mut Value, path: &[&str], value: impl Into<Value>) {
     *target = value.into();
 }
 
-/// Neither of the two files travels.
+/// Neither of the two files is copied to other hosts.
 fn configure(
     start: &Start,
     host: &Host,
@@ -110,7 +110,7 @@ fn configure(
     }
     let personal = object(host, &start.dir.join("settings.json"));
     let local = object(host, &start.tree.join(".claude/settings.local.json"));
-    // The person's mode goes before the repository's; the program alone ranks them the other way round.
+    // The user's mode takes precedence over the repository's; on its own the program ranks them the other way round.
     let mode = |of: &Value| of.pointer("/permissions/defaultMode").cloned();
     if let (None, None, Some(mode)) = (mode(&settings), mode(&local), mode(&personal)) {
         set(&mut settings, &["permissions", "defaultMode"], mode);
@@ -192,7 +192,7 @@ pub(super) fn has_own_route(start: &Start, host: &Host, has_url: bool) -> bool {
     ];
     let managed = object(host, Path::new("/etc/claude-code/managed-settings.json"));
     let all = files.iter().map(|path| object(host, path)).chain(json::parse(own.as_bytes())).chain(borrowed);
-    // What the environment has too, the proxy knows and honours.
+    // The proxy knows and honours the settings that are also in the environment.
     let leads_past = |it: &Value| network.iter().any(|name| sets(it, name) && (host.env)(name).is_none());
     (host.env)(CERTIFICATE).is_some()
         || sets(&managed, URL)

@@ -1,5 +1,5 @@
-//! Whose answer counted in Claude Code's terminal, where the dialog is open while the hook waits. The hook is not told; the
-//! transcript has a line for its decision only if that counted.
+//! Determines which answer took effect in Claude Code's terminal, where the dialog is open while the hook waits. The hook is not
+//! notified; the transcript has a line for its decision only if that decision took effect.
 
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -12,13 +12,13 @@ use crate::said::Loose;
 use crate::status::{now_ms, parse_ms};
 
 const DECISION: &str = "hook_permission_decision";
-/// How far before a question its call is looked for.
+/// How far back from a question to search for its tool call.
 const BACK_BYTES: u64 = 8 << 20;
 const READ_BYTES_MAX: u64 = 64 << 20;
 /// Between two dialogs the program counts as busy for a moment.
 const BETWEEN_DIALOGS_MS: u64 = 2000;
 
-/// From what the hook is given, which has no id of the call.
+/// Built from the hook's input, which has no call id.
 pub(crate) fn call(request: &Value) -> Call {
     let main = PathBuf::from(request["transcript_path"].text());
     let sub_agent = request["agent_id"].as_str();

@@ -1,4 +1,4 @@
-//! What Claude Code says about itself in files: its state in `sessions/PID.json`, its retries in a diagnostics log.
+//! Reads Claude Code's status from its files: its state from `sessions/PID.json`, its retries from a diagnostics log.
 
 use std::path::Path;
 
@@ -40,7 +40,7 @@ pub(super) fn not_waiting_since(dir: &Path) -> Option<u64> {
     (file["status"] != "waiting").then(|| file["statusUpdatedAt"].count())
 }
 
-/// With time for the next refusal to arrive.
+/// Allows time for the next refusal to arrive.
 fn is_over(until_ms: u64) -> bool {
     now_ms() > until_ms.saturating_add(500)
 }

@@ -57,7 +57,7 @@ impl Adapter for Codex {
                 "skills",
             ],
             login: Some(LOGIN),
-            // Indexes of the transcripts, which may have gone another way since. Codex makes them again.
+            // Indexes of the transcripts, which may have diverged since. Codex rebuilds them.
             stale: &[("", "state_"), ("", "thread_history_"), ("", "turn_metadata_")],
         }
     }

@@ -1,4 +1,4 @@
-//! Codex's command lines. All that we set is a `-c`, so the person's `config.toml` stays as it is.
+//! Builds Codex's command lines. We set everything with `-c`, so the user's `config.toml` stays unchanged.
 
 use serde_json::{Value, json};
 
@@ -60,7 +60,7 @@ fn task(host: &Host, mut own: Arguments, launch: &mut Launch) {
     }
 }
 
-/// The server takes as parameters of a thread what the others take as options.
+/// The server takes as thread parameters what the other modes take as options.
 fn chat(host: &Host, mut own: Arguments, launch: &mut Launch) {
     let mut thread = json!({
         "cwd": own.take_value("-C --cd").as_ref().or_else(|| host.trusted.first()),
@@ -88,7 +88,7 @@ fn chat(host: &Host, mut own: Arguments, launch: &mut Launch) {
     launch.dialogue = Some(Box::new(Server::new(thread, host.resume.clone())));
 }
 
-/// A string of JSON is one of TOML too.
+/// A JSON string is also a valid TOML string.
 pub(super) fn quoted(text: &str) -> Value {
     text.into()
 }

@@ -1,5 +1,5 @@
-//! Endpoint and login. A thread of Codex is bound for life to the name of its first provider, so wherever it goes on, that
-//! name is given the meaning that fits the machine.
+//! Configures Codex's endpoint and login. A Codex thread is permanently bound to the name of its first provider, so wherever it is
+//! resumed, that name is redefined to fit the machine.
 
 use serde_json::json;
 
@@ -12,7 +12,7 @@ use crate::home::toml;
 
 const NO_LOGIN: &str =
     "Codex has no login on this host. Give all hosts one with `stratavore secrets set OPENAI_API_KEY`.";
-/// It cannot be defined anew, and takes its key from a file only.
+/// This provider cannot be redefined, and reads its key only from a file.
 const BUILT_IN: &str = "openai";
 const OURS: &str = "stratavore";
 const KEY_FILE: &str = "run/auth.json";

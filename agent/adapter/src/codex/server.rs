@@ -108,7 +108,7 @@ impl Server {
     }
 }
 
-/// The script of `/bin/bash -c SCRIPT`, as which Codex names every command. None unless it is exactly that.
+/// The script in `/bin/bash -c SCRIPT`, the form in which Codex reports every command. None for any other form.
 fn script(command: &str) -> Option<String> {
     let (shell, word) =
         command.strip_prefix("/usr").unwrap_or(command).strip_prefix("/bin/")?.split_once(' ')?;

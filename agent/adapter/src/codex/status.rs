@@ -1,4 +1,4 @@
-//! What the log of Codex's terminal knows and its transcript does not: open questions and retries.
+//! Reads from Codex's terminal log what its transcript lacks: open questions and retries.
 
 use crate::Activity;
 use crate::reader::PERMISSION;
@@ -8,7 +8,7 @@ pub(super) const LOG: &str = "run/codex-tui.log";
 /// These two write names of events and times, no content.
 pub(super) const FILTER: &str = "codex_app_server::outgoing_message=trace,codex_core::responses_retry=warn";
 
-/// Unknown leaves it to the transcript, also if a later version words its log differently.
+/// Unknown defers to the transcript, also if a later version words its log differently.
 pub(super) fn activity(log: &str, now_ms: u64) -> Activity {
     let (mut events, mut retry) = (Vec::new(), None);
     for line in log.lines() {

@@ -1,4 +1,4 @@
-//! The lines of Codex's transcripts, and the items that they share with its two streams.
+//! Parses the lines of Codex's transcripts, and the items that they share with its two streams.
 
 use serde_json::Value;
 

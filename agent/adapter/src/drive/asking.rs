@@ -12,7 +12,7 @@ pub(super) struct Asking {
     pub(super) request: Value,
     pub(super) answers: Vec<String>,
     parts: Vec<Part>,
-    /// Of the part that waits.
+    /// The posted question for the pending part.
     posted: Option<Posted>,
 }
 
@@ -33,7 +33,7 @@ impl Asking {
         }
     }
 
-    /// Takes the inbox's answer if it has come. Gives it as a line, and the reason of a denial.
+    /// Takes the inbox's answer if it has arrived. Returns it as a line, with the reason for a denial.
     pub(super) fn collect(&mut self) -> Option<(String, Option<String>)> {
         let (answer, asked) = (self.posted.as_ref()?.answer()?, &self.part()?.asked);
         let line = asked.as_typed(&answer);

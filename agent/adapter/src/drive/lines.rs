@@ -1,4 +1,4 @@
-//! Lines from a descriptor, one read at a time, so that a single thread can serve several.
+//! Reads lines from a descriptor, one read at a time, so that a single thread can serve several descriptors.
 
 use std::os::fd::AsFd;
 

@@ -22,9 +22,9 @@ use asking::Asking;
 use lines::Lines;
 
 const TICK: Duration = Duration::from_millis(500);
-/// For a program to end after its last turn.
+/// How long a program has to exit after its last turn.
 const GRACE: Duration = Duration::from_secs(30);
-/// Of messages that wait; beyond it stdin is left unread.
+/// Limit on queued messages; beyond it stdin is left unread.
 const WAITING_MAX: usize = 256 << 10;
 
 /// The person's side. It outlives a program that takes one message only.
@@ -53,14 +53,14 @@ struct Driver<'a> {
     unsent: VecDeque<u8>,
     /// The first one is shown.
     questions: VecDeque<Asking>,
-    /// The way to the inbox, if there is one.
+    /// The channel to the inbox, if there is one.
     asker: Option<Asker>,
     /// Apart from questions.
     status: Status,
     saved: Status,
     ready: bool,
     told: bool,
-    /// The running turn is to end, which programs report as an error.
+    /// The running turn is being cancelled, which programs report as an error.
     cancelled: bool,
     /// The program gets nothing more.
     closing: bool,
@@ -106,9 +106,9 @@ pub(crate) fn drive(
     Ok(u8::try_from(code).unwrap_or(1).max(failed(&driver).into()))
 }
 
-/// Work goes on when nobody reads.
+/// Work continues even if the output has no reader.
 fn print(start: &Start, text: impl std::fmt::Display) {
-    // Shorter ones would be found everywhere.
+    // Shorter values would match everywhere.
     let secrets =
         start.secrets.iter().filter_map(|name| std::env::var(name).ok()).filter(|value| value.len() >= 8);
     let text = secrets.fold(text.to_string(), |text, secret| text.replace(&secret, "[secret]"));
@@ -127,7 +127,7 @@ impl Driver<'_> {
             self.advance();
             self.save();
             self.send(child);
-            // Asked before the pipe is: then nothing that it wrote is missed. Its children may keep the pipe open.
+            // Checked before the pipe is read, so no output of the child is missed. Its children may keep the pipe open.
             let gone = child.try_wait()?.is_some();
             let room = self.part().is_some()
                 || self.keyboard.waiting.iter().map(|line| line.len() + 32).sum::<usize>() < WAITING_MAX;
@@ -228,7 +228,7 @@ impl Driver<'_> {
         self.show_part();
     }
 
-    /// Takes the answers that have come from the inbox, and posts what waits.
+    /// Collects the answers from the inbox, and posts pending questions.
     fn exchange(&mut self) {
         let Some(asker) = &mut self.asker else { return };
         asker.clear_wakeup();

@@ -1,4 +1,4 @@
-//! Claude Code's settings as people save them: with a byte order mark, comments or a comma too many.
+//! Parses Claude Code's settings as people save them: with a byte order mark, comments or an extra comma.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! What a person brings along to every host: instructions, settings, skills and the name for git. Never a login.
+//! The personal files that are copied to every host: instructions, settings, skills and the git name. Never a login.
 
 pub(crate) mod json;
 mod secret;
@@ -17,14 +17,14 @@ const BYTES_MAX: usize = 16 << 20;
 const VISITS_MAX: usize = 20_000;
 /// Then for each file a line `LENGTH x|- PATH` and its bytes.
 const MAGIC: &[u8] = b"stratavore home 1\n";
-/// Of such a line, without the path.
+/// Maximum length of such a line, without the path.
 const HEAD_MAX: usize = 12;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Home {
     /// By their paths in the program's private home.
     pub files: BTreeMap<String, HomeFile>,
-    /// What does not travel, each with the reason. No part of [`Home::to_bytes`].
+    /// The items that are not copied, each with the reason. Not part of [`Home::to_bytes`].
     pub left_out: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What looks like a login. In doubt it stays on the laptop, and the person is told.
+//! Detects values that look like a login. When in doubt, a value stays on the laptop and the user is notified.
 
 use crate::arguments::among;
 use crate::files;

@@ -1,11 +1,11 @@
-//! Codex's `config.toml`, cut into statements: enough to leave some out and keep the others as they were written.
+//! Splits Codex's `config.toml` into statements: enough to omit some and keep the others as they were written.
 
 use std::collections::BTreeSet;
 
 use super::{secret, string_length};
 use crate::arguments::among;
 
-/// These speak of the laptop.
+/// These keys are specific to the laptop.
 const LOCAL: &str = "projects notify log_dir sqlite_home cli_auth_credentials_store mcp_oauth_credentials_store forced_login_method";
 /// These hold the name of a variable, not its value.
 const NAMING: [&str; 5] =
@@ -103,7 +103,7 @@ impl Statement {
             || (nested && secret::is_name(&inner))
     }
 
-    /// What goes with it: half a server would stop Codex from starting.
+    /// The unit that is dropped with this statement: half a server definition would stop Codex from starting.
     fn unit(&self) -> String {
         let server = self.key.get(..2).filter(|first| first[0] == "mcp_servers");
         server.unwrap_or(&self.key).join(".")

@@ -1,4 +1,4 @@
-//! The side that asks: a hook, or the process that drives a task or a chat.
+//! The asking side of a question: a hook, or the process that drives a task or a chat.
 
 use std::fs::File;
 use std::io::Write;
@@ -19,7 +19,7 @@ pub(crate) struct Asker {
     posted: u32,
 }
 
-/// A question that waits. To drop it without a receipt takes the question back.
+/// A pending question. Dropping it without a receipt withdraws the question.
 #[derive(Debug)]
 pub(crate) struct Posted {
     dir: PathBuf,

@@ -1,5 +1,5 @@
-//! The `PermissionRequest` hook of Claude Code and Codex, for runs that nobody drives: a process that reads the request, waits
-//! for the inbox and prints its answer. If it ends without one, the program asks in its own way.
+//! The `PermissionRequest` hook of Claude Code and Codex, for runs that we do not drive: a process that reads the request, waits for the
+//! inbox and prints its answer. If it exits without one, the program asks in its own way.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};

@@ -1,4 +1,4 @@
-//! Questions on their way between a program and the host's agent. They lie in files, so the agent may restart at any time:
+//! Passes questions between a program and the host's agent. They are stored in files, so the agent may restart at any time:
 //!
 //! ```text
 //! run/questions/KEY.lock      locked by whoever asks, for as long as that process waits
@@ -7,7 +7,7 @@
 //!               KEY.receipt   from whoever asked
 //! ```
 //!
-//! A datagram without content tells the other side to look. `asker` is the side that asks, `survey` the agent's.
+//! An empty datagram wakes the other side to check the files. `asker` is the asking side, `survey` the agent's.
 
 pub(crate) mod asker;
 pub(crate) mod hook;
@@ -41,7 +41,7 @@ pub struct Answer {
 /// How a question has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Receipt {
-    /// The inbox's answer counted.
+    /// The inbox's answer took effect.
     Taken,
     /// Both are empty where the program does not tell.
     Terminal {

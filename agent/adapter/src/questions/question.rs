@@ -1,4 +1,4 @@
-//! What a program asks, in the form of the inbox.
+//! A program's question, in the inbox's format.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -6,9 +6,9 @@ use serde_json::Value;
 use super::Answer;
 use crate::said::{self, Loose};
 
-/// Of the text, and of the input: both together fit one frame to a node.
+/// Limit for the text, and for the input: both together fit in one frame to a node.
 const BYTES_MAX: usize = 400 << 10;
-/// The first of these that an input has is what policies look at.
+/// Policies match on the first of these keys that an input has.
 const SUBJECTS: [&str; 9] =
     ["command", "file_path", "filePath", "filepath", "notebook_path", "path", "url", "query", "pattern"];
 const OPTIONS: &str = "options";

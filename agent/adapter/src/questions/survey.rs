@@ -1,4 +1,4 @@
-//! The agent's side: which questions there are, and how they have ended.
+//! The agent's side: lists the questions and how they have ended.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::question::AT_TERMINAL;
 use super::{Answer, Call, FOLDER, Question, Receipt, load, path, save, wakeup};
 use crate::{Activity, Kind, Result, claude, files, status};
 
-/// Of one session at a time; further ones wait for their turn.
+/// Limit per session at a time; further questions wait.
 const QUESTIONS_MAX: usize = 32;
 const KEY_BYTES_MAX: usize = 64;
 
@@ -51,7 +51,7 @@ fn receipt(kind: Kind, dir: &Path, key: &str) -> Option<Receipt> {
         let waits = matches!(kind.status(dir).activity, Activity::Waiting { .. });
         return (!waits).then(|| Receipt::Terminal { choice: String::new(), text: String::new() });
     }
-    // In this order: whoever asks writes the receipt, and then lets go.
+    // In this order, because the asker writes the receipt and then releases the lock.
     let (is_held, written) = (is_held(dir, key), load::<Receipt>(dir, key, "receipt"));
     match load::<Call>(dir, key, "lock") {
         _ if !is_held && written.is_none() => Some(Receipt::Withdrawn),
@@ -60,13 +60,13 @@ fn receipt(kind: Kind, dir: &Path, key: &str) -> Option<Receipt> {
     }
 }
 
-/// What a program waits for that says nothing of it while its hook waits.
+/// What a program is waiting for, if it does not report that while its hook waits.
 pub(crate) fn hidden_wait(dir: &Path) -> Option<String> {
     let held = keys(dir).into_iter().take(QUESTIONS_MAX).filter(|key| is_held(dir, key));
     held.filter_map(|key| load::<Question>(dir, &key, "json")).find(|it| it.hidden).map(|it| it.what())
 }
 
-/// Makes a question of a dialog that the program has told no hook about, so that it does not wait unseen.
+/// Creates a question for a dialog that the program reported to no hook, so that it does not wait unnoticed.
 pub fn note_wait(dir: &Path, what: &str) -> Result<()> {
     save(dir, &format!("{AT_TERMINAL}-{}", status::now_ms()), "json", &Question::at_terminal(what))
 }

@@ -1,4 +1,4 @@
-//! Wakes another process of this host. Anybody can send the datagram, and it may be lost, so it only ever means "look at the files".
+//! Wakes another process on this host. Any process can send the datagram, and it may be lost, so it only ever means "check the files".
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

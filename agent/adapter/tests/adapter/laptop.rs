@@ -1,4 +1,4 @@
-//! What leaves a laptop, and what comes back to it.
+//! Tests of the data that is sent from a laptop and returned to it.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! What needs no agent program. The tests with the real ones are in chaos/stub/tests.
+//! Adapter tests that need no agent program. The tests with the real programs are in chaos/stub/tests.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 

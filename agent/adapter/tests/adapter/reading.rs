@@ -1,4 +1,4 @@
-//! What the host's agent reads.
+//! Tests of the data that the host's agent reads.
 
 use std::path::PathBuf;
 
@@ -53,7 +53,7 @@ fn logins_memory_and_state_do_not_travel() {
         write(dir, path, "");
     }
     std::os::unix::fs::symlink(dir.join(".credentials.json"), dir.join("projects/a/e.jsonl")).unwrap();
-    // Of an earlier process with this pid.
+    // Left by an earlier process with this pid.
     write(
         dir,
         "sessions/1.json",

@@ -1,4 +1,4 @@
-//! From the farm back to the laptop.
+//! Tests of pulling work from the farm back to the laptop.
 
 use stratavore_checkpoint::Error;
 

@@ -1,4 +1,4 @@
-//! Whatever state a tree is in, it is the same elsewhere.
+//! Tests that a tree is restored identically elsewhere, whatever state it is in.
 
 use stratavore_checkpoint::Take;
 
@@ -50,7 +50,7 @@ fn a_rebase_goes_on_elsewhere() {
 #[test]
 fn every_kind_of_repository() {
     let mut world = World::new(&format!("{SMALL}; echo 2 >f; save second; git branch old HEAD^"));
-    // The shallow and the partial one come first: later ones must not take their histories for whole.
+    // The shallow and partial clones come first: later ones must not treat those histories as complete.
     let mut kinds = vec![
         ("shallow", "git clone --depth 1 file://$HOME/a .", "git fetch --unshallow"),
         ("partial", "git clone --filter=blob:none file://$HOME/a .", "git checkout old"),

@@ -1,4 +1,4 @@
-//! What is sent and kept stays small, and is enough.
+//! Tests that the data sent and stored stays small, and is sufficient.
 
 use stratavore_checkpoint::Error;
 

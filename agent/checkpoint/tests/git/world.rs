@@ -98,7 +98,7 @@ impl World {
         vault
     }
 
-    /// The session goes on in `tree`, with nothing but the store.
+    /// Resumes the session in `tree`, using only the store.
     #[track_caller]
     pub(crate) fn restore(&mut self, tree: &str) {
         self.vault = self.fetch(self.new_vault());

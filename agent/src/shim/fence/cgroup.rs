@@ -34,7 +34,7 @@ impl Leaf {
         Ok(Self { path: path.into(), dir, kill })
     }
 
-    /// Its directory, for a clone that is born in it.
+    /// Its directory, for a clone that starts inside it.
     #[must_use]
     pub fn dir(&self) -> BorrowedFd<'_> {
         self.dir.as_fd()
@@ -58,7 +58,7 @@ impl Leaf {
         drop(self.freeze(false));
     }
 
-    /// Holds every process of the leaf still, or lets them go on.
+    /// Freezes or thaws every process of the leaf.
     ///
     /// # Errors
     /// Where the kernel cannot do that.

@@ -1,5 +1,5 @@
-//! Finds every descendant of a process. A subreaper's descendants cannot get away: whoever loses its parent becomes
-//! its child. So what is asked again and again until nothing is found has found everything.
+//! Finds every descendant of a process. A subreaper's descendants cannot escape: an orphan becomes its child. So repeating the search
+//! until it finds nothing finds every one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -70,7 +70,7 @@ pub struct Stat {
     pub state: char,
     pub parent: i32,
     pub session: i32,
-    /// Since boot, in clock ticks; with the pid it names a process for good.
+    /// Since boot, in clock ticks; with the pid it identifies a process uniquely.
     pub start_ticks: u64,
 }
 
@@ -81,7 +81,7 @@ impl Stat {
         Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }
 
-    /// The name may hold anything, parentheses and blanks included, so the fields start behind its last one.
+    /// The name may contain anything, parentheses and blanks included, so the fields start after the last parenthesis.
     fn parse(text: &str) -> Option<Self> {
         let (head, tail) = text.rsplit_once(')')?;
         let name = head.split_once('(')?.1.to_owned();
@@ -102,7 +102,7 @@ impl Stat {
     }
 }
 
-/// `pid name` of those that live, for the exit record.
+/// `pid name` of the processes that are still alive, for the exit record.
 #[must_use]
 pub fn named(pids: &[i32]) -> Vec<String> {
     let living = |pid: &i32| Stat::read(*pid).filter(Stat::alive).map(|stat| format!("{pid} {}", stat.name));

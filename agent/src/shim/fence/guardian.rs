@@ -1,6 +1,6 @@
-//! The process above a shim whose fence is a cgroup: it outlives the shim by a moment. When the shim is gone, however it
-//! went, the guardian kills what is left of the tree (P11: the shim's death kills the tree) and removes the leaf. What has
-//! left the leaf is found as well: it loses its parent with the shim, and becomes a child of the guardian.
+//! The parent process of a shim whose fence is a cgroup: it outlives the shim by a moment. When the shim exits, for any reason, the
+//! guardian kills the rest of the tree (P11: the shim's death kills the tree) and removes the leaf. Processes that left the leaf are
+//! found as well: they are orphaned with the shim's death, and become children of the guardian.
 
 use std::io::Read;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -14,19 +14,19 @@ use super::super::fork::{close_all_but, exit_now, ignore_term, set_name, wait};
 use super::cgroup::Leaf;
 use super::descendants::{descendants, signal_all};
 
-/// How often the tree is looked at after the kill; a process in uninterruptible sleep keeps it for longer.
+/// How often the tree is checked after the kill; a process in uninterruptible sleep keeps it alive longer.
 const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// How long the guardian waits for the tree to be gone before it leaves the rest to the agent.
 const LOOKS_MAX: u32 = 1000;
 
-/// A runner that lives longer than this has a guardian that gives back the code it needed to start.
+/// Once a runner has run this long, its guardian releases the code pages that it needed to start.
 const SETTLE: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
 
 /// Waits for the shim's end (end of file on `lifeline`, whose other end only the shim holds). Never returns.
 pub(in crate::shim) fn watch(lifeline: OwnedFd, leaf: &Leaf, shim: Pid) -> ! {
     set_name(c"stratavore-grd");
-    // A host that goes down tells everybody at once; the shim then stops the runner, and only then are we done.
+    // A host that shuts down signals all processes at once; the shim then stops the runner, and only then are we done.
     ignore_term();
     close_all_but(&[lifeline.as_raw_fd(), leaf.kill_fd().as_raw_fd(), leaf.dir().as_raw_fd()]);
     if !ends_within(&lifeline, SETTLE) {
@@ -49,7 +49,7 @@ pub(in crate::shim) fn watch(lifeline: OwnedFd, leaf: &Leaf, shim: Pid) -> ! {
         if is_alone && leaf.processes().is_empty() {
             break;
         }
-        // Only a dead shim has left everything to us. To look for it takes a look at every process of the machine.
+        // The remaining processes pass to us only once the shim is dead. Searching for them scans every process on the machine.
         if !is_alone && !shim_lives {
             signal_all(&descendants(own), Signal::KILL);
         }

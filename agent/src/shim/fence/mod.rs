@@ -38,14 +38,14 @@ impl Kind {
     }
 }
 
-/// What was made for one runner before its command starts.
+/// The fence resources created for one runner before its command starts.
 #[derive(Debug)]
 pub struct Fence {
     pub leaf: Option<Leaf>,
     /// v1 directories of this runner, to be removed at the end.
     joined: Vec<String>,
     oom_counter: String,
-    /// What that counted at the start, if it counts the kills of others too.
+    /// The OOM counter's value at the start, if it counts the kills of others too.
     shared_oom_kills: Option<u64>,
 }
 
@@ -70,8 +70,7 @@ impl Fence {
         Ok(Self { leaf, joined: order.join.clone(), oom_counter, shared_oom_kills })
     }
 
-    /// Whether the kernel has killed a process of this runner for want of memory. A shared count says so only of a command that
-    /// `was_killed`.
+    /// Whether the kernel has OOM-killed a process of this runner. A shared counter is evidence only for a command that `was_killed`.
     #[must_use]
     pub fn oom_killed(&self, was_killed: bool) -> bool {
         (was_killed || self.shared_oom_kills.is_none())

@@ -43,7 +43,7 @@ pub(crate) struct Child<'a> {
     /// Where the init of a PID namespace reports the command's end.
     pub(crate) init_report: Option<BorrowedFd<'a>>,
     pub(crate) namespaces: Namespaces,
-    /// Directory of a v2 cgroup to be born in.
+    /// Directory of the v2 cgroup to start in.
     pub(crate) cgroup: Option<BorrowedFd<'a>>,
     /// `cgroup.procs` files of v1 controllers to enter.
     pub(crate) join: Vec<BorrowedFd<'a>>,
@@ -77,8 +77,8 @@ impl Child<'_> {
         }
     }
 
-    /// A fork that is born in its cgroup and namespaces: moving a running process into a cgroup afterwards waits for
-    /// an RCU grace period, this does not.
+    /// A fork that starts inside its cgroup and namespaces: moving a running process into a cgroup afterwards waits for an RCU grace
+    /// period, this does not.
     fn clone3(&self) -> io::Result<i64> {
         let flags = match self.namespaces {
             Namespaces::Shared => 0,
@@ -149,7 +149,7 @@ impl Child<'_> {
         }
     }
 
-    /// Tries the programs in order; the errno that says most.
+    /// Tries the programs in order; returns the most informative errno.
     ///
     /// # Safety
     /// As [`Child::command`].
@@ -171,7 +171,7 @@ impl Child<'_> {
                         best = libc::ENOEXEC;
                     }
                     libc::ENOENT | libc::ENOTDIR => {}
-                    // Found but not allowed says more than not found further along the PATH.
+                    // "Not permitted" is more informative than "not found" further along the PATH.
                     other => best = other,
                 }
             }
@@ -191,8 +191,8 @@ impl Child<'_> {
         }
     }
 
-    /// Pid 1 of the namespace: dies with the shim, reaps whatever is left to it, reports the command's end, and ends
-    /// with the last process. Never the user's command itself, which as pid 1 would ignore TERM.
+    /// Pid 1 of the namespace: dies with the shim, reaps orphans, reports the command's end, and exits with the last process. Never the
+    /// user's command itself, which as pid 1 would ignore TERM.
     fn init(
         &self,
         argv: &[*const c_char],

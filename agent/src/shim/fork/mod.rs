@@ -59,7 +59,7 @@ pub(super) fn minimize_memory() {
     }
 }
 
-/// Gives back the pages of a file's read-only mapping; each comes back by itself when it is needed.
+/// Releases the pages of a file's read-only mapping; each is faulted back in when it is needed.
 pub(super) fn forget_pages(from: usize, bytes: usize) {
     let start = std::ptr::with_exposed_provenance_mut(from);
     // SAFETY: a mapping of a file that nobody writes to: its pages are read from there again.
@@ -110,7 +110,7 @@ pub(super) fn ignore_hangups() {
     ignore(&[libc::SIGHUP, libc::SIGPIPE, libc::SIGINT, libc::SIGQUIT]);
 }
 
-/// For a process that ends with another one and by nothing else.
+/// For a process that must exit only when another one does.
 pub(super) fn ignore_term() {
     ignore(&[libc::SIGTERM]);
 }
@@ -141,7 +141,7 @@ fn owned(fd: RawFd) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Makes `/dev/null` of stdin, stdout and stderr.
+/// Redirects stdin, stdout and stderr to `/dev/null`.
 pub(super) fn silence_stdio() -> io::Result<()> {
     // SAFETY: opens and duplicates descriptors; 0 to 2 are owned by nobody else in a shim.
     unsafe {

@@ -79,7 +79,7 @@ impl Header {
     }
 }
 
-/// Where the log of a runner's directory lies.
+/// The path of the log in a runner's directory.
 #[must_use]
 pub fn dir(runner_dir: &Path) -> PathBuf {
     runner_dir.join("log")

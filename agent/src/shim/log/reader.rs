@@ -33,7 +33,7 @@ pub struct Piece {
     pub data: Vec<u8>,
 }
 
-/// What lies at a cursor.
+/// The frame at a cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame {
     pub header: Header,
@@ -53,7 +53,7 @@ impl Cursor {
         Ok(Self { file, first, position: 0, offset: first, wall_ms: 0, window: Vec::new(), window_at: 0 })
     }
 
-    /// Byte position in the file, behind the last whole frame passed.
+    /// Byte position in the file, after the last complete frame passed.
     #[must_use]
     pub const fn position(&self) -> u64 {
         self.position
@@ -107,9 +107,9 @@ impl Cursor {
         Ok(data)
     }
 
-    /// The header at the cursor, when its frame is there to its end.
+    /// The header at the cursor, if its frame is complete.
     fn whole_frame(&mut self) -> io::Result<Option<Header>> {
-        // A frame that is whole once stays as it is; half of one may have been taken back since the window was read.
+        // A complete frame never changes; a partial one may have been truncated since the window was read.
         if let Some(header) = self.header().filter(|header| self.frame_end(*header) <= self.window_end()) {
             return Ok(Some(header));
         }
@@ -119,7 +119,7 @@ impl Cursor {
         if end <= self.window_end() {
             return Ok(Some(header));
         }
-        // Larger than the window: its last byte tells as much as all of them.
+        // Larger than the window: checking its last byte is enough.
         let whole = self.window.len() == WINDOW && read_up_to(&self.file, &mut [0], end - 1)? == 1;
         Ok(whole.then_some(header))
     }
@@ -224,7 +224,7 @@ impl LogReader {
         }
     }
 
-    /// Takes what is wanted of one frame.
+    /// Takes the requested part of one frame.
     fn take(&mut self, frame: Frame, max: usize) -> io::Result<Option<Piece>> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         let stream = match frame.header.kind {
@@ -291,7 +291,7 @@ impl LogReader {
         let Some(later) = segments(&self.dir)?.into_iter().find(|first| *first > cursor.first) else {
             return Ok(None);
         };
-        // A later segment exists, so this one is final: what was appended since the look above is there now.
+        // A later segment exists, so this one is final: anything appended since the check above is there now.
         if let Some(frame) = cursor.skip_frame()? {
             return Ok(Some(frame));
         }

@@ -28,9 +28,9 @@ impl Default for Limits {
 /// The log of a running epoch.
 #[derive(Debug)]
 pub struct LogWriter {
-    /// The directory itself, whatever it is called by now: somebody may move it while the epoch runs.
+    /// The directory itself, whatever its current name: it may be moved while the epoch runs.
     dir: PathBuf,
-    /// What [`Self::dir`] goes through.
+    /// The handle that [`Self::dir`] resolves through.
     _held: File,
     limits: Limits,
     /// First offsets of the segments on disk, oldest first; the last one is open.
@@ -91,7 +91,7 @@ impl LogWriter {
         &self.dir
     }
 
-    /// Offset behind the last byte of output, recorded or not.
+    /// Offset after the last byte of output, recorded or not.
     #[must_use]
     pub const fn end(&self) -> u64 {
         self.offset
@@ -160,7 +160,7 @@ impl LogWriter {
         self.note(kind::HEAD, &payload);
     }
 
-    /// Where no further segment can be made (the directory was removed), the open one ends at the bound of all.
+    /// If no further segment can be created (the directory was removed), the open one is capped at the bound of the whole log.
     fn has_room(&self) -> bool {
         self.length < self.limits.segment_bytes.saturating_mul(self.limits.segments.max(1) as u64)
     }
@@ -207,7 +207,7 @@ impl LogWriter {
                 Ok(())
             }
             Err(error) => {
-                // Half a frame may be there; readers stop at it, so take it back.
+                // Half a frame may have been written; readers stop at it, so truncate it.
                 self.file.set_len(self.length)?;
                 Err(error)
             }
@@ -219,7 +219,7 @@ fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// Cuts a torn frame off the end of a segment: (length of the whole frames, offset behind them).
+/// Cuts a torn frame off the end of a segment: (length of the complete frames, offset after them).
 fn repair(path: &Path, first: u64) -> io::Result<(u64, u64)> {
     let mut cursor = Cursor::open(path, first)?;
     while cursor.skip_frame()?.is_some() {}

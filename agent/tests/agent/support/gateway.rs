@@ -1,4 +1,4 @@
-//! A gateway without a cluster behind it: what the test says is desired.
+//! A fake gateway without a cluster: the test sets the desired state.
 
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -39,7 +39,7 @@ impl Gateway {
         Self { endpoint: Endpoint::server(server, (Ipv4Addr::LOCALHOST, 0).into()).unwrap(), verdict }
     }
 
-    /// As a killed process: its port is closed, nothing is said, nothing answered.
+    /// Acts like a killed process: closes its port, sends nothing and answers nothing.
     pub(crate) fn vanish(&self) {
         let elsewhere = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
         // What it still sends comes from a port that the agent does not know, and is dropped there.
@@ -183,7 +183,7 @@ impl Control {
         .await
     }
 
-    /// Answers so many renewals more, and everything before them.
+    /// Answers `count` more renewals, and everything before them.
     pub(crate) async fn grants_more(&mut self, count: usize) {
         let enough = self.renewals.len() + count;
         within("renewals come", async {

@@ -18,7 +18,7 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use super::{Authority, CLUSTER, now_s};
 
-/// What the next call gets; when none is left every call succeeds.
+/// The answer to the next call; when none is left, every call succeeds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Answer {
     /// Registered, but the answer does not arrive.

@@ -172,7 +172,7 @@ impl Drop for Farm {
     }
 }
 
-/// Processes that name `runner` in their arguments: its shim and what belongs to that.
+/// Processes that have `runner` in their arguments: its shim and the processes that belong to the shim.
 pub(crate) fn shims_of(runner: &str) -> usize {
     let processes = std::fs::read_dir("/proc").unwrap().flatten();
     let lines = processes.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());

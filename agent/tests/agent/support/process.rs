@@ -102,7 +102,7 @@ pub(crate) async fn stop(data_dir: &Path, more: &[&str]) -> Output {
     within("stop ends", output).await.unwrap()
 }
 
-/// For the end of a test: no runner stays, nor what belongs to it below the directory of sockets.
+/// Test cleanup: removes every runner, and its entries under the socket directory.
 pub(crate) fn stop_everything(data_dir: &Path) {
     let membership = std::fs::read_to_string(data_dir.join("agent.json")).unwrap_or_default();
     if membership.is_empty() {

@@ -1,4 +1,4 @@
-//! `stratavore-sim fuzz`: runs targets, one line each, and says how what it found is shown again.
+//! `stratavore-sim fuzz`: runs targets, prints one line for each, and explains how to reproduce a failure.
 
 use std::path::PathBuf;
 use std::time::Duration;

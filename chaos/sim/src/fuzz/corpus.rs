@@ -7,7 +7,7 @@ use anyhow::Context;
 
 use super::{Target, hash};
 
-/// What wrote an input is the beginning of its name.
+/// An input's name starts with its origin.
 const EXAMPLE: &str = "example";
 const FAILED: &str = "failed";
 

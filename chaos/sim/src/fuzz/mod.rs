@@ -1,7 +1,7 @@
-//! Bytes that no program of ours would write, given to everything that reads bytes of others.
+//! Fuzzing: feeds bytes that none of our programs would write to everything that parses external input.
 //!
-//! A target is a function over bytes that panics when something does not hold. `stratavore-sim fuzz` runs them with inputs that it
-//! makes from those in `chaos/sim/corpus/TARGET/`. Whatever once failed stays in the corpus, which a test runs every time.
+//! A target is a function over bytes that panics when a property is violated. `stratavore-sim fuzz` runs targets with inputs derived
+//! from those in `chaos/sim/corpus/TARGET/`. Every input that once failed stays in the corpus, which a test runs every time.
 
 pub mod command;
 mod corpus;
@@ -22,8 +22,8 @@ pub struct Target {
     /// What it reads, and what must hold.
     pub about: &'static str,
     pub form: Form,
-    /// Panics when something does not hold. What it returns tells kinds of results apart: an input with a new one is worth
-    /// being changed further.
+    /// Panics when a property is violated. The return value identifies the kind of result: an input with a new kind is worth mutating
+    /// further.
     pub run: fn(&[u8]) -> u64,
     /// Inputs as the product's own encoders make them.
     pub examples: fn() -> Vec<Vec<u8>>,

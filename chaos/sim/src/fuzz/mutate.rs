@@ -1,4 +1,4 @@
-//! Makes new inputs of old ones. The same seed makes the same inputs.
+//! Mutates existing inputs into new ones. The same seed gives the same inputs.
 
 use super::protobuf;
 use crate::random::Random;
@@ -6,7 +6,7 @@ use crate::random::Random;
 /// Longest input that is made.
 const BYTES_MAX: usize = 32 * 1024;
 
-/// Of a thousand inputs, so many repeat themselves until they are long: readers that take too long for each byte show then.
+/// This many inputs per thousand are repeated until they are long, to expose parsers that take too long per byte.
 const LONG_PER_MILLE: u64 = 2;
 
 /// Changes made to one input before it is tried.
@@ -15,7 +15,7 @@ const CHANGES_MAX: u64 = 4;
 /// Longest piece that is removed, repeated or taken from another input.
 const PIECE_MAX: usize = 64;
 
-/// What a target's bytes are, so that a change leaves something that is still read.
+/// The format of a target's bytes, so that mutated inputs still parse.
 #[derive(Debug, Clone, Copy)]
 pub enum Form {
     Bytes,

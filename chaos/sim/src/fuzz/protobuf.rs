@@ -12,7 +12,7 @@ const FIXED64: u64 = 1;
 const BYTES: u64 = 2;
 const FIXED32: u64 = 5;
 
-/// Numbers at which something changes.
+/// Boundary values.
 const TELLING: [u64; 10] = [0, 1, 2, 127, 65_536, 1 << 31, (1 << 32) - 1, 1 << 32, i64::MAX as u64, u64::MAX];
 
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ enum Value {
     Bytes(Vec<u8>),
 }
 
-/// A changed message; what is none is changed as plain bytes.
+/// A mutated message; input that is not a message is mutated as plain bytes.
 pub(super) fn change(random: &mut Random, message: &[u8], other: &[u8]) -> Vec<u8> {
     change_within(random, message, other, 0)
 }
@@ -49,7 +49,7 @@ fn change_within(random: &mut Random, message: &[u8], other: &[u8], depth: usize
         3 => fields.extend(parse(other).and_then(|others| random.pick(&others).cloned())),
         4 => fields[at].number = 1 + random.below(40),
         5 => {
-            // Ids that belong together stand in several places.
+            // Related ids appear in several places.
             let from = if random.chance(500) { message } else { other };
             if let Some(value) = leaf(random, from, 0) {
                 fields[at].value = value;
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(write(&parse(&sample()).unwrap()), sample());
     }
 
-    /// Text that is no UTF-8 any more and changed kinds of fields are what is refused; most is not.
+    /// Only invalid UTF-8 and changed field types are refused; most messages are not.
     #[test]
     fn most_changed_messages_still_decode() {
         let mut random = Random::new(1, "test");

@@ -17,14 +17,14 @@ use super::{Corpus, Target};
 /// Inputs that are changed further, the kept ones included; beyond it a new one takes the place of another.
 const POOL_MAX: usize = 4096;
 
-/// An input is changed further up to this length, or up to twice the longest that is kept: most results can be had of short
-/// ones, and long ones cost a target most of its runs.
+/// An input is mutated further up to this length, or up to twice the longest stored one: short inputs reach most results, and long ones
+/// cost a target most of its runs.
 const POOL_BYTES: usize = 1024;
 
 /// Attempts to make a failing input shorter.
 const SHORTER_TRIES: u32 = 20_000;
 
-/// An input that takes more processor time is one that a stranger would send again.
+/// An input that takes more processor time than this is one that an attacker would send repeatedly.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs between two looks at the clock.
@@ -58,7 +58,7 @@ pub struct Report {
     pub failure: Option<Failure>,
 }
 
-/// Runs `target`. What fails is made as short as it goes and kept in `corpus`.
+/// Runs `target`. A failing input is minimised and stored in `corpus`.
 ///
 /// # Errors
 /// When the corpus cannot be read or written.
@@ -101,7 +101,7 @@ struct Fuzzing<'a> {
     target: &'a Target,
     mutator: Mutator,
     pool: Vec<Vec<u8>>,
-    /// Of what goes into the pool.
+    /// Size limit for inputs added to the pool.
     bytes_max: usize,
     kinds: HashSet<u64>,
     runs: u64,
@@ -158,7 +158,7 @@ impl<'a> Fuzzing<'a> {
 }
 
 thread_local! {
-    /// What panics of the input under way say; none while no target runs on this thread.
+    /// The panic messages of the current input; none while no target runs on this thread.
     static SAID: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
@@ -201,7 +201,7 @@ fn thread_time() -> Duration {
     Duration::try_from(time).unwrap_or_default()
 }
 
-/// The input under way, in a file that is left when the whole process dies of it: of an endless recursion or of all memory.
+/// The current input, in a file that remains if it kills the whole process by endless recursion or by exhausting memory.
 struct UnderWay {
     path: PathBuf,
     file: File,
@@ -218,7 +218,7 @@ impl UnderWay {
         Ok(Self { path, file })
     }
 
-    /// Only helps; a full disk ends nothing.
+    /// Best effort; a full disk does not stop the run.
     fn note(&self, input: &[u8]) {
         self.file.set_len(input.len() as u64).and_then(|()| self.file.write_all_at(input, 0)).ok();
     }

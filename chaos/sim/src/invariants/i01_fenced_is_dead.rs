@@ -1,5 +1,5 @@
-//! I1, P7, P8: once a fence, a report, a reboot or anything else has settled an epoch, no process of it lives; and never do
-//! two epochs of one runner.
+//! I1, P7, P8: once a fence, a report, a reboot or anything else has settled an epoch, none of its processes is running; and two epochs
+//! of one runner never run concurrently.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_model::{Epoch, HostState, LastStart, OnDisconnect, RunnerRecord, State};
@@ -21,12 +21,12 @@ pub(super) fn is_given_up(state: &State, before: Option<&RunnerRecord>, after: &
         || host.is_some_and(|host| host.state == HostState::Removed)
 }
 
-/// The same of a start that another one follows.
+/// The same check for a start that is followed by another.
 pub(super) fn is_word_given(start: &LastStart) -> bool {
     start.exit.reason == "lost_with_host"
 }
 
-/// Whether the step leaves an epoch behind as one of which nothing lives.
+/// Whether the step treats an epoch as having no running process.
 fn left_behind<'a>(pair: &Pair<'a>) -> Option<&'a RunnerRecord> {
     let before = pair.before.filter(|before| before.occupies().is_some())?;
     let over = |after: &&RunnerRecord| after.epoch == before.epoch && after.occupies().is_some();
@@ -40,12 +40,12 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     for (machine, key) in world.running_epochs(pair.id) {
         let same = key.epoch().incarnation == epoch.incarnation && key.epoch().index == epoch.index;
         let subject = &world.machines[machine];
-        // P8 counts on deadlines: of a machine that was copied and is not heard of what has none (`keep`, and everything on
-        // the only host) is not known to live.
+        // P8 relies on deadlines: on a cloned machine that is out of contact, runners without one (`keep`, and everything on the only
+        // host) are not known to be running.
         let endless = subject.shims.get(&key).is_some_and(|shim| shim.timer_ns().is_none());
         let copied = subject.cloned
             && (endless || before.on_disconnect == OnDisconnect::Keep || is_brief(world, machine, &key));
-        // P12: what no local clock can end is ended at the resource.
+        // P12: a process that no local clock can end is fenced at the resource.
         let stuck = subject.shims.get(&key).is_some_and(|shim| shim.is_stuck());
         if same && !copied && !stuck && !subject.plan.weak {
             let why = pair.after.map(|after| after.reason.clone()).unwrap_or_default();
@@ -56,7 +56,7 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     }
 }
 
-/// P10: on a machine that was copied may live for a lease what its copy was given as well, before anybody had heard of it.
+/// P10: on a cloned machine, a runner that the clone was also given, before the clone was detected, may run for one lease.
 fn is_brief(world: &World, machine: usize, key: &RunnerKey) -> bool {
     let subject = &world.machines[machine];
     let lease_ns = world.plan.lease.ttl_ms * MS;

@@ -5,7 +5,7 @@ use stratavore_model::{Command, DAY_MS, RunnerRecord, State};
 use super::super::world::World;
 use super::{Found, Pair, Step};
 
-/// So long an ended runner is listed, by a time that no clock can hurry.
+/// How long an ended runner stays listed, by a time that no wrong clock can speed up.
 const LISTED_MS: u64 = 7 * DAY_MS;
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {

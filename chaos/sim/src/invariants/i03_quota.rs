@@ -1,5 +1,5 @@
-//! I3: quota holds at every applied index. It may be lowered below its use; then nobody is admitted, and nobody starts who had a
-//! place and had not used it.
+//! I3: quota holds at every applied index. It may be lowered below its use; then no runner is admitted, and no runner starts that had a
+//! quota slot and had not used it.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ fn placed(state: &State, project: &ProjectName) -> u32 {
 }
 
 pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
-    // What a host lists after a recovery is there already (P30).
+    // Runners that a host lists after a recovery already exist (P30).
     if matches!(step.entry.command, Command::HostConnect(_)) {
         return;
     }
@@ -37,7 +37,7 @@ pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
     }
 }
 
-/// Remembers the projects of which hosts have shown more than there may be, until somebody sets their quota.
+/// Remembers the projects for which hosts have listed more runners than allowed, until their quota is set.
 pub(super) fn note_listed(after: &State, step: &Step<'_>, overfull: &mut BTreeSet<ProjectName>) {
     match &step.entry.command {
         Command::SetQuota(set) => {

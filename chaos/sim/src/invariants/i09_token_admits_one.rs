@@ -1,4 +1,4 @@
-//! I9: a join token admits one key, also by what the machines were told that presented it.
+//! I9: a join token admits one key, also judging by the answers to the machines that presented it.
 
 use std::collections::BTreeMap;
 

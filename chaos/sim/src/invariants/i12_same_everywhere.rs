@@ -5,7 +5,7 @@ use stratavore_model::State;
 /// A digest costs more than an entry, and states that differ once differ from then on.
 const DIGEST_EVERY: u64 = 8;
 
-/// What every node must have at this index; none where nobody is asked.
+/// The digest that every node must have at this index; none where no node is checked.
 pub(crate) fn expected(index: u64, mirror: &mut State) -> Option<[u8; 32]> {
     index.is_multiple_of(DIGEST_EVERY).then(|| digest(mirror))
 }
@@ -15,7 +15,7 @@ pub(crate) fn holds(expected: Option<[u8; 32]>, state: &mut State) -> bool {
     expected.is_none_or(|expected| digest(state) == expected)
 }
 
-/// Settled, as nodes do behind every batch: else all that ever changed is hashed again each time.
+/// Settled, as nodes do after every batch; otherwise everything that ever changed is hashed again each time.
 fn digest(state: &mut State) -> [u8; 32] {
     state.settle_digest();
     state.digest()

@@ -1,4 +1,4 @@
-//! I15: every event goes on from the link before it, and the state has the last one.
+//! I15: every event chains from the previous link, and the state has the last link.
 
 use super::{Found, Step};
 use stratavore_model::{BEGINNING, State};

@@ -1,4 +1,4 @@
-//! I17: the true exit status is observed once. What was closed without it may still learn it.
+//! I17: the true exit status is observed once. An epoch that was closed without it may still get it later.
 
 use super::super::world::World;
 use super::{Found, Pair};

@@ -1,4 +1,4 @@
-//! I19, P9: restartable work stays ended only by its command or by a person; and what one of them has ended stays so.
+//! I19, P9: restartable work stays ended only if its command or a person ended it; and work that they ended stays ended.
 
 use stratavore_model::command::Observation;
 use stratavore_model::{
@@ -8,7 +8,7 @@ use stratavore_model::{
 use super::super::world::World;
 use super::{Found, Pair, Step};
 
-/// What is said of an end by machines and by the cluster, and of nothing else.
+/// End reasons that only machines and the cluster give.
 const NOT_ITS_OWN: [&str; 13] = [
     "lease_expired",
     "shim_lost",
@@ -38,15 +38,15 @@ pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut
     }
 }
 
-/// What its machine or the cluster ended, by their word or by what has truly happened.
+/// A runner that its machine or the cluster ended, according to their report or to what really happened.
 fn has_stopped_for_good(world: &World, before: &RunnerRecord, after: &RunnerRecord) -> Option<String> {
-    // P11: what a host could not end by itself is kept.
+    // P11: a runner that its host could not end unaided is kept.
     let restartable = before.on_disconnect == OnDisconnect::Stop && after.want == Want::Run;
-    // What waits for the end of its leftovers goes on behind them.
+    // A runner that waits for its leftover processes continues once they have ended.
     let over = before.is_live() && after.state.is_ended() && !after.restart_wanted;
     let reason = after.exit.as_deref().map_or(after.reason.as_str(), |exit| exit.reason.as_str());
     let taken = world.taken.since(before.id, before.epoch).is_some();
-    // An order from history that a restore has lost may have been a person's: FINDINGS.md, known.
+    // A command from after the restored state may have been a person's: FINDINGS.md, known.
     let earlier = after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
     let ordered = earlier && reason == "not_wanted";
     let not_its_own =
@@ -54,7 +54,7 @@ fn has_stopped_for_good(world: &World, before: &RunnerRecord, after: &RunnerReco
     (restartable && over && not_its_own).then(|| reason.to_owned())
 }
 
-/// What a person or its own command ended, by the words of the machine that saw it.
+/// A runner that a person or its own command ended, according to the machine that saw it.
 fn has_begun_again(
     world: &World,
     step: &Step<'_>,
@@ -96,13 +96,13 @@ fn own_end(command: &Command, runner: &RunnerRecord) -> Option<i32> {
     }
 }
 
-/// What somebody wants of a runner.
+/// What a person requests for a runner.
 pub(super) enum Said {
     End,
     Start,
 }
 
-/// The word that this step carries out.
+/// The request that this step carries out.
 pub(super) fn word_given(step: &Step<'_>, runner: RunnerId) -> Option<Said> {
     match (&step.entry.command, &step.outcome.reply) {
         (Command::Kill(_), Reply::Stopping { runners }) if runners.contains(&runner) => Some(Said::End),

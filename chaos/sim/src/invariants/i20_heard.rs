@@ -1,5 +1,5 @@
-//! I20: people are heard. No command is refused by a defect, for want of room in a table, or for a time that nobody's clock is to
-//! blame for; and who has a wrong clock is heard all the same.
+//! I20: people are heard. No command is refused because of a bug, a full table, or a time error that no participant's clock caused; and
+//! a user with a wrong clock is still served.
 
 use stratavore_model::{Code, Rejected};
 
@@ -8,7 +8,7 @@ use super::super::world::World;
 use super::Found;
 use super::p04_time::STAMP_AHEAD_MS;
 
-/// What nobody should ever hear who asks for something that there is.
+/// Codes that a request for something that exists should never get.
 const NEVER: [Code; 9] = [
     Code::TooMany,
     Code::IdTaken,
@@ -21,13 +21,13 @@ const NEVER: [Code; 9] = [
     Code::InternalError,
 ];
 
-/// What helps when the time is wrong passes at any time.
+/// The command that fixes a wrong time is accepted at any time.
 pub(crate) const RESET: &str = "reset_clock";
 
 /// Clocks that are right may differ by so much, and whatever was asked before a reset may have been forgotten (P25).
 const SETTLES: Ns = 10 * SECOND;
 
-/// What somebody was told.
+/// A refusal that a client received.
 #[derive(Debug)]
 pub(crate) struct Refusal<'a> {
     pub(crate) command: &'static str,
@@ -35,7 +35,7 @@ pub(crate) struct Refusal<'a> {
     pub(crate) asked_at: Ns,
     /// By the clock that made the request id.
     pub(crate) clock_is_right: bool,
-    /// He asks once more, or does not know whether an earlier attempt has done it.
+    /// The client retries, or does not know whether an earlier attempt succeeded.
     pub(crate) goes_on: bool,
 }
 

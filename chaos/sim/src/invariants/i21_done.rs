@@ -1,4 +1,5 @@
-//! I21: what somebody was told is done is done. Asked of what people do when something is wrong: the cure has to work.
+//! I21: an action that was reported as done has taken effect. Checked for the actions that people take when something is wrong: the
+//! remedy has to work.
 
 use stratavore_model::query::{resolve_host, resolve_runner};
 use stratavore_model::{Command, HostState, REVISED_SINCE, Reply, RunnerState, State};

@@ -1,5 +1,5 @@
-//! What must hold, one file per invariant, asked at every committed entry and at every start of a process. The truth about
-//! processes comes from the machines, not from what anybody reports.
+//! The invariants, one file each, checked at every committed entry and every process start. The truth about processes comes from the
+//! machines, not from reports.
 
 mod i01_fenced_is_dead;
 mod i02_launches_stay;
@@ -36,7 +36,7 @@ use super::clock::Ns;
 use super::forgotten::FORGOTTEN;
 use super::world::World;
 
-/// What is asked of every seed, as the page of `sim` says it.
+/// The checks made for every seed, as the page of `sim` lists them.
 pub(super) const ASKED: &[(&str, &str)] = &[
     ("I1", "no process of a runner outlives its fence, its end or its replacement (P7, P8, P10)"),
     ("I2", "a launch that was acknowledged is never forgotten"),
@@ -100,13 +100,13 @@ pub(super) struct Watched {
     executed: BTreeMap<RunnerKey, u32>,
     ends: BTreeMap<(RunnerId, Epoch), End>,
     newest: BTreeMap<RunnerId, Epoch>,
-    /// P18: what an operator gave up with its host, and may start again although it may live there.
+    /// P18: epochs that an operator abandoned with their host; these runners may restart although they may still be running there.
     pub(super) given_up: BTreeSet<(RunnerId, Epoch)>,
-    /// I19: what somebody has killed, and nobody started again since.
+    /// I19: runners that a person has killed and that have not been restarted since.
     killed: BTreeSet<RunnerId>,
     /// P25: at which index each request launched.
     launched: BTreeMap<Uuid, u64>,
-    /// When the cluster's time last moved by more than time does.
+    /// When the cluster's time last jumped.
     pub(super) jumped_at: Option<Ns>,
     /// I3: projects in which hosts have shown more than their quota since it was set.
     overfull: BTreeSet<ProjectName>,
@@ -115,7 +115,7 @@ pub(super) struct Watched {
     /// How often each kind of fault happened, and each kind of event.
     pub(super) faults: BTreeMap<&'static str, u64>,
     pub(super) tally: BTreeMap<&'static str, u64>,
-    /// Entries since the whole state was asked.
+    /// Entries since the whole state was checked.
     unasked: u32,
 }
 
@@ -125,7 +125,7 @@ impl Watched {
         self.executed.values().map(|times| u64::from(*times)).sum()
     }
 
-    /// After a restore what came behind the backup was never known.
+    /// After a restore, forgets everything that came after the backup.
     pub(super) fn forget(&mut self) {
         self.ends.clear();
         self.newest.clear();
@@ -151,14 +151,14 @@ impl World {
         self.watched.broken.get_or_insert(Broken { rule, what, at });
     }
 
-    /// The first of what was found is what the world ends with.
+    /// Ends the world with the first violation found.
     fn say(&mut self, found: Found) {
         if let Some((rule, what)) = found.into_iter().next() {
             self.broken(rule, what);
         }
     }
 
-    /// Asks everything that can be broken by one entry.
+    /// Checks everything that one entry can break.
     pub(super) fn check_step(&mut self, step: &Step<'_>) {
         if let Some(what) = quiet::check(&mut self.watched.span, self.now, step) {
             return self.broken("quiet", what);
@@ -175,7 +175,7 @@ impl World {
         for (key, _) in step.changes.row_refs() {
             let RowKey::Runner(id) = key else { continue };
             let pair = Pair { id: *id, before: step.before.runner(*id), after: self.log.mirror.runner(*id) };
-            // What a recovery recalls is not said to be dead: its host may list it.
+            // A runner that a recovery recalls is not declared dead: its host may list it.
             if !matches!(step.entry.command, Command::RaiseIncarnation(_)) {
                 i01_fenced_is_dead::check(self, &pair, &mut found);
             }
@@ -222,7 +222,7 @@ impl World {
                 self.forgive_unheard(*id);
             }
             let Some(after) = self.log.mirror.runner(*id) else {
-                // I2 was asked whether it was time.
+                // I2 has checked that it was due.
                 self.clients.promised.retain(|promised| promised != id);
                 continue;
             };
@@ -288,7 +288,7 @@ impl World {
         self.say(found);
     }
 
-    /// A user was told which runners he has launched.
+    /// A user was told which runners were launched.
     pub(super) fn check_launched(&mut self, request: Uuid, runners: &[RunnerId]) {
         let mut found = Found::new();
         p25_launched_once::check_answer(&mut self.clients.launched, request, runners, &mut found);

@@ -1,4 +1,4 @@
-//! What the model itself says of every step and every state (P3, P8, P9, P13, P22, P24, I9).
+//! The model's own checks of every step and every state (P3, P8, P9, P13, P22, P24, I9).
 
 use stratavore_model::{Command, invariant};
 

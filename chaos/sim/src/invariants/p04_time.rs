@@ -1,5 +1,5 @@
-//! P4: the cluster's time is what its leader has stamped, whoever brought what an entry carries; and where three or more know
-//! each other's clocks, one that is wrong does not drive it ahead.
+//! P4: the cluster's time is the leader's stamp, whichever node forwarded the entry's content; and where three or more nodes know each
+//! other's clocks, one wrong clock does not move it forward.
 
 use stratavore_model::Entry;
 
@@ -13,7 +13,7 @@ pub(crate) const STAMP_AHEAD_MS: u64 = 30_000;
 /// A time that moves by more was wrong before, or is now.
 const JUMP_MS: u64 = 3_600_000;
 
-/// Whether the step moves the time so far that ids of before may mean nothing behind it.
+/// Whether the step moves the time so far that earlier ids may be meaningless afterwards.
 pub(super) fn has_jumped(world: &World, step: &Step<'_>) -> bool {
     let (before, after) = (step.before.now(), world.log.mirror.now());
     // Before version 6 a refused entry takes its time back.
@@ -28,7 +28,7 @@ pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
     }
 }
 
-/// A leader writes an entry that somebody has brought.
+/// A leader writes an entry that was submitted to it.
 pub(super) fn check_written(world: &World, leader: usize, entry: &Entry, found: &mut Found) {
     let ahead = entry.at.0.saturating_sub(world.wall(0));
     // Of three clocks two have to be right, and as many have to be known at least.

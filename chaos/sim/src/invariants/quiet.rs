@@ -1,5 +1,5 @@
-//! Nothing periodic enters the log, and no loop answers its own entries: what people and machines do here makes some ten
-//! entries a second at the most, so many more are a loop that feeds itself.
+//! Checks that nothing periodic enters the log and no loop reacts to its own entries: people and machines here cause at most about ten
+//! entries a second, so many more indicate a feedback loop.
 
 use super::super::clock::{Ns, SECOND};
 use super::Step;

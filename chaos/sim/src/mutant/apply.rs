@@ -1,4 +1,4 @@
-//! What a mistaken state machine would do: the product's own, given something else than was committed.
+//! Mutant state machines: the product's own, fed something other than what was committed.
 
 use stratavore_model::command::{
     CreateToken, FenceHost, HostConnect, Launch, Observation, RedeemToken, SetQuota,
@@ -12,13 +12,13 @@ use uuid::Uuid;
 use super::super::founding::admin;
 use super::{CAN_BE_CHOSEN, Mutant, hosts};
 
-/// Requests that a window counted in requests remembers: as small against a world as a usual one against a busy cluster.
+/// Size of a window counted in requests: as small relative to a world as a usual window is relative to a busy cluster.
 const REMEMBERED: usize = 2;
 
-/// How much later than the key the use of a token is noted, in ms.
+/// How much later than the key the use of a token is recorded, in ms.
 const USED_LATE_MS: u64 = 2_000;
 
-/// Who applies: the replicas differ in what they must not use.
+/// The replica that applies: replicas differ in inputs that apply must not use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replica {
     pub(crate) number: usize,
@@ -81,7 +81,7 @@ pub(crate) fn apply(
     stratavore_model::apply(state, changes, at, &entry)
 }
 
-/// Applies several in place of one, and answers as the `nth` is answered.
+/// Applies several entries in place of one, and returns the answer to the `nth`.
 fn apply_nth(
     state: &mut State,
     changes: &mut Changes,
@@ -99,7 +99,7 @@ fn apply_nth(
     Outcome { reply, events }
 }
 
-/// Lists as dead what is not listed, whatever its author had seen.
+/// Lists every absent runner as dead, regardless of what the sender had seen.
 fn bury_absent(state: &State, hello: &mut HostConnect) {
     let listed = |o: &Observation, runner, epoch| o.runner == runner && o.epoch == epoch;
     for runner in state.runners_on(hello.host) {
@@ -120,7 +120,7 @@ fn bury_absent(state: &State, hello: &mut HostConnect) {
     }
 }
 
-/// The host and its runners as they are now, whenever it was that they were silent.
+/// Names the host and its runners as they are now, regardless of when they were unresponsive.
 fn name_present(state: &State, fence: &mut FenceHost) {
     let Some(host) = state.host(fence.host).filter(|host| host.state != HostState::Removed) else { return };
     fence.host_epoch = host.host_epoch.or(host.fenced).unwrap_or(fence.host_epoch);
@@ -136,7 +136,7 @@ fn newest(entry: &Entry) -> Millis {
     parts.iter().map(|part| part.at).fold(entry.at, Millis::max)
 }
 
-/// Under another id nobody remembers it; its time stays.
+/// Gives the request another id, so that it is not recognised; its time stays.
 fn forget_request(entry: &mut Entry, at: LogPosition) {
     let other = |id: Uuid| Uuid::from_u128(id.as_u128() ^ u128::from(at.index));
     entry.request_id = entry.request_id.map(other);
@@ -148,7 +148,7 @@ fn is_forgotten(state: &State, entry: &Entry) -> bool {
     state.rows().filter(newer).count() >= REMEMBERED
 }
 
-/// The quota under which all of the launch is admitted, and the one that stands.
+/// The quota that admits the whole launch, and the current quota.
 fn room_for(state: &State, launch: &Launch) -> (SetQuota, SetQuota) {
     let quota = |max_runners| SetQuota { project: launch.project.clone(), max_runners };
     let stands = state.project(&launch.project).map_or(0, |project| project.max_runners);

@@ -1,4 +1,4 @@
-//! What a mistaken state machine would make of hosts that come back: the entry is altered before it is applied.
+//! Mutant handling of hosts that come back: the entry is altered before it is applied.
 
 use stratavore_model::command::{Observation, Restart};
 use stratavore_model::{Command, Entry, RunnerRecord, State, Want};
@@ -6,7 +6,7 @@ use stratavore_model::{Command, Entry, RunnerRecord, State, Want};
 use super::super::founding::admin;
 use super::Mutant;
 
-/// Alters what the mistake is about. What is applied besides, if the mistake does more than was asked.
+/// Alters the part of the entry that the mutant concerns. Returns an extra entry to apply if the mutant does more than was requested.
 pub(super) fn alter(mutant: Mutant, state: &State, entry: &mut Entry) -> Option<Entry> {
     let named = |id| state.runner(id).filter(|runner: &&RunnerRecord| runner.occupies().is_some());
     match (mutant, &mut entry.command) {

@@ -1,4 +1,4 @@
-//! What surrounds the product's lease clocks where a leader is mistaken about them.
+//! Leader mutants: wrappers that misuse the product's lease timers.
 
 use std::time::Duration;
 
@@ -9,12 +9,11 @@ use super::super::leader::Lead;
 use super::super::world::World;
 use super::Mutant;
 
-/// How often the clocks of a silence that never was are looked at, in ms: below every shortest gap after which they would
-/// start again.
+/// How often the timers are checked during a made-up silence, in ms: below every minimum gap after which they would restart.
 const LOOK_MS: u64 = 500;
 
 impl World {
-    /// Clocks of a term that began at `began`; with a mistake, such as have heard nothing since the zero of their time.
+    /// Timers of a term that began at `began`; with a mutant, timers that have received nothing since their time zero.
     pub(crate) fn lease_clocks(&self, node: usize, began: Moment) -> Leases {
         if !self.is(Mutant::NoWaitAfterElection) {
             return Leases::new(began);
@@ -28,14 +27,14 @@ impl World {
         leases
     }
 
-    /// How far before its term a leader believes to have listened, in ms.
+    /// How long before its term a leader believes it was listening, in ms.
     pub(crate) fn listened_before_ms(&self) -> u64 {
         if self.is(Mutant::NoWaitAfterElection) { self.plan.lease.hold_max_ms / 100 * 102 } else { 0 }
     }
 }
 
 impl Lead {
-    /// What the clocks that hear no renewals propose besides.
+    /// Additional proposals from the timers that receive no renewals.
     pub(crate) fn deaf_tick(&mut self, now: Moment, state: &State) -> Vec<Command> {
         self.deaf.as_mut().map(|deaf| deaf.on_tick(now, state)).unwrap_or_default()
     }

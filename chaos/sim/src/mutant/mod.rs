@@ -1,6 +1,6 @@
-//! Mistakes that the simulation makes on purpose, one at a time, to see whether anybody notices: `MUTANTS.md`. None lies in
-//! the product. [`apply`] alters what its state machine is given, [`tables`] what it has left behind, [`leader`] what
-//! surrounds its lease clocks, and the places of this simulation that stand for links, disks and clocks ask [`World::is`].
+//! Bugs that the simulation injects on purpose, one at a time, to see whether a check detects them: `MUTANTS.md`. None is in the
+//! product. [`apply`] alters the state machine's input, [`tables`] its output, [`leader`] the code around the lease timers, and the
+//! simulated links, disks and clocks check [`World::is`].
 
 mod apply;
 mod hosts;
@@ -100,7 +100,7 @@ impl Mutant {
         Self::ALL.iter().copied().find(|mutant| mutant.id() == id)
     }
 
-    /// Whether only a load shows it that lasts for hours.
+    /// Whether only a load that lasts for hours reveals it.
     #[must_use]
     pub const fn takes_hours(self) -> bool {
         matches!(self, Self::TrimByTheHour)
@@ -112,7 +112,7 @@ impl Mutant {
         matches!(self, Self::DayOf24Hours | Self::NextTimeIn24Hours)
     }
 
-    /// Whether it lies in the worlds of [`crate::spending`]. Those come last.
+    /// Whether it belongs to the worlds of [`crate::spending`]. Those come last.
     #[must_use]
     pub const fn is_of_spending(self) -> bool {
         self as usize >= Self::ProxyWithoutDeadline as usize

@@ -1,4 +1,4 @@
-//! Mistakes about what stands in the tables: the product's apply, and a table that is not as it left it.
+//! Mutants that corrupt the tables: the product's apply runs, and then a table is altered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use stratavore_model::{
 
 use super::Mutant;
 
-/// Silent for so long a host is taken for one that nobody wants any more.
+/// A host that is unresponsive for this long is treated as no longer wanted.
 const SILENT_MS: u64 = 7 * DAY_MS;
 
-/// Applies the entry and spoils what became of it; `None`: the mistake has nothing to do with it.
+/// Applies the entry and corrupts the result; `None`: the mutant does not affect this entry.
 pub(super) fn apply(
     mutant: Mutant,
     state: &mut State,
@@ -60,7 +60,7 @@ fn is_silent_since(host: &stratavore_model::HostRecord, old: Millis) -> bool {
     host.state == HostState::Unreachable && host.since < old
 }
 
-/// Puts each runner's row as `now` says, or nothing in its place.
+/// Replaces each runner's row with the result of `now`, or removes it.
 fn rewrite(state: &mut State, now: impl Fn(&RunnerRecord) -> Option<RunnerRecord>) {
     let rows = state.rows().filter_map(|row| match row {
         Row::Runner(runner) => now(&runner).map(|runner| Row::Runner(Arc::new(runner))),

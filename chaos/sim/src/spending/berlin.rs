@@ -1,4 +1,4 @@
-//! The judge's calendar: Berlin in 2027, written down by hand, so that it shares no mistake with the nodes'.
+//! The checker's calendar: Berlin in 2027, written by hand so that it shares no bug with the nodes' calendar.
 
 use stratavore_model::DAY_MS;
 use stratavore_model::spending::Period;

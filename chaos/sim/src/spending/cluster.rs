@@ -1,4 +1,4 @@
-//! The nodes, as one log with a leader that comes and goes; and what people ask of them.
+//! Simulates the nodes as one log with a leader that comes and goes, and users' requests to them.
 
 use stratavore_model::command::{Assign, CreateSchedule, Placement, ResetBudget, SetBudget};
 use stratavore_model::{

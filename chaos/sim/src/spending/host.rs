@@ -1,4 +1,4 @@
-//! A host: programs that ask, the proxy that admits them, and the agent that reports.
+//! A simulated host: programs that send requests, the proxy that admits them, and the agent that reports usage.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -27,13 +27,13 @@ const CALL: u64 = 5 * SECOND;
 const BOOTED: u64 = 10 * SECOND;
 
 thread_local! {
-    /// Of the host and the runner whose turn it is: the time since the boot, the wall clock, and whether its deadline has passed.
+    /// For the current host and runner: the time since boot, the wall clock, and whether the runner's deadline has passed.
     static SEEN: Cell<(u64, u64, bool)> = const { Cell::new((0, 0, false)) };
 }
 
 const CLOCKS: Clocks = Clocks { boot_ms: || SEEN.get().0, unix_ms: || SEEN.get().1 };
 
-/// What the sessions of a project do; each is the most, and varies.
+/// The behaviour of a project's sessions; each value is a maximum, and the actual one varies.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Program {
     pub(super) input: u64,
@@ -41,7 +41,7 @@ pub(super) struct Program {
     pub(super) at_once: usize,
     pub(super) pause_ms: u64,
     pub(super) answer_ms: u64,
-    /// After each request, in thousandths: that it ends, and that it waits for its person for good.
+    /// Probabilities after each request, in thousandths: that the session ends, and that it waits for its user forever.
     pub(super) ends: u64,
     pub(super) idles: u64,
     pub(super) subscription: bool,
@@ -51,19 +51,19 @@ pub(super) struct Program {
 pub(super) struct Host {
     pub(super) id: HostId,
     dir: Dir,
-    /// Of its time since the boot, in ms.
+    /// Time since the host's boot, in ms.
     clock: Clock,
     ppm: i64,
     pub(super) wall_ahead_ms: i64,
     pub(super) cut_until: u64,
     pub(super) agent_back_at: u64,
     pub(super) renewed_at: u64,
-    /// Of its runners, by its own clock.
+    /// The deadline of the host's runners, by its own clock.
     deadline: u64,
     hold: u64,
     connections: u64,
     calls: u64,
-    /// The starts that the call under way reports of.
+    /// The starts that the call in flight reports on.
     calling: Option<Vec<String>>,
     round_at: u64,
     pub(super) starts: Vec<Start>,
@@ -75,16 +75,16 @@ pub(super) struct Start {
     runner: RunnerId,
     pub(super) spender: Spender,
     program: Program,
-    /// The agent's, and the proxy's. Each is made anew after its process.
+    /// The agent's, and the proxy's. Each is recreated when its process restarts.
     reporter: Option<Reporter>,
     process: Option<Arc<Runner>>,
-    /// Of the cluster's last answer. The program starts with the first.
+    /// The time of the cluster's last answer. The program starts with the first answer.
     heard_at: Option<u64>,
     asks_at: u64,
     looks_at: u64,
     waiting: Vec<Ticket>,
     running: Vec<Running>,
-    /// Its deadline has passed. What it has left behind still asks, until the agent hears of that.
+    /// Its deadline has passed. Its leftover processes still send requests until the agent learns of that.
     is_over: bool,
     pub(super) is_fenced: bool,
     has_ended: bool,
@@ -148,7 +148,7 @@ impl Host {
         self.starts.iter_mut().for_each(|start| start.process = None);
     }
 
-    /// `loses_estimates`: only of a mistaken one.
+    /// `loses_estimates`: only for a mutant proxy.
     pub(super) fn kill_proxy(&mut self, loses_estimates: bool) -> io::Result<()> {
         for start in &mut self.starts {
             start.running.retain_mut(|running| running.entry.counter.take_if(|_| loses_estimates).is_none());
@@ -286,7 +286,7 @@ impl World {
         Ok(())
     }
 
-    /// What the supervisor does, as far as spending hangs on it.
+    /// The supervisor's work, as far as spending depends on it.
     fn follow_orders(&mut self, at: usize) -> Step {
         let (host, lab) = (&mut self.hosts[at], &mut self.lab);
         let id = host.id;

@@ -1,4 +1,4 @@
-//! What a person would ask, with the provider's own count and a calendar in hand.
+//! Checks spending as a user would, against the provider's own count and a calendar.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ struct Account {
     highest: u64,
     resets: u64,
     spent: u64,
-    /// The longest of each spender.
+    /// The longest answer of each spender.
     answers: BTreeMap<String, u64>,
 }
 
@@ -104,14 +104,14 @@ pub(super) struct Schedule {
     pub(super) project: ProjectName,
     pub(super) times: Times,
     pub(super) count: usize,
-    /// No time up to here is owed.
+    /// No firing up to this time is outstanding.
     pub(super) done_until: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     pub(super) wishes: Vec<Wish>,
-    /// By the place of the wish and the number of the period.
+    /// By the index of the budget and the number of the period.
     accounts: BTreeMap<(usize, u64), Account>,
     /// Requests, tokens and millionths of a dollar, by project and whether a subscription covers them.
     invoice: BTreeMap<(String, bool), [u64; 3]>,
@@ -142,7 +142,7 @@ impl Judge {
         self.account(wish, now).spent
     }
 
-    /// The provider takes a request of a host that has last heard what the cluster said at `heard_at`.
+    /// The provider accepts a request from a host that last heard from the cluster at `heard_at`.
     pub(super) fn request(&mut self, spender: &Spender, input: u64, now: u64, heard_at: u64) -> Step {
         let is_over =
             |wish: &&Wish| berlin::number(wish.period, heard_at) != berlin::number(wish.period, now);
@@ -153,7 +153,7 @@ impl Judge {
         self.count(spender, [input, 0], now)
     }
 
-    /// It has answered a request of `sent_at`.
+    /// The provider has answered a request that was sent at `sent_at`.
     pub(super) fn answer(&mut self, spender: &Spender, output: u64, sent_at: u64) -> Step {
         self.count(spender, [0, output], sent_at)
     }
@@ -185,7 +185,7 @@ impl Judge {
         Ok(())
     }
 
-    /// What it has spent is on the bill or still granted to it, but for one answer: else others may spend that again.
+    /// The spender's usage is on the bill or still granted to it, except for one answer; otherwise others could spend it again.
     pub(super) fn is_set_aside(&mut self, state: &State, now: u64, spender: &Spender) -> Step {
         let Some(meter) = spending::meter(state, spender.session, spender.epoch) else { return Ok(()) };
         let usage = meter.readings.iter().fold(Usage::default(), |sum, reading| sum.plus(reading.usage));

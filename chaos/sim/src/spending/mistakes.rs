@@ -1,4 +1,4 @@
-//! The mistakes of `MUTANTS.md` that lie between a decision and the log, or between a node and a host.
+//! The mutants of `MUTANTS.md` that act between a decision and the log, or between a node and a host.
 
 use std::sync::Arc;
 

@@ -6,9 +6,9 @@
 //!               agent: reports <-- calls that are late, lost, doubled --> node, leader --> apply
 //! ```
 //!
-//! What decides is the product's: apply, the planner, a node's answer to reports, the leader's calendar and schedules, and the
-//! proxy's admission, ledger and reports, on files in memory. Played are programs, provider, network, hosts' clocks, the log
-//! and leases. The worlds of `--seed` try those last two, and nodes' clocks.
+//! The decision logic is the product's: apply, the planner, a node's answer to reports, the leader's calendar and schedules, and the
+//! proxy's admission, ledger and reports, on in-memory files. Programs, provider, network, hosts' clocks, the log and leases are
+//! simulated. The worlds of `--seed` test those last two, and nodes' clocks.
 
 mod berlin;
 mod cluster;

@@ -1,4 +1,5 @@
-//! One seed: some minutes around the end of a period, in which everything fails. Then all heals, and has to add up.
+//! One seed: a few minutes around the end of a period, during which everything fails. Then everything heals, and the totals have to add
+//! up.
 
 use stratavore_model::spending::{Action, GLOBAL, Period, Unit, budgets};
 
@@ -64,7 +65,7 @@ pub fn play(seed: u64, mutant: Option<Mutant>) -> Result<Tally, Failure> {
     let begins = one_of(&mut random, ends) - BEFORE * SECOND + random.below(SECOND / 4);
     let mut clocks: Vec<_> =
         (0..random.between(1, 3)).map(|_| one_of(&mut random, [-CLOCK_PPM_MAX, 0, CLOCK_PPM_MAX])).collect();
-    // That of the host which the aimed fault cuts off.
+    // The clock of the host that the targeted fault cuts off.
     clocks.insert(0, -CLOCK_PPM_MAX);
     let hold = one_of(&mut random, [20, 120]) * SECOND;
     World::new(random, begins, &clocks, hold, mutant)?.run(|world| {
@@ -196,7 +197,7 @@ impl World {
         }
         self.is_busy = false;
         self.settle()?;
-        // The reason goes: all periods end, or all budgets are raised.
+        // Removes the cause: all periods end, or all budgets are raised.
         if self.random.chance(500) {
             self.skip_to(self.now + 32 * 24 * HOUR);
         } else {

@@ -1,4 +1,4 @@
-//! Everything of one world, and what happens next. Times are true ones, in ms of the Unix epoch.
+//! The state of one world and its upcoming events. Times are true times, in ms of the Unix epoch.
 
 use stratavore_model::command::SetPrices;
 use stratavore_model::{Command, Millis};
@@ -16,7 +16,7 @@ use crate::story::Story;
 pub(super) const SECOND: u64 = 1000;
 /// Between two looks of a host.
 const TICK: u64 = 250;
-/// The longest that anything is under way.
+/// The longest time that anything is in flight.
 pub(super) const DELAY_MAX: u64 = 20 * SECOND;
 
 /// Whom an answer is for.
@@ -33,7 +33,7 @@ pub(super) enum What {
     Look,
     /// A host's call reaches a node.
     Reports(Caller, UsageReports),
-    /// What the node has made of it is committed.
+    /// The commands that the node derived from the reports are committed.
     Charge(Caller, UsageReports, Vec<Command>),
     Answer {
         caller: Caller,
@@ -73,7 +73,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// With a host for each error of a clock, in millionths.
+    /// Creates one host for each clock error, in millionths.
     pub(super) fn new(
         random: Random,
         now: u64,

@@ -1,6 +1,6 @@
-//! A year in Berlin without a fault. Sessions that never have enough live on an hourly, a daily, a weekly and a monthly budget,
-//! and a schedule fires at a time that one night lacks and another has twice. Time is played around each midnight, each
-//! firing, and every hour of the two days on which the clocks change.
+//! A year in Berlin without a fault. Sessions with unlimited demand run on an hourly, a daily, a weekly and a monthly budget, and a
+//! schedule fires at a time that one night skips and another has twice. Time is simulated around each midnight, each firing, and every
+//! hour of the two days on which the clocks change.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ const PROGRAM: Program = Program {
     subscription: false,
 };
 const AMOUNT: u64 = 150;
-/// Within which sessions go on when a period has begun.
+/// The time within which sessions resume after a period begins.
 const TIMEOUT: u64 = 20 * SECOND;
 
 /// Plays the year.

@@ -1,4 +1,4 @@
-//! The fuzz targets from outside: everything that is kept holds, a short run finds nothing, and what is found is kept.
+//! Black-box tests of the fuzz targets: every stored input passes, a short run finds nothing, and failing inputs are stored.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};

@@ -1,4 +1,4 @@
-//! The simulation from outside: bad input is said clearly, and some seeds hold. `make sim` plays five hundred.
+//! Black-box tests of the simulation: bad input gives clear errors, and some seeds pass. `make sim` runs five hundred.
 
 use std::process::{Command, Output};
 
@@ -32,7 +32,7 @@ fn bad_input_is_said_clearly() {
     refused(&["--replay", path.to_str().unwrap()], &["another version", "--seed 77"]);
 }
 
-/// A build without the feature says which one can.
+/// A build without the feature says which build supports mutants.
 #[cfg(not(feature = "mutants"))]
 #[test]
 fn mistakes_need_a_build_that_can_make_them() {

@@ -8,7 +8,7 @@ use crate::services::{Consumer, Postgres, Rabbitmq};
 /// Turns of each side, so that what disturbs the machine disturbs both.
 const TURNS: usize = 4;
 
-/// From the request to the command's first instruction, with Postgres and RabbitMQ behind the events and without.
+/// From the request to the command's first instruction, with and without events going to Postgres and RabbitMQ.
 pub(super) fn launches() -> Vec<Figure> {
     let (postgres, broker) = (Postgres::start(), Rabbitmq::start());
     let consumer = Consumer::start(&broker, "everything", "#");

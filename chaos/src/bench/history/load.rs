@@ -15,7 +15,7 @@ use crate::farm::{LocalFarm, Plan};
 /// `runner.launched` and `runner.queued`.
 pub(super) const EVENTS_PER_RUNNER: u32 = 2;
 
-/// After the server was away it is looked for again within seconds, and what waits takes seconds.
+/// After a server outage the node reconnects within seconds, and the backlog takes seconds.
 const WITHIN: Duration = Duration::from_secs(180);
 
 /// One node without hosts, configured so.
@@ -55,7 +55,7 @@ pub(super) fn events_at_rate(runtime: &Runtime, channel: &Channel, per_second: u
     });
 }
 
-/// A metric's value; nothing is running as long as it is not there.
+/// A metric's value; nothing is running as long as the metric is absent.
 pub(super) fn metric(farm: &LocalFarm, name: &str) -> f64 {
     farm.metric(0, name).unwrap_or(0.0)
 }

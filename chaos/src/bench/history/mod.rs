@@ -1,4 +1,4 @@
-//! History beside the bare servers, on the same Postgres and RabbitMQ in the same run.
+//! Benchmarks history against the bare servers, on the same Postgres and RabbitMQ in the same run.
 
 mod latency;
 mod load;
@@ -23,7 +23,7 @@ pub fn relay(effort: Effort) -> Vec<Figure> {
     figures
 }
 
-/// What launches notice of it.
+/// The effect of history on launches.
 #[must_use]
 pub fn launches(_: Effort) -> Vec<Figure> {
     latency::launches()

@@ -1,4 +1,4 @@
-//! Events into Postgres, beside the same rows written by nothing but a loop of transactions.
+//! Benchmarks writing events to Postgres, compared with the same rows written by a plain loop of transactions.
 
 use std::time::Instant;
 
@@ -25,7 +25,7 @@ const OUTBOX: &str = "messaging:\n  rabbitmq:\n    host: 127.0.0.1\n    port: 1\
 
 const PROJECTED: &str = "stratavore_projected_events_total";
 
-/// What waits while the server is away, from the first transaction to the last.
+/// The rate at which the backlog of a server outage drains, from the first transaction to the last.
 pub(super) fn rate(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
     let mut postgres = Postgres::start();

@@ -1,4 +1,4 @@
-//! Messages to the broker, beside a publisher that does nothing else.
+//! Benchmarks sending messages to the broker, compared with a publisher that does nothing else.
 
 use std::time::Instant;
 
@@ -34,7 +34,7 @@ fn queue(broker: &Rabbitmq) {
     drop(Consumer::start(broker, "everything", "#"));
 }
 
-/// What waits while the broker is away, from the first confirm to the last.
+/// The rate at which the backlog of a broker outage drains, from the first confirm to the last.
 pub(super) fn rate(effort: Effort) -> Vec<Figure> {
     let runtime = runtime();
     let (postgres, mut broker) = (Postgres::start(), Rabbitmq::start());

@@ -1,4 +1,4 @@
-//! A host with a home, a tree and one session, and what its agent would do there.
+//! A test host with a home, a tree and one session, which does what its agent would do there.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -88,7 +88,7 @@ impl Host {
         Host::with(self.stub.clone(), self.start.clone())
     }
 
-    /// Kills this host. The next has what travels, and nothing else.
+    /// Kills this host. The next host gets only the data that moves with the session.
     pub(crate) fn moved(mut self, mode: Mode, message: Option<&str>) -> Host {
         self.kill();
         let Summary { own_id, model, .. } = self.summary();

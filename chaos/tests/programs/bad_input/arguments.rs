@@ -1,4 +1,4 @@
-//! What a person may mistype.
+//! Tests of mistyped arguments.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

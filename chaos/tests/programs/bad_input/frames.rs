@@ -1,4 +1,4 @@
-//! Truncated, oversized and senseless bytes on every port and socket: the peer is turned away, everybody else is served.
+//! Truncated, oversized and meaningless bytes on every port and socket: the peer is rejected, and all others are still served.
 
 use std::io::{Read, Write};
 use std::net::UdpSocket;
@@ -163,7 +163,7 @@ fn identities_work_only_on_the_ports_they_are_for() {
 #[test]
 fn hostile_frames_of_a_proper_host_cost_only_its_own_connection() {
     let mut farm = farm();
-    // A host that joined but whose agent never runs: its certificate is good, its words are not.
+    // A host that joined but whose agent never runs: its certificate is valid, its messages are not.
     let data = farm.path("hostile");
     let token = farm.token("host", &[]);
     farm.try_join("hostile", &data, &token, &[]).ok();
@@ -265,7 +265,7 @@ fn noise_on_the_sockets_of_agent_and_shims_hurts_no_runner() {
             let Ok(mut stream) = UnixStream::connect(socket) else { continue };
             stream.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
             stream.write_all(noise).ok();
-            // Whatever it answers, and whether it hangs up, is its own business.
+            // The test does not care what it answers or whether it disconnects.
             std::io::copy(&mut Read::take(&mut stream, 1024), &mut std::io::sink()).ok();
         }
     }

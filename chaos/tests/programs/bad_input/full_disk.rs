@@ -83,7 +83,7 @@ fn launches_on_a_full_agent_say_so_and_start_when_there_is_room() {
         reason.contains("disk") || reason.contains("space") || r["state"] == "running"
     });
     assert_eq!(farm.runner(&before)["state"], "running");
-    // A full disk does not stop a stop.
+    // A full disk does not prevent stopping a runner.
     farm.cli(&["kill", &before]).ok();
     // And a restarted agent on a full disk still knows its runners.
     let still = (shown["state"] == "running").then(|| farm.pid_of(&stuck));

@@ -1,4 +1,4 @@
-//! Nodes at wrong addresses: each is refused before anything is said to it, and the message has the way out.
+//! Nodes at wrong addresses: each is refused before anything is sent to it, and the error says how to fix it.
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::Plan;
@@ -20,7 +20,7 @@ fn a_node_that_answers_at_another_ones_address_is_refused_and_named() {
         let log = farm.nodes[0].process.as_ref().expect("a started node").log();
         log.lines().any(|line| line.contains(&address) && line.contains(&refusal))
     });
-    // With everybody at his own address again all is well.
+    // With every node back at its own address, everything works.
     farm.kill_node_at(2);
     farm.start_node_at(2);
     farm.start_node_at(1);

@@ -1,5 +1,5 @@
-//! Backups that cannot be restored, and directories that nothing is restored into: each says why and what to do, and
-//! leaves nothing behind.
+//! Tests backups that cannot be restored and directories that cannot be restored into: each error says why and what to do, and nothing
+//! is left behind.
 
 use std::fs;
 use std::path::Path;
@@ -33,7 +33,7 @@ fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(u32::MAX, fold)
 }
 
-/// The same backup, saying of itself that it is of a cluster version that nobody knows yet.
+/// The same backup, altered to claim a cluster version that no program knows yet.
 fn of_a_newer_version(backup: &[u8]) -> Vec<u8> {
     let head = backup.iter().position(|byte| *byte == b'\n').expect("a magic line") + 1;
     let length = u32::from_le_bytes(backup[head..head + 4].try_into().expect("four bytes")) as usize;

@@ -1,4 +1,4 @@
-//! Damaged, foreign and cut data: a node refuses to start, names the file and the way out; the intact copy has everything.
+//! Damaged, foreign and truncated data: a node refuses to start and names the file and the fix; the intact copy has everything.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ fn wal(farm: &LocalFarm) -> PathBuf {
     logs.pop().expect("a write-ahead log")
 }
 
-/// What a file holds before the zeros that were reserved behind it.
+/// The length of a file's content before the preallocated zeros that follow it.
 fn used(file: &Path) -> usize {
     let bytes = fs::read(file).expect("read the log");
     bytes.iter().rposition(|b| *b != 0).map_or(0, |at| at + 1)

@@ -1,4 +1,4 @@
-//! A provider says to come back later.
+//! Tests of providers' rate limits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::{farm, run};
 fn sessions_that_are_throttled_at_once_ask_nothing_early_and_lose_no_turn() {
     let (farm, (real, light)) = (farm(Plan::default(), 2), either((1, 7_usize), (10, 90)));
     let names: Vec<_> = (0..real).map(|_| farm.chat(&[])).collect();
-    // In groups, and looking seldom: ninety that start and poll at once would take a small machine for themselves.
+    // In groups, and polling rarely: ninety that start and poll concurrently would saturate a small machine.
     for begun in (0..light).step_by(15) {
         farm.light((light - begun).min(15), 1, &["-e", either("LOOK=0.3", "LOOK=5")]);
     }

@@ -1,4 +1,4 @@
-//! The proxy holds the keys and counts, whatever dies.
+//! Tests that the proxy holds the keys and counts usage, whichever process dies.
 
 use rustix::process::Signal;
 use stratavore_chaos::eventually::eventually_true;

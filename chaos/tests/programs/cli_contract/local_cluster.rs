@@ -17,7 +17,7 @@ fn state(farm: &LocalFarm) -> std::path::PathBuf {
     farm.path("home/.local/state/stratavore/local")
 }
 
-/// A cluster with one project and one deaf runner; the runner's id and its unique word.
+/// A cluster with one project and one runner that ignores signals; returns the runner's id and its unique word.
 fn with_runner(farm: &LocalFarm) -> (String, String) {
     farm.up(&[]).ok();
     let work = farm.work().to_string_lossy().into_owned();

@@ -1,4 +1,4 @@
-//! What happens to runners: their world, their output, their ends.
+//! Tests of runners: their environment, their output, and how they end.
 
 use std::fs;
 
@@ -222,7 +222,7 @@ fn launch_count_names_and_smart_launch() {
         farm.cli(&["describe", "mine", "-o", "json"]).ok().items("RunnerList")[0]["id"],
         named.as_str()
     );
-    // An id's unique beginning is enough, a bare project attaches to what lives.
+    // A unique id prefix is enough, and a bare project name attaches to its live runner.
     let prefix = &named[..9];
     assert_eq!(
         farm.cli(&["describe", prefix, "-o", "json"]).ok().items("RunnerList")[0]["id"],

@@ -59,7 +59,7 @@ impl Editor {
         self.updates(kind).iter().map(|update| text(&update["content"], "text").trim_end().into()).collect()
     }
 
-    /// By the agent. On a slow machine there are notes between, such as that the session waits for a host.
+    /// The agent's messages. On a slow machine there are notices in between, such as that the session waits for a host.
     fn said(&self) -> Vec<String> {
         self.chunks("agent_message_chunk")
             .into_iter()

@@ -74,7 +74,7 @@ fn claude_in_a_runner_starts_sessions_without_a_login_and_pays_for_them_at_depth
     let claude =
         ["claude", "--mcp-config=servers.json", "--allowedTools=mcp__farm", "--permission-mode", "manual"];
     farm.cli(&[&["new", "web", "--"], &claude[..]].concat()).ok();
-    // The stub does not search for tools, and a slow machine is not to make Claude Code go on without an answer.
+    // The stub does not search for tools, and a slow machine must not make Claude Code continue without an answer.
     let flags = words(
         "--from . --chat --no-tty --name top --token-limit 100M \
          -e ENABLE_TOOL_SEARCH=false -e MCP_TIMEOUT=200000 -e CLAUDE_CODE_DISABLE_BACKGROUND_TASKS=1",

@@ -170,7 +170,7 @@ impl Peer {
         );
     }
 
-    /// Closes its stdin, at which it has to end well.
+    /// Closes its stdin, after which it has to exit successfully.
     #[track_caller]
     pub(super) fn close(mut self) {
         self.child.stdin = None;

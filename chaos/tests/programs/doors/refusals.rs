@@ -1,4 +1,4 @@
-//! The table of roles over both doors, and input that no client would write.
+//! Tests the table of roles over both front ends, and input that no client would write.
 
 use serde_json::{Value, json};
 use stratavore_chaos::farm::{LocalFarm, text};

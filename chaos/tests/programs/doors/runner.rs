@@ -110,7 +110,7 @@ fn a_runner_steers_only_its_own_sessions_in_its_project_with_its_persons_present
     mcp.close();
 }
 
-/// Its person is an operator, and could do all of this.
+/// The runner's user is an operator, and could do all of this.
 fn no_other_command_gets_further(farm: &LocalFarm, access: &str) {
     let lines = [
         ("launch web --god=now", "--god"),

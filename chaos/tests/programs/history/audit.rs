@@ -1,4 +1,4 @@
-//! Who did what, and that nobody can change what is written about it without being found.
+//! Tests the audit log: it records who did what, and any change to it is detected.
 
 use std::fs;
 
@@ -28,7 +28,7 @@ fn verify(farm: &LocalFarm) -> (Ran, Vec<Value>) {
     (ran, checked)
 }
 
-/// Both places are whole, and what they hold is the same.
+/// Both copies are intact, and their content is the same.
 #[track_caller]
 fn is_intact(farm: &LocalFarm, postgres: &Postgres) -> Vec<Value> {
     agrees_in_sql(farm, postgres);

@@ -1,4 +1,4 @@
-//! P26: events that Postgres does not have are bounded by refusing new ones, and lost only by a person's word.
+//! P26: events that Postgres does not have are bounded by refusing new ones, and are dropped only when a person requests it.
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};

@@ -1,5 +1,5 @@
-//! Servers that are there and not as they should be: each is a precise message, without the secret, everywhere that
-//! somebody would look, and the cluster runs on.
+//! Servers that are reachable but not as they should be: each gives a precise message, without the secret, everywhere that an operator
+//! would look, and the cluster keeps running.
 
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
@@ -67,7 +67,7 @@ fn p27_a_replica_is_told_from_the_primary() {
     says(&replica.configuration(), "database", "is a read-only replica");
 }
 
-/// Where the product notes its migrations.
+/// The table in which the product records its migrations.
 const NOTED: &str = "CREATE TABLE _sqlx_migrations (version bigint PRIMARY KEY, description text NOT NULL, \
      installed_on timestamptz NOT NULL DEFAULT now(), success boolean NOT NULL, checksum bytea NOT NULL, \
      execution_time bigint NOT NULL)";

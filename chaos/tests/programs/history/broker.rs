@@ -1,4 +1,4 @@
-//! What a broker can do to messages: no queue, a full one, an exchange that went, an alarm, a hang.
+//! Tests broker faults: no queue, a full queue, a deleted exchange, an alarm, a hang.
 
 use std::collections::BTreeSet;
 

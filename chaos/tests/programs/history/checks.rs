@@ -13,7 +13,7 @@ use stratavore_chaos::services::{Consumer, PASSWORD, Postgres, Rabbitmq, Seen, S
 /// After an outage both projections catch up within seconds; test machines stall.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(90);
 
-/// Longer than a test, so that a twin of the cluster, which no host talks to, declares nobody dead.
+/// Longer than a test, so that a clone of the cluster, which no host talks to, declares no host dead.
 pub(crate) const PATIENT: Lease =
     Lease { ttl_ms: 120_000, renew_ms: 2_000, kill_grace_ms: 3_000, hold_ms: 300_000 };
 
@@ -84,7 +84,7 @@ pub(crate) fn more_than_is_kept(farm: &LocalFarm) {
     farm.write_entries(|| batches.next().is_none());
 }
 
-/// What an event is, in both worlds: id, type, project, runner, epoch, host, actor and reason are compared whole.
+/// An event in a form common to the log and SQL: id, type, project, runner, epoch, host, actor and reason are compared in full.
 fn of_log(event: &Value) -> String {
     let field = |name: &str| event[name].as_str().unwrap_or_default().to_owned();
     ["id", "type", "project", "runner", "epoch", "host", "reason"].map(field).join("\t")
@@ -105,7 +105,7 @@ pub(crate) fn agrees_in_sql(farm: &LocalFarm, postgres: &Postgres) {
 pub(crate) fn agrees_behind(farm: &LocalFarm, postgres: &Postgres, cut: bool) {
     eventually("Postgres to hold the whole log", CAUGHT_UP_WITHIN, || {
         let log: Vec<String> = farm.events().iter().map(of_log).collect();
-        // Before the leader's first word there are no tables.
+        // There are no tables until the leader first writes.
         let asked = postgres.try_sql(OF_SQL);
         if asked.code != Some(0) {
             return Err(asked.stderr);

@@ -147,7 +147,7 @@ fn p27_trimmed_past_the_cursor_it_stops_and_a_rebuild_leaves_a_gap_row() {
     std::fs::write(farm.configuration(), keep).unwrap();
     farm.stop_node_at(0);
     farm.start_node();
-    // P26: what was wanted there is kept for it until somebody says otherwise.
+    // P26: events destined for Postgres are kept for it until an operator says otherwise.
     let said = farm.cli(&["history", "drop", "--yes"]).ok();
     assert!(said.stderr.contains("the log forgets the oldest by itself"), "{said}");
     let oldest = farm.events()[0]["index"].as_u64();

@@ -1,4 +1,4 @@
-//! P28 without Postgres: messages come straight from the event log, behind a replicated cursor, with the same promises.
+//! P28 without Postgres: messages come straight from the event log, following a replicated cursor, with the same guarantees.
 
 use std::ops::Deref;
 
@@ -82,7 +82,7 @@ fn p28_without_postgres_a_node_may_die_between_any_two_steps() {
     for step in ["Published", "Confirmed", "Marked"] {
         stage.farm.stop_node_at(0);
         stage.farm.nodes[0].dies_at_step = Some(format!("{step}:1"));
-        // What was not published before it stopped may kill it before it serves.
+        // Messages that were unpublished when the node stopped may kill it before it serves.
         stage.farm.spawn_node(0);
         eventually_true(&format!("the node to die at {step}"), SOON, || {
             drop(stage.farm.cli(&["launch", "demo", "--detach", "--timeout", "2s", "--", "true"]));

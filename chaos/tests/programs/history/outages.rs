@@ -49,7 +49,7 @@ fn p27_a_postgres_killed_in_the_middle_of_a_batch_loses_and_doubles_nothing() {
         eventually_true("a batch to be half written", SOON, || stage.postgres.number(IN_THE_MIDDLE) > 0);
         stage.postgres.kill9();
         held.wait();
-        // It is away until they have ended: who waited for it would wait for ever.
+        // The server stays down until the launches have ended, so anything that waited for it would wait forever.
         stage.launches(3);
         stage.postgres.run();
     }
@@ -119,7 +119,7 @@ fn a_leader_thawed_after_another_one_projected_writes_nothing_twice() {
 /// Both connections of a node, of which the relay's comes last.
 const CONNECTIONS: &str = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'stratavored'";
 
-/// What one relay has sent stays undelivered for longer than the other one waits between two looks.
+/// Messages that one relay has sent stay undelivered for longer than the other relay's poll interval.
 const MARK_SLOWLY: &str = "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql \
      AS 'BEGIN PERFORM pg_sleep(3); RETURN NULL; END'; \
      CREATE TRIGGER slow AFTER UPDATE ON outbox FOR EACH STATEMENT EXECUTE FUNCTION wait()";

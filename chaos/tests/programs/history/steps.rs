@@ -1,4 +1,4 @@
-//! The leader dies between every two steps from an event to its mark, and another node goes on.
+//! The leader dies between each two steps from an event to its delivered mark, and another node continues.
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::Plan;
@@ -21,7 +21,7 @@ fn p27_p28_a_leader_that_dies_between_any_two_steps_loses_and_doubles_nothing() 
         stage.farm.start_node_at(doomed);
         let id = stage.farm.node_id(doomed);
         stage.farm.cli(&["cluster", "transfer-leader", &id]).ok();
-        // Nobody's command fails for it.
+        // No user's command fails because of it.
         eventually_true(&format!("the leader to die at {step}"), SOON, || {
             stage.launches(1);
             !stage.farm.nodes[doomed].is_running()

@@ -30,7 +30,7 @@ fn s7_a_second_answer_is_refused_and_the_terminal_may_have_been_quicker() {
     watcher.shows("(cli): allow");
     assert_eq!(events_of(&farm, &id), WHOLE_LIFE);
 
-    // While the agent stands still, the answer stays on its way and a line reaches the program past it.
+    // While the agent is frozen, the answer stays in flight and a line overtakes it on the way to the program.
     let (id, agent) = (farm.ask(&name, "two"), farm.agent_pid(0));
     let driver =
         farm.processes().into_iter().find(|it| it.arguments.get(1).is_some_and(|word| word == "session"));

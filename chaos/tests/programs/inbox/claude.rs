@@ -1,4 +1,4 @@
-//! The real Claude Code asks.
+//! Tests of questions from the real Claude Code.
 
 use rustix::process::Signal;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! The real Codex and OpenCode ask.
+//! Tests of questions from the real Codex and OpenCode.
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};

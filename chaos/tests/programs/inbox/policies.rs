@@ -1,4 +1,4 @@
-//! Rules that answer by themselves.
+//! Tests of policies that answer questions automatically.
 
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;

@@ -13,7 +13,7 @@ use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::{WHOLE_LIFE, events_of};
 
-/// The door and the choice of an answer, if the cluster took it.
+/// The interface and the choice of an answer, if the cluster accepted it.
 type Taken = Option<(&'static str, &'static str)>;
 
 fn by_command_line(farm: &SessionFarm, id: &str, choice: &'static str) -> Taken {

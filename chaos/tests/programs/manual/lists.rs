@@ -1,4 +1,4 @@
-//! The lists of `docs/` have what the code has, and nothing else.
+//! Checks that the lists in `docs/` match the code exactly.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -62,7 +62,7 @@ fn metrics() {
 fn configuration_keys_and_their_defaults() {
     let (farm, example) = (LocalFarm::empty(), "deploy/config/stratavore.yaml");
     let file = path(example).canonicalize().unwrap();
-    // Another test holds the example to the defaults; unlike no file, it names the ports.
+    // Another test checks the example against the defaults; the example names the ports, which are absent without a file.
     let mut show = farm.command(&farm.binaries().node());
     show.env_remove("STRATAVORE_RAFT__HEARTBEAT_MS").args(["config", "show", "--config"]).arg(file);
     let shown = run(&mut show).ok().stdout;

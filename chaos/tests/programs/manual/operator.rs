@@ -13,7 +13,7 @@ use super::reader::Reader;
 
 const SLEEP: [&str; 2] = ["sleep", "1000000"];
 
-/// A farm with one runner, which no task may cost; its process.
+/// A farm with one runner, which must survive every task; also returns its process.
 fn at_work(plan: Plan) -> (LocalFarm, i32) {
     let farm = plan.start();
     farm.project("web");

@@ -1,7 +1,7 @@
 //! Follows a page as a reader does: every line of its `sh` blocks, in order, in a real shell.
 //!
-//! Only what names a machine is replaced: addresses, data directories and the names of hosts become the farm's. `sudo` is
-//! dropped, `systemctl` starts and stops the farm's processes, and building and installing are passed over.
+//! Only machine-specific values are replaced: addresses, data directories and host names become the farm's. `sudo` is dropped,
+//! `systemctl` starts and stops the farm's processes, and building and installing are skipped.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ use super::{read, shell_lines};
 /// Lines that would change the machine of the test.
 const PASSED_OVER: [&str; 2] = ["make ", "export PATH="];
 
-/// What is left of these in a line would reach beyond the farm.
+/// A line that still contains one of these would reach outside the farm.
 const FOREIGN: [&str; 7] = ["/var/", "/etc/", ".example", ":5005", "https://", "sudo ", "systemctl "];
 
 /// No node has answered, or not in time, as on a busy machine. A person would try again.

@@ -1,4 +1,4 @@
-//! What can be checked of every page without a cluster.
+//! Checks of every page that need no cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Who is told what, and when.
+//! Tests which notifications go to whom, and when.
 
 use jiff::{SignedDuration, Timestamp};
 use stratavore_chaos::eventually::{SOON, eventually_true};

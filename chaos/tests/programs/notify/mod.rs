@@ -13,7 +13,7 @@ use stratavore_chaos::sessions::SessionFarm;
 
 use super::roles::words;
 
-/// A command that does nothing, with markup of every service, an escape sequence, a turn of direction and line ends.
+/// A command that does nothing, with markup of every service, an escape sequence, a text direction override and line ends.
 const HOSTILE: &str = ": '<b>&amp;</b> <!channel> <http://a.invalid|x> *b* _i_ [l](u) ``` 😀 </pre><script>x</script> \x1b[31m\u{202e}\r\n.\nBcc: x@example.invalid'";
 
 /// Adds a channel of this name for the administrator; its receiver.

@@ -1,4 +1,4 @@
-//! Hosts that live in a small control group.
+//! Tests with hosts that run in a small control group.
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -58,7 +58,7 @@ fn host(farm: &SessionFarm) -> Value {
     farm.cli(&["hosts", "-o", "json"]).ok().items("HostList").swap_remove(0)
 }
 
-/// A plain command that holds so much from when `~/take-MIB` is there.
+/// A plain command that holds `mib` MiB once `~/take-MIB` exists.
 fn ballast(farm: &SessionFarm, mib: u64) -> String {
     let script = format!(
         "until [ -e ~/take-{mib} ]; do sleep 0.1; done; dd if=/dev/zero bs={mib}M count=1 iflag=fullblock | sleep 1000"

@@ -1,4 +1,4 @@
-//! Sessions give up their hosts and go on by themselves: for a higher priority, for a budget, for memory.
+//! Tests that sessions release their hosts and resume automatically: for a higher priority, for a budget, for memory.
 
 mod memory;
 mod preemption;
@@ -16,7 +16,7 @@ fn farm(plan: Plan, hosts: usize) -> SessionFarm {
     farm
 }
 
-/// Waits until it has given up its host; why.
+/// Waits until the session has released its host; returns the reason.
 #[track_caller]
 fn await_parked(farm: &SessionFarm, name: &str) -> String {
     let runner = text(&farm.session(name), "runner");

@@ -1,4 +1,4 @@
-//! What every release has promised and stored, against today's programs.
+//! Tests today's programs against every release's promises and stored data.
 
 mod promises;
 mod stored;

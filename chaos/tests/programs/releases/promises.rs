@@ -1,5 +1,5 @@
-//! What was written against a release works: commands, flags, output, exit codes, RPCs, configuration, events, messages,
-//! metrics and tables are there, as they were. Additions are free.
+//! Tests that anything written against a release still works: commands, flags, output, exit codes, RPCs, configuration, events,
+//! messages, metrics and tables are unchanged. Additions are allowed.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ fn a_configuration_file_of_a_release_is_valid_and_means_the_same() {
     }
 }
 
-/// Commands come with every version. Who has a project of that name, or makes one in a script, goes on.
+/// Every version adds commands. A user who has a project of that name, or creates one in a script, can continue to use it.
 #[test]
 fn a_project_that_is_called_like_a_later_command_is_reached_by_launch() {
     let farm = Plan::default().start();
@@ -58,7 +58,7 @@ fn a_project_that_is_called_like_a_later_command_is_reached_by_launch() {
     let listed = farm.bare(&["--help"]).ok().stdout;
     let commands =
         listed.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    // What goes on in the next line is further in.
+    // Continuation lines are indented further.
     let commands = commands.filter(|line| !line.starts_with("   "));
     let names = commands.filter_map(|line| line.split_whitespace().next()).map(str::to_owned);
     // `help` comes with every parser, and is in no list.

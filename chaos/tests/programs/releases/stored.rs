@@ -1,4 +1,4 @@
-//! What the programs of a release have stored opens whole, today and years later, when every certificate in it has ended.
+//! Tests that a release's stored data opens intact, today and years later, when every certificate in it has expired.
 
 use std::fs;
 use std::path::Path;
@@ -16,20 +16,20 @@ use stratavore_chaos::wall_clock;
 
 const YEAR_S: i64 = 365 * 24 * 3600;
 
-/// Then the certificates of nodes, hosts and people have ended.
+/// By then the certificates of nodes, hosts and users have expired.
 const YEARS_LATER_S: i64 = 3 * YEAR_S;
 
-/// Then that of the cluster's own authority has ended, too.
+/// By then the certificate of the cluster's own CA has expired too.
 const AGES_LATER_S: i64 = 30 * YEAR_S;
 
-/// By `--hold`, what is asked for; by default it would be twice as long.
+/// Requested with `--hold`; the default would be twice as long.
 const HELD: Duration = Duration::from_secs(60);
 
 fn is_ended(runner: &Value) -> bool {
     runner["state"] == "terminated" || runner["state"] == "failed"
 }
 
-/// What was there and is not; fields may have come.
+/// Finds values that were present and are now missing; new fields are allowed.
 fn missing(then: &Value, now: &Value, place: &str, found: &mut Vec<String>) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
@@ -114,7 +114,7 @@ fn goes_on(release: &Path, later_s: i64) {
     (0..farm.nodes.len()).for_each(|at| farm.await_node_at(at));
     farm.await_voters(farm.nodes.len());
 
-    // What is written stands.
+    // Recorded events are unchanged.
     are_kept(&shown(farm, "events.json"), &farm.events(), "an event");
     are_kept(
         shown(farm, "runners.json").iter().filter(|runner| is_ended(runner)),
@@ -141,7 +141,7 @@ fn goes_on(release: &Path, later_s: i64) {
         let runners = farm.runners();
         runners.into_iter().find(|runner| runner["name"] == name).unwrap_or_else(|| panic!("no {name}"))
     };
-    // Once is enough: a machine that comes back with another boot is believed after the hold of what it ran (P8).
+    // Once is enough: a machine that comes back with a new boot is trusted after the hold of its runners (P8).
     if later_s == 0 {
         eventually("what was stopped by the power cut to run again", HELD + SOON, || {
             let runner = named("stopped");

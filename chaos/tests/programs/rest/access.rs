@@ -77,7 +77,7 @@ fn a_token_ends_with_its_streams_when_it_is_revoked_or_expires_or_its_maker_is_d
     is_out(&program);
     assert_eq!(state(&id), "revoked");
 
-    // On a slow machine a token may be over before it is used.
+    // On a slow machine a token may expire before it is used.
     let (id, brief, stream) = (0..6)
         .find_map(|round| {
             let (id, token) = rest::api_token(&farm, &format!("--as viewer --ttl {}s", 2 << round));

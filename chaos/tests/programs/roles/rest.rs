@@ -15,7 +15,7 @@ fn asking(client: Rest) -> Ask {
         let shape = pool.get_message_by_name(method.input_type()).unwrap();
         let body = serde_json::to_value(DynamicMessage::decode(shape, &encoded[..]).unwrap()).unwrap();
         let path = format!("rpc/{}", method.name());
-        // Whoever has just lost a role loses the connection, too.
+        // A user who has just lost a role loses the connection too.
         eventually(&path, SOON, || {
             let response =
                 client.request(Method::POST, &path).json(&body).send().map_err(|error| error.to_string())?;

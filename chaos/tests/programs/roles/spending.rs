@@ -63,7 +63,7 @@ fn god_goes_beyond_quota_and_budget_but_not_beyond_a_role() {
     by(&farm, "local", "restart web-2").refused(4, &["operator"]);
     farm.cli(&words("resume web-2 -m more")).refused(6, &["is spent"]);
 
-    // Its place is not for others, even when it cannot use it.
+    // Its slot is not available to others, even when it cannot use it.
     farm.cli(&words("launch web --god urgent --name nowhere --label no=host -- cat")).ok();
     farm.cli(&words("launch web --name waits -- cat")).ok();
     let exempt = farm.running("web", &["--god=urgent"], &["cat"]);

@@ -139,7 +139,7 @@ fn every_request_is_open_to_the_roles_that_the_manual_names_and_to_no_other() {
         let (channel, runtime) = (runtime.block_on(api::connect(&person.context)).unwrap(), runtime.clone());
         let ask: Ask = Box::new(move |service, method, request| {
             let path = format!("/stratavore.v1.{service}/{}", method.name());
-            // Whoever has just lost a role loses the connection, too.
+            // A user who has just lost a role loses the connection too.
             let answer = eventually(&path, SOON, || {
                 match runtime.block_on(api::open(channel.clone(), &path, request.clone().into())) {
                     Err(broken) if std::error::Error::source(&broken).is_some() => Err(broken),
@@ -153,7 +153,7 @@ fn every_request_is_open_to_the_roles_that_the_manual_names_and_to_no_other() {
     });
 }
 
-/// Asks everything in every role, in each of the ways that `ways` gives a person.
+/// Calls every method in every role, in each of the ways that `ways` gives a user.
 pub(super) fn walk(farm: &LocalFarm, ways: impl Fn(&Person) -> Vec<(&'static str, Ask)>) {
     let session = project_with_session(farm, "web");
     farm.project("other");

@@ -1,4 +1,4 @@
-//! What each program does shows in the cluster, and its conversation moves.
+//! Tests that each program's activity shows in the cluster, and that its conversation can be moved.
 
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::Plan;

@@ -1,4 +1,4 @@
-//! What is missing or full is said clearly, and the session goes on.
+//! Tests that anything missing or full gives a clear error, and the session continues.
 
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};

@@ -1,4 +1,4 @@
-//! Hosts die, fall silent or shut down under sessions.
+//! Tests of hosts that die, stop responding or shut down while running sessions.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;

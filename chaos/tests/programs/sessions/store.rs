@@ -1,4 +1,4 @@
-//! What was acknowledged stays, and what was deleted goes.
+//! Tests that the store keeps acknowledged data and removes deleted data.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! One prompt: wait until the session is free, send the message, and show what happens until its turn is over.
-//! Everything is read from the store and the state, so it goes on through any node and on any host.
+//! One prompt: wait until the session is free, send the message, and show what happens until its turn is over. Everything is read from
+//! the store and the state, so it continues through any node and on any host.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -18,14 +18,14 @@ use crate::cmd::{describe, pull, resume};
 use crate::errors::{Exit, Failure, Result};
 use crate::session::{self, tunnel};
 
-/// Between two looks: the longer nothing has happened, the longer.
+/// The poll interval, which grows the longer nothing has happened.
 const LOOK_MIN: Duration = Duration::from_millis(100);
 const LOOK_MAX: Duration = Duration::from_secs(1);
 /// Every start is pending for a moment, and every election is over in a few.
 const WORTH_A_NOTE: Duration = Duration::from_secs(3);
-/// A program that has only just got the message may miss the first one.
+/// A program that has only just got the message may miss the first cancellation.
 const CANCEL_AGAIN: Duration = Duration::from_secs(2);
-/// Then the editor is let go although the session has not stopped.
+/// After this the editor gets its reply although the session has not stopped.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn commands() -> Vec<AvailableCommand> {
@@ -112,7 +112,7 @@ impl Prompt<'_> {
         }
     }
 
-    /// The row first: a host stores the journal before it tells the row.
+    /// The row first: a host stores the journal before it updates the row.
     async fn look(&mut self, questions: &mut Questions<'_>) -> Result<(Session, bool)> {
         let session = session::get(self.app, self.session).await?;
         let has_news = Box::pin(self.view.follow(self.app, &session)).await?;
@@ -150,14 +150,14 @@ impl Prompt<'_> {
         }
         if is_cancelled && progress.cancelled_at.is_none_or(|at| at.elapsed() > CANCEL_AGAIN) {
             (turn.may_go_uncounted, progress.cancelled_at) = (true, Some(Instant::now()));
-            // One that is not running yet is told at the next try.
+            // A session that is not running yet gets the cancellation at the next attempt.
             Box::pin(chat::order(app, session, &Order::Cancel)).await.ok();
         }
         Ok(false)
     }
 
     async fn send(&mut self, progress: &mut Progress, session: &Session) -> Result<()> {
-        // One that has ended before its first message would be started again and again.
+        // A session that has ended before its first message would be started again and again.
         if !session.live && progress.was_woken {
             return Err(ended(session));
         }
@@ -193,14 +193,14 @@ impl Prompt<'_> {
     }
 }
 
-/// A program that is stopped for a move ends its turn, too, and takes it up again at the next host.
+/// A program that is stopped for a move ends its turn, too, and resumes it on the next host.
 async fn is_leaving(app: &App, session: &Session) -> bool {
     let is_running =
         |found: GetRunnerResponse| found.runner.is_some_and(|it| it.state() == RunnerState::Running);
     session.live && !describe::get(app, &session.runner).await.is_ok_and(is_running)
 }
 
-/// Why nothing happens; empty while something does.
+/// Why the session is blocked; empty while it makes progress.
 fn hindrance(session: &Session) -> String {
     let name = &session.name;
     match session.state.as_str() {

@@ -26,7 +26,7 @@ struct Shown {
     choices: Vec<String>,
 }
 
-/// Those that one prompt has put to the editor. When it ends, their requests are withdrawn; the inbox keeps them.
+/// The questions that one prompt has sent to the editor. When it ends, their requests are withdrawn; the inbox keeps them.
 pub(super) struct Questions<'a> {
     editor: &'a Editor,
     /// By the id of the question, which is that of its tool call, too.

@@ -1,4 +1,4 @@
-//! Text between editor and session. Editors render Markdown, so what is not the agent's own prose is escaped or fenced.
+//! Converts text between editor and session. Editors render Markdown, so everything but the agent's own prose is escaped or fenced.
 
 use std::path::Path;
 

@@ -20,18 +20,18 @@ use crate::filter::one_line;
 use crate::session::store::Store;
 use crate::session::tree::Scratch;
 
-/// Of files that are named without a diff.
+/// Limit on files that are listed without a diff.
 const NAMED_MAX: usize = 100;
 
 pub(super) struct View {
-    /// As the editor calls the session.
+    /// The editor's id for the session.
     pub(super) id: String,
     pub(super) cwd: PathBuf,
     /// The journal is shown up to here.
     place: Point,
     /// Tool calls without a result, the oldest first.
     calls: VecDeque<String>,
-    /// The editor has the next message of a person already, since it is its own.
+    /// The editor already has the next user message, since it sent it.
     pub(super) expects_echo: bool,
     first: Option<Checkpoint>,
     /// Changes are shown up to this one.
@@ -82,7 +82,7 @@ impl View {
         self.send(SessionUpdate::AgentMessageChunk(paragraph(&format!("Stratavore: {}", text::plain(note)))));
     }
 
-    /// Shows what the store has got since; whether there was anything.
+    /// Shows the store's new entries; returns whether there were any.
     pub(super) async fn follow(&mut self, app: &App, session: &Session) -> Result<bool> {
         let (store, before) = (Store::new(app, "read the session"), self.place);
         let Some(end) = conversation::ends(&store, &session.id).await?.pop() else { return Ok(false) };
@@ -125,7 +125,7 @@ impl View {
                 self.send(SessionUpdate::ToolCall(call.status(ToolCallStatus::InProgress)));
                 self.calls.push_back(id);
             }
-            // The journal does not say whose result it is, and programs give them in order.
+            // The journal does not say which call a result belongs to, and programs return results in order.
             "result" => match self.calls.pop_front() {
                 Some(id) => {
                     let content = vec![ToolCallContent::from(text::fenced(&said))];

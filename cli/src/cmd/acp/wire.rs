@@ -91,7 +91,7 @@ impl Input {
     }
 }
 
-/// The way to the editor, and its responses.
+/// The connection to the editor, and its responses.
 #[derive(Default)]
 pub(super) struct Editor {
     asked: Cell<u64>,
@@ -150,7 +150,7 @@ impl Editor {
         }
     }
 
-    /// Closes the request, if it has one.
+    /// Returns the response and closes the request, if there is a response.
     pub(super) fn response(&self, id: u64) -> Option<Value> {
         let mut responses = self.responses.borrow_mut();
         responses.get(&id)?.as_ref()?;

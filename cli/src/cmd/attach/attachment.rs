@@ -22,14 +22,14 @@ use crate::term::input::{self, Input, Kind};
 use crate::term::raw;
 use crate::view;
 
-/// Input is not read any more when this much of it has not arrived: then whoever types or pastes has to wait, as before a
-/// program that does not read. Much, since the detach keys are behind it.
+/// Input is no longer read once this much of it is undelivered: the user who types or pastes then has to wait, as with a program that
+/// does not read. Large, since the detach keys are queued after it.
 const KEPT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// An outage is mentioned after this long: an agent's or a node's restart is over before.
+/// An outage is reported after this long: an agent's or a node's restart takes less.
 const LOST_AFTER: Duration = Duration::from_secs(5);
 
-/// Typed text of which nothing arrives is mentioned after this long: the program does not read, or its host is away.
+/// Undelivered input is reported after this long without progress: the program does not read, or its host is unreachable.
 const UNREAD_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a notice and the greeting cover the last line.
@@ -42,10 +42,10 @@ const GREETING_BYTES_MAX: usize = 2048;
 /// The first detach key goes to the runner when no other follows for so long.
 const KEY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Whoever leaves waits this long for what he has typed before. The detach keys once more end it.
+/// On detach, how long to wait for earlier input to be delivered. Typing the detach keys again ends the wait.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What was typed so shortly before the end of a connection may not have got through. A dead one is noticed later.
+/// Input typed this shortly before a connection ends may not have been delivered. A dead connection is noticed late.
 const DOUBT: Duration = Duration::from_secs(15);
 
 /// How an attachment ends.
@@ -53,7 +53,7 @@ const DOUBT: Duration = Duration::from_secs(15);
 pub(crate) enum End {
     Detached,
     Exited(Exit),
-    /// The node will not go on with it.
+    /// The node refuses to continue the attachment.
     Refused(Status),
 }
 
@@ -73,19 +73,19 @@ pub(crate) struct Attachment<'a> {
     tty: bool,
     resize: Option<WindowSize>,
     screen: Screen,
-    /// It was said that the connection is lost.
+    /// The lost connection was reported to the user.
     noticed: bool,
-    /// What a person should know first, until the first picture is there.
+    /// The initial notice for the user, kept until the first screen is there.
     greeting: Option<String>,
     notice: Option<Notice>,
     questions: Questions,
-    /// Since when nothing of what waits has arrived, until that is said.
+    /// Since when none of the pending input has been delivered, until that is reported.
     unread: Option<Unread>,
-    /// When input last went where nobody says that it has arrived.
+    /// When input was last sent over a connection that does not acknowledge it.
     uncounted: Option<Instant>,
     /// Some of that may be lost.
     doubtful: bool,
-    /// The detach keys were typed: until when the rest may take.
+    /// The detach keys were typed: the deadline for delivering the remaining input.
     leaving: Option<Instant>,
 }
 
@@ -143,7 +143,7 @@ impl<'a> Attachment<'a> {
         self.progress.typing.waiting()
     }
 
-    /// Runs until it ends; the terminal is given back when the attachment is dropped.
+    /// Runs until it ends; the terminal is restored when the attachment is dropped.
     ///
     /// # Errors
     /// When the output is closed, or no attempt to reconnect can ever succeed.
@@ -344,7 +344,7 @@ impl<'a> Attachment<'a> {
         }
         self.fit();
         let size = snapshot.size.map_or(stratavore_screen::DEFAULT_SIZE, cells);
-        // The window may have changed before anybody listened for that.
+        // The window may have changed before we listened for changes.
         self.resize =
             self.size().filter(|window| self.progress.drives() && cells(*window) != size).or(self.resize);
         self.screen.display.snapshot(&snapshot.data, size, &snapshot.scrollback);
@@ -370,7 +370,7 @@ impl<'a> Attachment<'a> {
         self.say(&text);
     }
 
-    /// The stream stands, for the first time or again.
+    /// The stream is established, for the first time or again.
     fn ready(&mut self, ready: &AttachReady) -> Result<()> {
         self.tty = ready.tty;
         if std::mem::take(&mut self.noticed) {
@@ -381,7 +381,7 @@ impl<'a> Attachment<'a> {
                 self.end_notice();
             }
         }
-        // Somebody else has given it another size meanwhile.
+        // Another viewer has resized it meanwhile.
         let sizes = ready.size.map(cells).zip(self.screen.display.size());
         if !ready.driver && sizes.is_some_and(|(now, drawn)| now != drawn) && self.progress.redraw() {
             self.wire.reopen();
@@ -410,12 +410,12 @@ impl<'a> Attachment<'a> {
         let typed = keyboard.push(&self.answers.filter(bytes));
         keyboard.take_digit().into_iter().for_each(|at| self.questions.answer(at));
         self.pause_at = keyboard.is_waiting().then(|| Instant::now() + KEY_PAUSE);
-        // Whoever only watches has no other use for Ctrl-C.
+        // An observer has no other use for Ctrl-C.
         if (self.options.observe && typed.forward.contains(&0x03)) || (typed.detach && self.leaving.is_some())
         {
             return Some(End::Detached);
         }
-        // What begins with Escape may be the terminal's own report of focus or mouse, or an answer.
+        // Input that begins with Escape may be the terminal's own focus or mouse report, or an answer to a query.
         if typed.forward.first().is_some_and(|first| *first != 0x1b) {
             self.end_greeting();
             if !self.progress.drives() && self.screen.is_lent() && self.notice.is_none() {
@@ -445,7 +445,7 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    /// Hands over what waits, as far as there is room.
+    /// Sends pending input, as far as there is capacity.
     fn flush(&mut self) {
         if let (Some(lost_at), Some(sent_at)) = (self.wire.lost_at(), self.uncounted) {
             self.uncounted = None;
@@ -457,7 +457,7 @@ impl<'a> Attachment<'a> {
         };
         while let Ok(place) = requests.try_reserve() {
             let resize = self.resize.take().map(attach_request::Message::Resize);
-            // Behind the input, which holds the answers.
+            // After the input, which holds the answers.
             let answered = || self.answers.done.take().map(attach_request::Message::Answered);
             let Some(message) = resize.or_else(|| self.progress.next_input()).or_else(answered) else {
                 break;

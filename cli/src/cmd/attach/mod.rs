@@ -106,7 +106,7 @@ pub(crate) async fn to_launched(app: &App, launched: &Runner, queued: bool) -> R
             other => return other,
         }
     }
-    // It was quicker than we: what it wrote is in its log.
+    // The runner was quicker than we were: its output is in its log.
     let ended = describe::get(app, &launched.id).await?.runner.unwrap_or(started);
     if ended.started_at_unix_ms != 0 {
         logs::print_all(app, &launched.id).await?;
@@ -165,7 +165,7 @@ async fn attachment(app: &App, mut options: AttachOptions, detach_keys: Option<&
                 if !next_start::waits(&waiting) {
                     return Err(failure);
                 }
-                // It was quicker than we: what it wrote is in its log.
+                // The runner was quicker than we were: its output is in its log.
                 if waiting.last_start.is_some() {
                     logs::print_all(app, &waiting.id).await?;
                 }
@@ -256,7 +256,7 @@ async fn one_start(
         never = Box::pin(asking) => match never {},
     };
     let (epoch, unsent) = (attachment.epoch(), attachment.unsent());
-    // Gives the terminal back.
+    // Restores the terminal.
     drop(attachment);
     if unsent > 0 {
         view::tell(&format!("{name} has not taken the last {unsent} bytes of the input"));
@@ -276,7 +276,7 @@ fn conclude(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
             ),
             _ => format!("stratavore describe {name}"),
         };
-        // Where no shim could be started, the agent's words are in the runner's reason.
+        // If no shim could be started, the agent's message is in the runner's reason.
         let says_more = exit.detail.is_empty() && runner.reason.starts_with(&exit.reason);
         let cause = if says_more { runner.reason.clone() } else { view::runner::exit_detail(exit) };
         return Err(Failure::new(ExitWith::Generic, format!("{name} has failed{host}"))

@@ -1,4 +1,4 @@
-//! What an attachment says to the person over the last line.
+//! The notices that an attachment shows the user over the last line.
 
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ impl Notice {
     }
 }
 
-/// Typed text of which nothing arrives.
+/// Typed input that is not being delivered.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Unread {
     pub(super) since: Instant,

@@ -1,5 +1,5 @@
-//! How far an attached stream has come, in both directions. Pure: messages in, what to do out; and from it the next open
-//! request, so that a lost connection goes on without a lost or doubled byte.
+//! Tracks an attached stream's progress in both directions. Pure: messages in, actions out. It also builds the next open request, so
+//! that a lost connection resumes without a lost or duplicated byte.
 
 use bytes::Bytes;
 use stratavore_proto::typed::Typing;
@@ -24,7 +24,7 @@ pub(crate) struct AttachOptions {
     pub(crate) answers: bool,
     /// It has a session.
     pub(crate) may_fork: bool,
-    /// What names its session to the inbox; none if it has none.
+    /// The name of its session in the inbox; none if it has no session.
     pub(crate) asks_as: Option<String>,
 }
 
@@ -48,9 +48,9 @@ pub(crate) struct Progress {
 /// Typed text that the runner has not got.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// Nobody can tell: some of it was sent where it is not counted.
+    /// Unknown: some of it was sent over a connection that does not count input.
     Perhaps,
-    /// Somebody else drives now, and these bytes had not arrived.
+    /// Another viewer drives now, and these bytes had not arrived.
     Replaced { by: String, bytes: usize },
 }
 
@@ -97,12 +97,12 @@ impl Progress {
         self.driver
     }
 
-    /// Of the start that is shown.
+    /// The epoch of the start that is shown.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.epoch
     }
 
-    /// What is typed next over the present connection.
+    /// The next input to send over the current connection.
     pub(crate) fn next_input(&mut self) -> Option<attach_request::Message> {
         if self.driver { self.typing.next_message() } else { None }
     }
@@ -112,13 +112,13 @@ impl Progress {
         self.driver && self.typing.has_message()
     }
 
-    /// What has got lost of the typed text since this was asked last.
+    /// The typed input that was lost since the last call.
     pub(crate) fn take_missing(&mut self) -> Option<Missing> {
         self.missing.take()
     }
 
-    /// What opens the stream, the first time or again. Whoever drove takes the wheel back: it is still in the hands
-    /// of the connection that was lost. Whoever was replaced goes on watching.
+    /// The request that opens the stream, the first time or again. A viewer that was the driver takes that role back from its own lost
+    /// connection. A driver that was replaced continues as an observer.
     pub(crate) fn open(&self, size: Option<WindowSize>) -> AttachOpen {
         let from_start = (self.options.raw && self.options.from_start).then_some(0);
         let again = self.epoch.is_some();
@@ -136,8 +136,8 @@ impl Progress {
         }
     }
 
-    /// The screen was damaged from our side; the next open asks for a whole one. Streams of bytes go on as they were.
-    /// False when that changes nothing.
+    /// The screen was damaged on our side; the next open asks for a full one. Byte streams continue unchanged. False when that changes
+    /// nothing.
     pub(crate) fn redraw(&mut self) -> bool {
         !self.options.raw && !std::mem::replace(&mut self.damaged, true)
     }
@@ -178,7 +178,7 @@ impl Progress {
         }
     }
 
-    /// Without a name nobody else does: the runner has ended, and says so next.
+    /// Without a name there is no other driver: the runner has ended, and reports that next.
     fn drives_now(&mut self, we: bool, name: &str) {
         let replaced = std::mem::replace(&mut self.driver, we) && !we && !name.is_empty();
         if replaced {

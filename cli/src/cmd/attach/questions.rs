@@ -33,7 +33,7 @@ pub(crate) struct Questions {
     prefix: Option<String>,
 }
 
-/// With the work that feeds them while it is polled. `runner` is none for one without a session.
+/// Also returns the future that feeds them while it is polled. `runner` is none for a runner without a session.
 pub(super) fn open(
     client: &Client,
     runner: Option<String>,
@@ -133,7 +133,11 @@ impl Questions {
             body.truncate(room - 1);
             body.extend(wrapped(&format!("there is more: stratavore inbox show {}", question.id), "", width));
         }
-        let head = wrapped(&format!("{} {}:", question.session_name, view::inbox::wish(question)), "", width);
+        let head = wrapped(
+            &format!("{} {}:", question.session_name, view::inbox::what_it_wants(question)),
+            "",
+            width,
+        );
         [head, body, how].concat().join("\n")
     }
 }

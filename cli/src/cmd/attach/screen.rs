@@ -10,7 +10,7 @@ use crate::errors::Result;
 use crate::term::display::Display;
 use crate::term::raw::{LentTerminal, Sink};
 
-/// Between two paintings: as smooth as it needs to be, and a flood costs little.
+/// Interval between repaints: smooth enough, and heavy output costs little.
 const FRAME: Duration = Duration::from_millis(33);
 
 /// See the module.
@@ -19,7 +19,7 @@ pub(super) struct Screen {
     out: Sink,
     err: Sink,
     lent: Option<LentTerminal>,
-    /// Used only while the terminal is lent. What it is told is written by [`Self::flush`].
+    /// Used only while the terminal is lent. Its output is written by [`Self::flush`].
     pub(super) display: Display,
     paint_at: Option<Instant>,
 }
@@ -104,7 +104,7 @@ impl Screen {
 }
 
 impl Drop for Screen {
-    /// Leaves the picture as it is to stay. An output that is gone needs none.
+    /// Draws the final state of the screen. A closed output needs none.
     fn drop(&mut self) {
         if let Some(lent) = &mut self.lent {
             self.display.set_question("");

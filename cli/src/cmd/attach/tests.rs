@@ -55,7 +55,7 @@ impl Terminal {
             let snapshot = v1::AttachSnapshot { data: "screen".into(), offset: begin, ..Default::default() };
             send(Message::Snapshot(snapshot)).await?;
         }
-        // What was sent once more does not matter: offsets decide.
+        // Resent bytes do not matter: offsets decide.
         let mut at = begin.saturating_sub(if open.from_offset.is_some() { 5 } else { 0 });
         while at < OUTPUT_BYTES {
             let end = (at + CHUNK).min(OUTPUT_BYTES);

@@ -13,7 +13,7 @@ use tonic::{Code, Status, Streaming};
 use crate::client::{self, Client, Once};
 use crate::errors::{Failure, Result};
 
-/// Requests on their way: keystrokes are small, pasted text waits.
+/// Requests in flight: keystrokes are small, pasted text waits.
 const REQUESTS_QUEUED: usize = 64;
 
 /// First pause before a lost stream is opened again; doubled each time.
@@ -22,7 +22,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// A person is waiting.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// One attempt to open; a node that is silent for longer is left for another one.
+/// Timeout of one attempt to open; after it another node is tried.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Opened = (Box<Streaming<AttachResponse>>, mpsc::Sender<AttachRequest>);
@@ -35,7 +35,7 @@ enum State<'a> {
     Open {
         stream: Box<Streaming<AttachResponse>>,
         requests: mpsc::Sender<AttachRequest>,
-        /// The host has replied: only then is it known where the input goes on.
+        /// The host has replied: only then is it known where the input resumes.
         ready: bool,
     },
 }
@@ -62,7 +62,7 @@ pub(crate) enum Event {
     Message(AttachResponse),
     /// The stream broke, or an attempt to open it again has failed. The next one follows by itself.
     Lost,
-    /// The node refused to open or to go on: the runner is gone, or somebody else has it.
+    /// The node refused to open or to continue: the runner is gone, or another viewer has it.
     Refused(Status),
     /// The other side ended the stream without an exit message, twice.
     End,
@@ -70,7 +70,7 @@ pub(crate) enum Event {
 }
 
 impl<'a> Wire<'a> {
-    /// Opens the stream, patiently as any question, and returns its first message too.
+    /// Opens the stream, with the same retries as any read, and returns its first message too.
     ///
     /// # Errors
     /// The refusal, or exit 7 or 8.
@@ -99,12 +99,12 @@ impl<'a> Wire<'a> {
         Ok((Self { client, state, pause: PAUSE_MIN, lost_at: None, ended_early: false }, message))
     }
 
-    /// Since when nothing has come, `None` while the stream stands.
+    /// When the stream was lost, `None` while it is up.
     pub(crate) fn lost_at(&self) -> Option<Instant> {
         self.lost_at
     }
 
-    /// Where requests go, while the stream stands.
+    /// Where requests go, while the stream is up.
     pub(crate) fn requests(&self) -> Option<&mpsc::Sender<AttachRequest>> {
         match &self.state {
             State::Open { requests, ready: true, .. } => Some(requests),
@@ -168,7 +168,7 @@ impl<'a> Wire<'a> {
     }
 }
 
-/// What goes by when a node, a leader or an agent is back.
+/// Whether the error clears once a node, a leader or an agent is back.
 fn is_passing(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
 }

@@ -1,5 +1,5 @@
-//! Sessions as programs speak with them, for `mcp` and `acp`: chats without a terminal, whose messages are never taken for
-//! the answer to a question. Nothing here prints to stdout.
+//! A programmatic interface to sessions, for `mcp` and `acp`: chats without a terminal, whose messages are never taken as the answer to
+//! a question. Nothing here prints to stdout.
 
 mod turn;
 
@@ -19,7 +19,7 @@ use crate::{client, read, session};
 
 /// The longest message that a launch carries.
 pub(super) const FIRST_MESSAGE_BYTES_MAX: usize = 16 * 1024;
-/// Of one call that types.
+/// Size of one call that sends input.
 const PIECE_BYTES: usize = 64 * 1024;
 /// A terminal drops the rest of a longer line.
 const TERMINAL_LINE_BYTES_MAX: usize = 4095;
@@ -32,7 +32,7 @@ pub(super) fn is_passing(failure: &Failure) -> bool {
     matches!(failure.exit(), Exit::Unreachable | Exit::Timeout)
 }
 
-/// These doors act for programs, which must not go beyond quotas and budgets.
+/// These front ends act for programs, which must not exceed quotas and budgets.
 pub(super) fn refuse_god(app: &App) -> Result<()> {
     match app.globals.god {
         None => Ok(()),
@@ -89,7 +89,7 @@ pub(super) async fn tell(app: &App, session: &Session, message: &str, no_queue: 
     Ok(Turn::after(session, message))
 }
 
-/// Hands an order to a live chat, once.
+/// Sends a command to a live chat, once.
 pub(super) async fn order(app: &App, session: &Session, order: &Order) -> Result<()> {
     let line = order.line();
     let has_terminal = session.spec.as_ref().is_some_and(|spec| spec.tty);

@@ -1,4 +1,4 @@
-//! When the turn that a message has begun is over, judged by the session's row alone.
+//! Decides from the session's row alone when the turn that a message started is over.
 
 use std::time::{Duration, Instant};
 
@@ -6,17 +6,17 @@ use stratavore_proto::v1::Session;
 
 use crate::session::summary;
 
-/// So long a session has to be idle after a command or a cancellation, which need not count as a turn.
+/// How long a session must be idle after a command or a cancellation, which need not count as a turn.
 const UNCOUNTED_TIMEOUT: Duration = Duration::from_secs(5);
-/// So long an idle session is given to take up a message, or to store its files.
+/// How long an idle session is given to pick up a message, or to store its files.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether something is under way that ends without a new message.
+/// Whether something is in progress that ends without a new message.
 pub(crate) fn is_busy(session: &Session) -> bool {
     !matches!(session.state.as_str(), "idle" | "failed" | "resting" | "found")
 }
 
-/// The default one is whatever the session does at present.
+/// The default value stands for whatever the session is currently doing.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Turn {
     /// The session's count of turns at its end.
@@ -32,7 +32,7 @@ impl Turn {
         Self { number, may_go_uncounted: message.trim_start().starts_with('/'), idle_since: None }
     }
 
-    /// False for a message that was lost with its host, or that the program has ended over.
+    /// False for a message that was lost with its host, or that the program exited without handling.
     pub(crate) fn has_happened(&self, session: &Session) -> bool {
         self.may_go_uncounted || summary(session).turns >= self.number
     }

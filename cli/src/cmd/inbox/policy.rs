@@ -59,9 +59,9 @@ pub(super) async fn run(app: &App, args: PolicyArgs) -> Result<()> {
     match args.command.unwrap_or(PolicyCommand::List { project: None }) {
         PolicyCommand::Add { choice, project, tool, pattern, request_id } => {
             let (project, pattern) = (project.unwrap_or_default(), pattern.unwrap_or_default());
-            let wish = AddPolicyRequest { request_id: String::new(), project, tool, pattern, choice };
+            let rule = AddPolicyRequest { request_id: String::new(), project, tool, pattern, choice };
             let call = async |channel, request_id| {
-                client::inbox(channel).add_policy(AddPolicyRequest { request_id, ..wish.clone() }).await
+                client::inbox(channel).add_policy(AddPolicyRequest { request_id, ..rule.clone() }).await
             };
             let added = app.client()?.mutate("add the policy", request_id, call).await?.policy;
             view::inbox::policies(app.output(), added.as_slice())

@@ -17,7 +17,7 @@ use crate::session::content::{self, Content, TranscriptMessage};
 use crate::session::tree::Scratch;
 use crate::{session, view};
 
-/// Of an answer, of a conversation and of a patch: more would fill the caller's context.
+/// Limit for an answer, a conversation and a patch: more would fill the caller's context.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
 const LOOK_MIN: Duration = Duration::from_millis(100);
 const LOOK_MAX: Duration = Duration::from_secs(1);
@@ -185,7 +185,7 @@ impl<'a> Tools<'a> {
         self.open.borrow_mut().entry(session.id.clone()).or_default().turn.is_over(session, Instant::now())
     }
 
-    /// Whether it has begun to wait for somebody since the caller last heard of it.
+    /// Whether the session has begun to wait for someone since it was last reported to the caller.
     fn is_newly_stuck(&self, session: &Session) -> bool {
         let is_stuck = matches!(session.state.as_str(), "waiting" | "parked");
         let now =
@@ -265,7 +265,7 @@ impl<'a> Tools<'a> {
         Ok(json!({"total": all.len(), "sessions": shown}))
     }
 
-    /// Waits, so that its place is free for the next start.
+    /// Waits, so that its slot is free for the next start.
     async fn stop(&self, wish: Stop) -> Result<Value> {
         let mut session = session::get(self.app, &wish.session).await?;
         chat::stop(self.app, &session).await?;
@@ -312,7 +312,7 @@ fn brief(session: &Session) -> Value {
     FIELDS.into_iter().map(|field| (field, all[field].take())).collect()
 }
 
-/// The agent's last words since the last message to it.
+/// The agent's last reply since the last message to it.
 fn answer(said: &[TranscriptMessage]) -> Option<String> {
     let last = said.iter().rev().take_while(|said| said.role != "person").find(|said| said.role == "agent");
     last.map(|said| cut(&said.text, TEXT_BYTES_MAX))

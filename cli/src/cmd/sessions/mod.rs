@@ -1,4 +1,4 @@
-//! `sessions`: what each did, and what there is to do with one that need not run.
+//! `sessions`: shows what each session did, and the operations on a session that need not be running.
 
 mod diff;
 mod export;

@@ -10,7 +10,7 @@ use stratavore_proto::v1::{
 use super::text::cell;
 use crate::view;
 
-/// What ended within this time is listed, and a failure stands near the top for so long.
+/// Entries that ended within this time are listed, and a failure stays near the top for this long.
 pub(super) const RECENT_MS: i64 = 3_600_000;
 
 /// In the order of the list.
@@ -98,7 +98,7 @@ impl Entry {
 
     pub(super) fn of_session(session: &Session) -> Self {
         let told = crate::session::summary(session);
-        // While it lives, its runner has newer news of what it waits for.
+        // While the session is live, its runner has newer information on what it waits for.
         let detail = if session.live { told.last_sentence } else { view::session::last(session) };
         let command = session.spec.as_ref().map(|spec| view::runner::command_line(&spec.command));
         Self {
@@ -139,7 +139,7 @@ pub(super) struct Data {
 }
 
 impl Data {
-    /// A new stream begins. What is known stays on the screen until that has said what is gone.
+    /// A new stream begins. The known data stays on the screen until that stream has shown what is gone.
     pub(super) fn begin_runners(&mut self) {
         self.arriving = Some(HashSet::new());
     }

@@ -1,4 +1,4 @@
-//! What covers the list. Each dialog is about one thing, fixed when it opens, whatever the list does meanwhile.
+//! The dialogs that cover the list. Each is about one item, fixed when it opens, however the list changes meanwhile.
 
 use std::rc::Rc;
 
@@ -60,7 +60,7 @@ impl Dialog {
     }
 }
 
-/// Where a key leads among so many positions; `None` if it is no key for that.
+/// The position that a key moves to, out of `positions`; `None` if it is not a movement key.
 pub(super) fn moved(at: usize, key: &Key, page: usize, positions: usize) -> Option<usize> {
     let to = match key {
         Key::Up | Key::Char('k') => at.saturating_sub(1),
@@ -93,7 +93,7 @@ pub(super) fn edit(field: &mut String, key: &Key) {
 pub(super) struct Pager {
     text: String,
     rows: Vec<String>,
-    /// That of `rows`; 0 when they are out of date.
+    /// The width of `rows`; 0 when they are out of date.
     width: usize,
     height: usize,
     top: usize,
@@ -113,13 +113,13 @@ impl Pager {
     pub(super) fn append(&mut self, text: &str) {
         self.text.push_str(text);
         self.width = 0;
-        // For somebody who has scrolled back the text stands still for longer.
+        // When the user has scrolled back, the text is kept unchanged for longer.
         if self.text.len() > PAGER_BYTES_MAX * if self.follows { 1 } else { 8 } {
             self.text.drain(..self.text.ceil_char_boundary(self.text.len() - PAGER_BYTES_MAX / 2));
         }
     }
 
-    /// Gives it its room; the rows that are seen in that.
+    /// Sets its size; returns the visible rows.
     pub(super) fn fit(&mut self, width: usize, height: usize) -> &[String] {
         if self.width != width {
             self.rows = wrap(&self.text, width);
@@ -154,7 +154,7 @@ impl Pager {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The whole text is on its way.
+    /// The full text is being fetched.
     Loading,
     /// It has come, and is not drawn yet.
     Loaded,
@@ -162,7 +162,7 @@ pub(super) enum Phase {
         since_ms: i64,
     },
     Sending,
-    /// It takes no answer any more. It stays, or keys meant for it would go to the list.
+    /// It no longer accepts an answer. The dialog stays open, or keys meant for it would go to the list.
     Gone,
 }
 
@@ -173,7 +173,7 @@ pub(super) struct Ask {
     pub(super) text: Pager,
     pub(super) phase: Phase,
     pub(super) chosen: Option<usize>,
-    /// An answer in own words, while one is written.
+    /// A free-text answer, while one is being typed.
     pub(super) typed: Option<String>,
     pub(super) problem: String,
 }

@@ -1,4 +1,5 @@
-//! The state as a screen. Drawing settles what only the room can tell: how far things scroll, and that a question is seen.
+//! Draws the state as a screen. Drawing also settles what depends on the available space: how far things scroll, and whether a question
+//! is visible.
 
 use std::rc::Rc;
 
@@ -16,7 +17,7 @@ use super::state::State;
 use super::text::{cell, cut, spelled_out, wrap};
 use crate::view::time;
 
-/// Data that nobody has confirmed for so long is called stale, even if nothing has failed yet.
+/// Data that has not been confirmed for this long is marked stale, even if nothing has failed yet.
 const STALE_MS: i64 = 10_000;
 
 /// The last column keeps so many cells, and no other one gets more than its maximum.
@@ -66,7 +67,7 @@ fn screen(state: &mut State) -> Lines {
     let (width, height) = state.size;
     let mut lines = vec![summary(state)];
     let mut foot = Lines::new();
-    // What is only said must leave room for what is shown.
+    // Notices must leave space for the content.
     let most = (height / 8).min(3);
     if let Some(trouble) = &state.trouble {
         lines.extend(wrapped(&format!("reconnecting: {trouble}"), Tone::Bad, width, most));
@@ -109,7 +110,7 @@ fn screen(state: &mut State) -> Lines {
     lines
 }
 
-/// Who waits and how old that knowledge is; the other counts as far as they fit.
+/// Who is waiting and how old that data is; the other counts as far as they fit.
 fn summary(state: &State) -> Line<'static> {
     let width = state.size.0;
     let age = match state.confirmed.map(|(at, node)| (time::span(state.now_ms - at), node)) {

@@ -1,5 +1,5 @@
-//! Keeps the dashboard current. Runners and questions come as streams, and the status is asked over the same connection:
-//! so each status with a quorum vouches that the streams, however silent, come from a node that knows the present.
+//! Keeps the dashboard current. Runners and questions come as streams, and the status is polled over the same connection, so each status
+//! with a quorum confirms that the streams, however quiet, come from an up-to-date node.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -25,10 +25,10 @@ use crate::session;
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
 
-/// A node that says nothing for so long is left for another.
+/// After a node sends nothing for this long, another is tried.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What has no stream is asked for this often, and less often where that takes long: see [`rest`].
+/// Data without a stream is polled this often, and less often if that takes long: see [`rest`].
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// All but `found`, which the store would be searched for each time.
@@ -66,7 +66,7 @@ impl Feed<'_> {
     }
 
     pub(super) async fn send(self, message: Message) {
-        // The dashboard is ending when nobody listens.
+        // If the receiver is gone, the dashboard is exiting.
         self.out.send(message).await.ok();
     }
 
@@ -134,7 +134,7 @@ impl Feed<'_> {
         }
     }
 
-    /// A viewer may not list sessions, and has the runners all the same.
+    /// A viewer may not list sessions, but still gets the runners.
     async fn sessions(self) -> Endless {
         let states = SESSION_STATES.split(' ').map(str::to_owned).collect();
         let request = ListSessionsRequest { project: self.project.into(), states, ..Default::default() };
@@ -148,7 +148,7 @@ impl Feed<'_> {
                     self.send(Message::Sessions(Vec::new())).await;
                     return pending().await;
                 }
-                // The status tells of a cluster in trouble.
+                // The status reports a cluster that has a problem.
                 Err(_) => {}
             }
             rest(began).await;
@@ -173,7 +173,7 @@ impl Feed<'_> {
     }
 }
 
-/// Asking takes at most a tenth of the time, however large the answer is.
+/// Polling takes at most a tenth of the time, however large the response is.
 async fn rest(began: Instant) {
     sleep(POLL_INTERVAL.max(began.elapsed() * 10).min(Duration::from_secs(60))).await;
 }

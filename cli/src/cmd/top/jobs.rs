@@ -62,7 +62,7 @@ async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {
     Ok(if said.is_empty() { "nothing has been said".into() } else { view::session::transcript(&said, true) })
 }
 
-/// Follows the log; returns the last words for it. After a lost connection its end is read anew.
+/// Follows the log; returns its closing message. After a lost connection its tail is read again.
 async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
     let client = feed.app.client()?;
     let request = ReadLogsRequest {

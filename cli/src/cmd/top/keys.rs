@@ -1,4 +1,4 @@
-//! Bytes of the keyboard as keys. A library's reader would keep a thread on stdin, which `attach` needs for itself.
+//! Parses keyboard bytes into keys. A library's reader would keep a thread on stdin, which `attach` needs for itself.
 
 const PASTE_START: &[u8] = b"\x1b[200~";
 const PASTE_END: &[u8] = b"\x1b[201~";

@@ -39,7 +39,7 @@ impl Tab {
         }
     }
 
-    /// A narrow terminal goes without the columns before the last one, from the right.
+    /// A narrow terminal drops the columns before the last one, from the right.
     pub(super) const fn heads(self) -> &'static [&'static str] {
         match self {
             Self::Sessions => &["NAME", "STATE", "AGE", "HOST", "PROJECT", "WHAT"],
@@ -110,7 +110,7 @@ pub(super) enum Row {
 }
 
 impl Row {
-    /// What the selection holds on to while rows move.
+    /// The key that keeps the selection stable while rows move.
     pub(super) fn key(&self) -> Cow<'_, str> {
         match self {
             Self::Work(work) => work.entry.key().into(),
@@ -251,7 +251,7 @@ fn bar(used: u64, total: u64) -> String {
     format!("{cells} {}%", part(100))
 }
 
-/// Every runner and session once: who waits first, the longest wait on top; in the other groups the newest.
+/// Every runner and session once: waiting ones first, the longest wait on top; in the other groups the newest on top.
 pub(super) fn works(data: &Data, now_ms: i64) -> Vec<Work> {
     let mut best: HashMap<&str, &Rc<Entry>> = HashMap::with_capacity(data.runners.len());
     for runner in data.runners.values() {

@@ -1,4 +1,4 @@
-//! What goes into the core, and what it wants done.
+//! The messages that go into the core, and the effects that it requests.
 
 use stratavore_proto::v1::{Budget, GetQuestionResponse, GetStatusResponse, Question, WatchRunnersResponse};
 
@@ -12,9 +12,9 @@ pub(super) type Outcome = Result<String, String>;
 #[derive(Debug)]
 pub(super) enum Message {
     Status(Box<GetStatusResponse>),
-    /// What is known may be out of date from now on, for this reason.
+    /// The known data may be stale from now on, for this reason.
     Lost(String),
-    /// The next `Runners` are the whole state anew.
+    /// The next `Runners` replace the whole state.
     RunnersBegin,
     Runners(WatchRunnersResponse),
     Sessions(Vec<Entry>),
@@ -22,7 +22,7 @@ pub(super) enum Message {
     Budgets(Vec<Budget>),
     /// The cluster does not show this list to this person.
     Refused(Tab, String),
-    /// Text for the pager of this number: in place of what it has, or behind it.
+    /// Text for the pager with this number: replaces its content, or is appended to it.
     Text {
         pager: u64,
         replaces: bool,

@@ -1,5 +1,5 @@
-//! `top`: the farm on one screen. This file is the shell around the core in `state`: it waits for keys, news and calls at
-//! once, and so never for one of them.
+//! `top`: the farm on one screen. This file is the shell around the core in `state`: it waits for keys, updates and calls concurrently,
+//! and so never blocks on one of them.
 
 mod data;
 mod dialog;
@@ -108,7 +108,7 @@ impl Shell<'_> {
             else {
                 continue;
             };
-            // The streams are read on: they share their connection with the command.
+            // The streams keep being read: they share their connection with the command.
             let mut command = super::one(self.feed.app, command).boxed_local();
             let ended = loop {
                 tokio::select! {

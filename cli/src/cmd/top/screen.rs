@@ -1,4 +1,4 @@
-//! The terminal while the dashboard has it. It is given back when this is dropped: at the end, by a signal or a panic.
+//! The terminal while the dashboard has it. It is restored when this is dropped: at the end, on a signal or on a panic.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -31,7 +31,7 @@ pub(super) struct Screen {
 impl Screen {
     pub(super) fn open() -> io::Result<Self> {
         static HOOK: Once = Once::new();
-        // What a panic says would be lost with the alternate screen.
+        // A panic message would be lost with the alternate screen.
         HOOK.call_once(|| {
             let report = std::panic::take_hook();
             std::panic::set_hook(Box::new(move |panic| {

@@ -1,4 +1,4 @@
-//! The core of the dashboard: news and keys in, effects out. It has no clock, no terminal and no connection.
+//! The core of the dashboard: updates and keys in, effects out. It has no clock, no terminal and no connection.
 
 use std::rc::Rc;
 
@@ -55,7 +55,7 @@ pub(super) struct State {
     pub(super) filter: String,
     pub(super) is_filtering: bool,
     pub(super) works: Vec<Work>,
-    /// Keys act on these, which are what was drawn last, and not on news that came since.
+    /// Keys act on these rows, which were drawn last, and not on later updates.
     pub(super) rows: Vec<Row>,
     /// The first row that is seen.
     pub(super) top: usize,
@@ -150,7 +150,7 @@ impl State {
         }
     }
 
-    /// Brings the news into the list; to be called right before it is drawn.
+    /// Applies the updates to the list; call it right before drawing.
     pub(super) fn refresh(&mut self) {
         if std::mem::take(&mut self.has_news) {
             self.works = list::works(&self.data, self.now_ms);
@@ -304,7 +304,7 @@ impl State {
             'c' => Ok(self.read(Content::Conversation, "conversation of", &entry)),
             's' => command(&["exec", &entry.session]),
             'r' if entry.is_live => Err(format!("{name} is live already")),
-            // It may have to wait for a place, and the list shows that.
+            // It may have to wait for a slot, and the list shows that.
             'r' => command(&["resume", "--detach", &entry.session]),
             _ if !entry.is_live && entry.session.is_empty() => {
                 Err(format!("{name} has ended; l shows its logs"))

@@ -1,4 +1,4 @@
-//! Text of others, made fit for cells of a terminal.
+//! Makes text from other sources safe for terminal cells.
 
 use unicode_width::UnicodeWidthChar;
 
@@ -12,7 +12,7 @@ pub(super) fn cell(text: &str) -> String {
     one_line(&text.chars().take(CELL_CHARS_MAX).collect::<String>())
 }
 
-/// For what somebody is to approve: nothing is dropped, and what a terminal would act on or hide is spelled out.
+/// For text that a user must approve: nothing is dropped, and characters that a terminal would act on or hide are spelled out.
 pub(super) fn spelled_out(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -28,7 +28,7 @@ pub(super) fn spelled_out(text: &str) -> String {
     out
 }
 
-/// Lines of at most `width` cells, broken behind a space where there is one. Indentation stays.
+/// Lines of at most `width` cells, broken after a space where there is one. Indentation is kept.
 pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut rows = Vec::new();
     for line in text.lines() {

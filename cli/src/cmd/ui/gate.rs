@@ -1,7 +1,7 @@
-//! Whom the proxy lets through. Its port is open to every user of this machine, and to every page in the browser.
+//! Access control for the proxy. Its port is open to every user of this machine, and to every page in the browser.
 //!
-//! A link is traded once for a cookie and a key. Browsers send a cookie of 127.0.0.1 to every port there, and so to other
-//! users' servers; the key lies in the page's storage, which is this port's alone, and scripts cannot read the cookie.
+//! A link is exchanged once for a cookie and a key. Browsers send a cookie of 127.0.0.1 to every port there, and so to other users'
+//! servers; the key is kept in the page's storage, which is private to this port, and scripts cannot read the cookie.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -67,14 +67,14 @@ impl Gate {
         Self { port, links: RefCell::default(), browsers: RefCell::default() }
     }
 
-    /// The secret stands behind `#`, which browsers send to nobody.
+    /// The secret comes after `#`, which browsers never send.
     pub(super) fn new_link(&self) -> String {
         let secret = new_secret();
         keep(&self.links, &secret);
         format!("http://127.0.0.1:{}/#login={secret}", self.port)
     }
 
-    /// Anybody can let a name of his own lead to 127.0.0.1. The port may be another one, behind `ssh -L`.
+    /// Anyone can point a DNS name at 127.0.0.1. The port may differ, behind `ssh -L`.
     pub(super) fn check_host(parts: &Parts) -> Result<(), Refusal> {
         let host = text(parts, header::HOST).parse::<http::uri::Authority>();
         if host.is_ok_and(|host| matches!(host.host(), "127.0.0.1" | "localhost")) {
@@ -95,7 +95,7 @@ impl Gate {
 
     /// The header that sets the cookie, and the key.
     pub(super) fn login(&self, secret: &str, from: SocketAddr) -> Result<(String, String), Refusal> {
-        // The link is an argument of the browser, which others can see and be quicker with.
+        // The link is a command-line argument of the browser, so other users can see it and use it first.
         if is_another_users(from.port(), self.port) {
             return Err(foreign("foreign_user", "this page is for the user who started `stratavore ui`"));
         }
@@ -129,7 +129,7 @@ impl Gate {
     }
 }
 
-/// Only Linux tells. Root is let through: port forwarders run as root, and it can read the certificate anyway.
+/// Only Linux reveals this. Root is let through: port forwarders run as root, and it can read the certificate anyway.
 fn is_another_users(from: u16, to: u16) -> bool {
     let own = rustix::process::geteuid().as_raw();
     let tables =

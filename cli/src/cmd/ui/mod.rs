@@ -1,4 +1,4 @@
-//! `ui`: the web page, through a proxy on this machine's loopback that shows the person's certificate.
+//! `ui`: the web page, through a proxy on this machine's loopback that presents the user's certificate.
 
 mod gate;
 mod phone;
@@ -54,7 +54,7 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     if args.phone {
         return phone::run(app, args.name.as_deref().unwrap_or("phone")).await;
     }
-    // Here a cluster that is away or too old can be explained; in a browser it could not. Without a quorum the page helps.
+    // An unreachable or outdated cluster can be explained here, but not in a browser. Without a quorum the page is still useful.
     let client = app.client()?;
     let call = async |channel| match client::users(channel).list_devices(ListDevicesRequest {}).await {
         Err(status) if client::is_reply(&status) && status.code() == tonic::Code::Unavailable => {

@@ -1,5 +1,5 @@
-//! A browser's requests on their way to a node. Plain ones share the command line's connection, and are sent again to the
-//! next node when it breaks; each WebSocket has a connection of its own.
+//! Forwards a browser's requests to a node. Plain ones share the command line's connection, and are resent to the next node when it
+//! breaks; each WebSocket has a connection of its own.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ type Response = http::Response<Body>;
 
 /// As the node's.
 const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// For a node to answer at all: a restart, or the way to the next one.
+/// Time for any node to answer: covers a restart, or failover to the next one.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

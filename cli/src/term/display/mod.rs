@@ -1,4 +1,4 @@
-//! What is written to a terminal that is lent to a runner. Pure: snapshots, output and notices in, bytes out.
+//! Computes the output for a terminal that is lent to a runner. Pure: snapshots, output and notices in, bytes out.
 //!
 //! An emulator mirrors the runner's screen. While the window has that screen's size the output passes through, and the mirror
 //! says what a notice has covered and what a detach must undo. An observer's window of another size is painted from the mirror.
@@ -8,7 +8,7 @@ use stratavore_screen::{DEFAULT_SIZE, ERASE, Position, Screen, Size};
 use super::queries::QueryFilter;
 use super::raw::{self, TerminalState};
 
-/// So many bytes scroll fewer lines than the mirror keeps.
+/// This many bytes scroll fewer lines than the mirror keeps.
 const FEED_BYTES: usize = 1024;
 
 /// Lines that have scrolled off a painted screen wait for the next frame, up to this much.
@@ -28,7 +28,7 @@ pub(crate) struct Display {
     notice: String,
     said: String,
     question: String,
-    /// A notice stands over output that has passed through.
+    /// A notice covers output that has passed through.
     covered: bool,
     /// The terminal has rewrapped its lines, perhaps not as the mirror has.
     drifted: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Display {
 #[derive(Debug, Default)]
 struct Viewport {
     corner: Position,
-    /// Lines on their way to the terminal's scrollback.
+    /// Lines waiting to be written to the terminal's scrollback.
     scrolled: Vec<u8>,
     painted: bool,
 }
@@ -128,15 +128,15 @@ impl Display {
         self.mirror.clear_scrollback();
         (self.filter, self.covered, self.drifted) = (QueryFilter::default(), false, false);
         self.output(data);
-        // The window has changed while the snapshot was on its way.
+        // The window has changed while the snapshot was in flight.
         if let Some(window) = self.window.filter(|window| self.drives && *window != size) {
             self.mirror.resize(window);
             self.drifted = true;
         }
     }
 
-    /// Puts a line below the output so far, and moves both into the scrollback: the next snapshot does not go on from there.
-    /// The alternate screen has no past in which something could be missed.
+    /// Puts a line below the output so far, and moves both into the scrollback: the next snapshot does not continue from there. The
+    /// alternate screen has no scrollback in which something could be missed.
     pub(crate) fn mark_gap(&mut self, text: &str) {
         if !self.mirror.is_alternate() {
             let (row, away) = (self.mirror.cursor().row + 1, "\n".repeat(self.mirror.size().rows.into()));
@@ -206,7 +206,7 @@ impl Display {
         }
     }
 
-    /// Draws what output does not: the viewport, and a notice that had made way for it.
+    /// Draws what the output does not: the viewport, and a notice that was removed for the output.
     pub(crate) fn paint(&mut self) {
         if !self.is_stale() {
             return;
@@ -268,7 +268,7 @@ impl Display {
     }
 }
 
-/// Where a window of `length` cells begins that shows cell `at` of `whole`, and has moved as little as it takes.
+/// The start of a window of `length` cells that shows cell `at` of `whole`, moved as little as possible.
 fn follow(begin: u16, at: u16, length: u16, whole: u16) -> u16 {
     begin.clamp((at + 1).saturating_sub(length), at).min(whole.saturating_sub(length))
 }

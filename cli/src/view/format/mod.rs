@@ -1,5 +1,5 @@
-//! The formats of `-o`. A command knows only two, a table and JSON; YAML, CSV and names are made of its JSON here, and
-//! `wide` is a table with all its columns. So every command has all formats without a line of its own.
+//! The formats of `-o`. A command knows only two, a table and JSON; YAML, CSV and names are derived from its JSON here, and `wide` is a
+//! table with all its columns. So every command has all formats with no code of its own.
 
 pub(super) mod csv;
 mod tree;

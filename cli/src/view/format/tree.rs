@@ -47,7 +47,7 @@ impl Tree {
     }
 }
 
-/// As a string of JSON, which is one of YAML too.
+/// As a JSON string, which is also a valid YAML string.
 pub(super) fn quoted(text: &str) -> String {
     super::escaped(&serde_json::Value::from(text).to_string())
 }

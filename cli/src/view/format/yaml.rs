@@ -2,7 +2,7 @@
 
 use super::tree::{Tree, quoted};
 
-/// What some parser takes for something other than text.
+/// Words that some parser reads as something other than text.
 const KEYWORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
 
 pub(super) fn document(tree: &Tree) -> String {
@@ -11,7 +11,7 @@ pub(super) fn document(tree: &Tree) -> String {
     out
 }
 
-/// The first line goes on where `out` ends; further ones are indented.
+/// The first line continues where `out` ends; further ones are indented.
 fn write(tree: &Tree, indent: usize, out: &mut String) {
     let margin = |at: usize| " ".repeat(if at == 0 { 0 } else { indent });
     match tree {

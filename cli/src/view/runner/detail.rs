@@ -121,7 +121,7 @@ pub(super) fn restart_text(runner: &v1::Runner, policy: &str) -> String {
     text
 }
 
-/// The start that the policy last followed; its output is still to be had.
+/// The last start after which the policy restarted it; its output is still available.
 pub(super) fn last_start_text(runner: &v1::Runner) -> String {
     let Some(last) = &runner.last_start else { return String::new() };
     let how = last.exit.as_ref().map(exit_detail).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a list says about what it does not name, before cluster version 6 (P22).
+//! How runners absent from a host's list are handled before cluster version 6 (P22).
 
 use std::collections::BTreeSet;
 
@@ -11,15 +11,15 @@ use crate::runner::{Lost, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
 impl HostConnect {
-    /// P8: what was reported to run did so under the earlier boot, also where the disk is older than its order (a copied
-    /// or reverted image) and so the host has seen nothing of it. A directory alone is no run.
+    /// P8: a runner reported as running ran under the earlier boot, even if the disk predates its start request (a copied or reverted
+    /// image) and so the host has no record of it. A directory alone does not prove that it ran.
     fn died_with_its_boot(&self, runner: &RunnerRecord) -> bool {
         let mut listed = self.observations.iter().filter(|o| o.rev > 0 && o.runner == runner.id);
         runner.state != RunnerState::Starting && !listed.any(|o| Some(o.epoch) == runner.epoch)
     }
 
-    /// P14: absence speaks only about epochs that the host had seen. After a reboot nothing of the old boot lives;
-    /// within a boot an absent runner is lost, never ended.
+    /// P14: absence only matters for epochs that the host had seen. After a reboot nothing of the old boot is running; within a boot an
+    /// absent runner is lost, never ended.
     pub(super) fn judge_absent(&self, tx: &mut Tx<'_>, rebooted: bool) {
         let listed: BTreeSet<_> = self.observations.iter().map(|o| (o.runner, o.epoch)).collect();
         let over = |runner: &RunnerRecord| rebooted && self.died_with_its_boot(runner);
@@ -36,7 +36,7 @@ impl HostConnect {
                 (true, true) => end_by_reboot(tx, runner),
             }
         }
-        // Those that the list had not seen yet are only waiting to be sent.
+        // Runners that the host had not seen when it listed are only waiting to be sent.
         let unseen = tx
             .state()
             .runners_on(self.host)
@@ -50,8 +50,8 @@ impl HostConnect {
         }
     }
 
-    /// P8: what is yet to be sent will run under the new boot, and gets an epoch of it: whatever confirms the reboot later
-    /// speaks of everything that was placed before.
+    /// P8: runners not yet sent will run under the new boot, and get an epoch from it: a later confirmation of the reboot applies to
+    /// everything placed before.
     fn place_in_boot(&self, tx: &mut Tx<'_>, listed: &BTreeSet<(RunnerId, Epoch)>) {
         let unsent = tx.state().runners_on(self.host).filter(|runner| {
             let new = runner.epoch.is_some_and(|epoch| !listed.contains(&(runner.id, epoch)));

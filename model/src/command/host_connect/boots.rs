@@ -1,5 +1,5 @@
-//! Boots of one host (P8): a new boot id says that what ran is over, and may be that of a copy of the machine. So what lived
-//! under the earlier boot is lost until that one has been silent for its hold, and comes back if it was alive after all.
+//! Handles a host's reboots (P8). A new boot id suggests that its runners have ended, but may come from a clone of the machine. So the
+//! earlier boot's runners are lost until that boot has been silent for its hold, and come back if it was still running.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::lifecycle::{End, HOST_REBOOTED, conclude, lose, recover};
 use crate::runner::{EarlierBoot, Exit, Lost, Marks, RunnerRecord, RunnerState};
 use crate::tx::Tx;
 
-/// `before`: the host under its earlier boot. Whoever lived through several waits for the silence of his own.
+/// `before`: the host under its earlier boot. A runner that spans several reboots waits for the silence of its own boot.
 pub(super) fn mark_earlier(tx: &mut Tx<'_>, before: &HostRecord) {
     let host_epoch = before.host_epoch.or(before.fenced).unwrap_or_else(|| tx.epoch());
     let boot = EarlierBoot { host_epoch, widened_ms: before.lease.widened_ms };
@@ -23,21 +23,21 @@ pub(super) fn mark_earlier(tx: &mut Tx<'_>, before: &HostRecord) {
     }
 }
 
-/// What has come of a runner, as far as the list says.
+/// What the host's list says about a runner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ListedState {
-    /// Nothing, and the host had seen its placement.
+    /// Not listed, although the host had seen its placement.
     Missing,
-    /// Nothing, and its order may not have come there yet.
+    /// Not listed, and its start request may not have arrived yet.
     Unseen,
-    /// Its order is there, and no process of it.
+    /// The host has its start request, but no process.
     Ordered,
-    /// That it lives, or how it ended.
+    /// Listed as running, or with how it ended.
     Told,
 }
 
 impl HostConnect {
-    /// P14: absence speaks only about epochs that the host had seen, and within a boot an absent runner is lost, never ended.
+    /// P14: absence only matters for epochs that the host had seen, and within a boot an absent runner is lost, never ended.
     pub(super) fn judge(&self, tx: &mut Tx<'_>) {
         let said = |observation: &Observation| match observation.rev {
             0 if !observation.state.is_ended() => ListedState::Ordered,
@@ -50,7 +50,7 @@ impl HostConnect {
             let unnamed = if Some(epoch) <= self.seen { ListedState::Missing } else { ListedState::Unseen };
             let starting = runner.state == RunnerState::Starting;
             match (runner.marks.boot, list.get(&(runner.id, epoch)).copied().unwrap_or(unnamed)) {
-                // Nobody has carried its order out, so the boot that is there now does.
+                // Its start request was never executed, so the current boot executes it.
                 (Some(_), ListedState::Ordered) if starting => unmark(tx, runner),
                 (Some(_), ListedState::Unseen) if starting && !is_missed(&runner) => {
                     place_in_boot(tx, runner)
@@ -66,7 +66,7 @@ impl HostConnect {
     }
 }
 
-/// Its host had its order, and nothing of it.
+/// Its host had received its start request, but has no trace of the runner.
 fn is_missed(runner: &RunnerRecord) -> bool {
     runner.lost.is_some_and(|lost| lost != Lost::HostUnreachable)
 }
@@ -77,8 +77,8 @@ fn unmark(tx: &mut Tx<'_>, runner: RunnerRecord) {
     tx.put_runner(RunnerRecord { marks, lost: None, ..runner });
 }
 
-/// P8: what is yet to be sent will run under the new boot, and gets an epoch of it: whatever is known of the earlier boot
-/// later speaks of everything that was placed before.
+/// P8: runners not yet sent will run under the new boot, and get an epoch from it: anything learned later about the earlier boot applies
+/// to everything placed before.
 fn place_in_boot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let id = runner.id;
     unmark(tx, runner);
@@ -88,7 +88,7 @@ fn place_in_boot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     tx.put_runner(runner);
 }
 
-/// What was asked to end has ended, since nothing follows from it; for the rest that is not sure yet.
+/// A runner that was asked to stop counts as ended, since that has no consequences; for the others it is not certain yet.
 fn lose_to_reboot(tx: &mut Tx<'_>, runner: RunnerRecord) {
     if Asked::of(&runner) == Asked::Kill {
         let exit = Some(Exit { reason: HOST_REBOOTED.into(), ..Exit::default() });

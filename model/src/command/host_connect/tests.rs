@@ -95,7 +95,7 @@ fn p8_a_machine_that_has_nothing_of_an_epoch_does_not_end_what_its_original_runs
 
 #[test]
 fn p30_an_end_that_is_told_again_does_not_end_what_was_placed_since() {
-    // Since version 6 nobody starts again what a host has brought.
+    // Since version 6, unknown runners reported by a host are never restarted.
     let mut lab = crate::lab::founded_at(5);
     lab.create_project("web", 3).unwrap();
     let (a, b) = lab.two_hosts(4);
@@ -160,7 +160,7 @@ fn p3_a_fenced_host_is_heard_again_only_when_nothing_covered_lives() {
     assert_eq!(refused.code, Code::CoveredAlive);
     let named: Vec<_> = query::covered(&lab.state, a).map(|one| (one.runner, one.epoch)).collect();
     assert_eq!(named, [(runner, epoch)]);
-    // Also when it lives elsewhere by now.
+    // Even if it runs elsewhere by now.
     lab.assign(runner, b).unwrap();
     assert_eq!(lab.as_host(a, connect).unwrap_err().code, Code::CoveredAlive);
     let before = lab.state.host(a).unwrap().fenced;
@@ -212,7 +212,7 @@ fn p8_a_late_hello_of_a_boot_that_is_over_makes_no_copy_of_the_next_one() {
     let record = lab.state.host(host).unwrap();
     assert!(!record.cordoned && !record.cloned);
     assert_eq!(record.boot_id, "boot-c");
-    // A copy is found at its next turn.
+    // A clone is detected when it next connects.
     let connect = Command::HostConnect(lab.connect_command(host, "boot-b", 5, None, vec![]));
     assert_eq!(lab.as_host(host, connect).unwrap_err().code, Code::DuplicateHost);
 }

@@ -10,12 +10,12 @@ use crate::api::error::ApiError;
 
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// What a message counts beside its text, so that many empty ones fill an answer too.
+/// Bytes counted for each message beside its text, so that many empty ones fill an answer too.
 const MESSAGE_OVERHEAD: usize = 64;
 /// Records that one call reads: most of a journal is the program's own transcript, which is skipped.
 const RECORDS_MAX: usize = 20_000;
 
-/// How far a reader has come, and in which turn that is.
+/// A reader's position, and the turn that it is in.
 #[derive(Debug, Clone, Copy)]
 struct Cursor {
     place: Point,
@@ -29,7 +29,7 @@ impl Cursor {
         Some(Self { place, turn: turn.parse().ok()? })
     }
 
-    /// None if the conversation has gone on from an earlier place, as after the loss of a host.
+    /// None if the conversation has continued from an earlier position, as after the loss of a host.
     fn part(self, parts: &[Point]) -> Option<usize> {
         parts.iter().position(|part| part.epoch == self.place.epoch && self.place.offset <= part.offset)
     }

@@ -23,7 +23,7 @@ use crate::convert::id;
 const PATCH_BYTES_MAX: usize = 1 << 20;
 const FILES_MAX: usize = 2000;
 const PATH_BYTES_MAX: usize = 512;
-/// Of both checkpoints with their history. More is work for a machine that has a clone.
+/// Size limit for both checkpoints with their history. Anything larger is work for a machine that has a clone.
 const PACK_BYTES_MAX: u64 = 512_000_000;
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ pub(crate) struct DiffDir(Arc<Mutex<PathBuf>>);
 impl DiffDir {
     pub(crate) fn new(data_dir: &Path) -> Self {
         let dir = data_dir.join("diff");
-        // What a killed node has left may be of a session that is deleted by now.
+        // Leftovers of a killed node may belong to a session that has since been deleted.
         std::fs::remove_dir_all(&dir).ok();
         Self(Arc::new(Mutex::new(dir)))
     }
@@ -114,7 +114,7 @@ impl Api {
         false
     }
 
-    /// Those before and after a turn. For 0, and for the turn that has not ended, the second is the newest.
+    /// The checkpoints before and after a turn. For 0, and for the turn that has not ended, the second is the newest.
     async fn checkpoints(&self, session: &str, turn: u32) -> Result<Option<Comparison>, ApiError> {
         let end = conversation::ends(&self.sessions, session).await?.pop();
         let mut records = Records::until(&self.sessions, session, end).await?;

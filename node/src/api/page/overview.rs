@@ -1,5 +1,5 @@
-//! `GetOverview`. All readers of a node share one table, which is kept only while somebody asks for it. A reader holds
-//! nothing but a cursor, and each answer is an ordinary one, so no proxy can hold it back.
+//! `GetOverview`. All readers of a node share one table, which is kept only while it is being requested. A reader holds nothing but a
+//! cursor, and each answer is an ordinary response, so no proxy can hold it back.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -25,9 +25,9 @@ use crate::server::tasks::TaskKind;
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// Between two passes over everything, which find what changes with time alone. An unused table lasts as long.
 const PASS_PERIOD: Duration = Duration::from_secs(60);
-/// Rows that are made under one lock of the state, which holds up apply.
+/// Rows built under one lock of the state, which delays apply.
 const CHUNK: usize = 256;
-/// After a change that was not for a reader: a busy project must not wake the readers of all others each time.
+/// Pause after a change that did not concern a reader: a busy project must not wake the readers of all others each time.
 const PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -137,7 +137,7 @@ impl Api {
         loop {
             self.serves()?;
             let roles = self.raft.read(|state| who.roles(state).clone());
-            // Other roles mean other rows, so they void a cursor too.
+            // Other roles mean other rows, so a role change invalidates a cursor too.
             let mut hasher = DefaultHasher::new();
             (table_id, format!("{roles:?}")).hash(&mut hasher);
             let prefix = format!("{:x}.", hasher.finish());

@@ -1,4 +1,4 @@
-//! The rows of the overview in the order of their last change, so that any reader's news is a range.
+//! The rows of the overview in the order of their last change, so that the updates for any reader are a range.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ impl Table {
         self.topics.insert(topic, self.revision);
     }
 
-    /// What a reader lacks who has come as far as `position`, and how far that brings them.
+    /// The updates for a reader at `position`, and the reader's position after them.
     pub(super) fn since(&self, position: Option<Position>, roles: &Roles) -> (GetOverviewResponse, Position) {
         let known =
             position.filter(|it| it.removals >= self.forgotten && it.rows.max(it.removals) <= self.revision);
@@ -94,7 +94,7 @@ impl Table {
     }
 }
 
-/// Rows come in pages; removals and topics always come whole, so a reader may be further with those.
+/// Rows come in pages; removals and topics always come complete, so a reader may be further ahead with those.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) rows: u64,

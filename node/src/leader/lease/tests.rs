@@ -110,7 +110,7 @@ fn p7_a_fence_waits_for_101_percent_of_the_hold_and_names_what_it_covers() {
     assert!(waited_enough(HOLD_MS, fence.waited_ms));
     assert_eq!(fence.runners.len(), 1, "the longer hold has not passed");
     assert_eq!(fence.host_epoch, EPOCH);
-    // The second entry names the same ended epoch, and its clock goes on.
+    // The second entry names the same ended epoch, and its clock keeps running.
     leases.on_proposed(&Command::FenceHost(fence), true);
     world.view = HostView { live: None, ready: false, fenced: Some(EPOCH), ..world.view };
     world.coverable.remove(0);
@@ -187,7 +187,7 @@ fn p13_a_renewal_of_an_earlier_phase_proves_nothing_in_the_next() {
     let mut leases = Leases::new(at(0));
     assert_eq!(bounding(&mut leases, 0, 40, LeaseBound::Bounded, true).0, 40);
     assert!(bounding(&mut leases, 40, 41, LeaseBound::Bounded, true).1);
-    // Maintenance comes and goes, and shims are given wide deadlines; what was sent before is still under way.
+    // Maintenance comes and goes, and shims are given extended deadlines; earlier renewals are still in flight.
     assert_eq!(bounding(&mut leases, 40, 50, LeaseBound::Bounded, false), (0, false));
     for _ in 0..2 {
         assert_eq!(bounding(&mut leases, 40, 60, LeaseBound::Bounded, true), (60, false));

@@ -16,7 +16,7 @@ use crate::notify::address;
 use crate::notify::http::{Failed, TIMEOUT};
 use crate::notify::message::Message;
 
-/// The query of a URL whose server knows no TLS.
+/// The query of a URL whose server does not support TLS.
 const WITHOUT_TLS: &str = "tls=none";
 
 pub(in crate::notify) fn check(url: &Url, request: &AddChannelRequest, from: &str) -> Result<(), Rejected> {

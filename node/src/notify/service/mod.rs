@@ -1,4 +1,4 @@
-//! How each service takes a message.
+//! How a message is sent to each service.
 
 pub(super) mod email;
 pub(super) mod ntfy;

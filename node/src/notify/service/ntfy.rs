@@ -17,7 +17,7 @@ use crate::notify::message::Message;
 const REPLY_SUFFIX: &str = "-answers";
 /// ntfy allows 64 characters.
 const TOPIC_MAX: usize = 64 - REPLY_SUFFIX.len();
-/// On a server without logins the topic's name is all that keeps strangers from its buttons.
+/// On a server without logins, only the topic's name keeps outsiders from its buttons.
 pub(in crate::notify) const SECRET_TOPIC_MIN: usize = 24;
 const ACTIONS_MAX: usize = 3;
 const LINE_BYTES_MAX: usize = 64 * 1024;

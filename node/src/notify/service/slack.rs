@@ -1,4 +1,4 @@
-//! Slack's incoming webhooks. Text of others goes into `plain_text` blocks, which know neither markup nor mentions.
+//! Slack's incoming webhooks. Untrusted text goes into `plain_text` blocks, which support neither markup nor mentions.
 
 use reqwest::Client;
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! Telegram's Bot API. Styles are given as entities beside the text, so there is no markup to escape. Answers are
-//! fetched by `getUpdates`, which needs no way into the farm.
+//! Telegram's Bot API. Styles are given as entities beside the text, so there is no markup to escape. Answers are fetched by
+//! `getUpdates`, which needs no inbound connection to the farm.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ pub(in crate::notify) const API: &str = "https://api.telegram.org";
 const POLL_SECONDS: u32 = 50;
 const UPDATES_MAX: usize = 10;
 const UPDATES_BYTES_MAX: usize = 2 << 20;
-/// A server that answers each poll at once must not keep the leader busy.
+/// A server that answers each poll immediately must not keep the leader busy.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Of the note that follows a press.
+/// Size limit for the note that follows a press.
 const NOTE_BYTES_MAX: usize = 200;
 
 pub(in crate::notify) fn check(token: &str, chat: &str) -> Result<(), Rejected> {
@@ -76,7 +76,7 @@ pub(in crate::notify) async fn listen(listener: &Listener, channels: &[ChannelRe
     let bot = Bot { listener, client: listener.notifier.client()?, api: &first.destination, channels };
     // Telegram keeps an update until a later offset is asked for, so a new leader gets what the old one had not finished.
     let mut offset = 0;
-    // The first poll does not wait, so that a failure is known to be over at once.
+    // The first poll does not wait, so that recovery from a failure is noticed immediately.
     let mut timeout = 0;
     loop {
         let updates = bot.poll(offset, timeout).await?;

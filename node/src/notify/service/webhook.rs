@@ -38,7 +38,7 @@ pub(super) async fn send(client: &Client, to: &Destination, message: &Message) -
         "events": message.events,
     });
     let body = json!({"type": message.kind, "timestamp": timestamp(message.at), "data": data}).to_string();
-    // Of this attempt: receivers refuse old signatures.
+    // The time of this attempt: receivers refuse old signatures.
     let seconds = id::now().0 / 1000;
     let signature = signature(super::token(to), &message.id, seconds, &body)
         .ok_or_else(|| Failed::new("its signing secret cannot be read"))?;

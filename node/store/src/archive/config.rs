@@ -1,4 +1,4 @@
-//! From the archive's address and options to a client.
+//! Builds an archive client from the archive's address and options.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -53,7 +53,7 @@ impl ArchiveConfig {
     }
 
     fn parse(&self) -> Result<(Service, &str, Path)> {
-        // The address is not repeated: somebody may have put a password into it.
+        // The address is not echoed: it may contain a password.
         let invalid = || {
             Error::Invalid(
                 "the archive's address is not understood; write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
@@ -85,7 +85,7 @@ impl ArchiveConfig {
                         "the archive's {name} is no address; write https://HOST"
                     )));
                 }
-                // Who writes `http://` means it.
+                // An explicit `http://` is taken as intended.
                 let plain = "allow_http".parse().ok().filter(|_| value.starts_with("http://"));
                 typed.splice(..0, plain.map(|key| (key, "true".to_owned())));
             }
@@ -101,7 +101,7 @@ impl ArchiveConfig {
             return Ok(Arc::new(files.with_fsync(true).with_automatic_cleanup(true)));
         }
         let (service, bucket, prefix) = self.parse()?;
-        // The loops try again by themselves, and say meanwhile what is wrong.
+        // The loops retry on their own, and report the problem meanwhile.
         let retry =
             RetryConfig { max_retries: 1, retry_timeout: Duration::from_secs(5), ..Default::default() };
         // A login in the options must not be mixed with parts of another from the environment.

@@ -1,4 +1,4 @@
-//! Makes room on this node by leaving streams to the archive, after reading them back from there.
+//! Frees space on this node by evicting streams that the archive has, after reading them back from there.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ impl Node {
             let outcome = self.make_room(archive).await;
             note(&mut lock(&archive.notes).evict_error, &outcome);
             lock(&archive.recent).retain(|reading| reading.at.elapsed() < self.pace.round * 10);
-            // A hurry lasts a little, since the leader may be the last to get the end of a turn.
+            // Prioritization lasts a little while, since the leader may be the last to get the end of a turn.
             lock(&archive.notes).hurried.retain(|_, at| at.elapsed() < self.pace.round * 2);
             self.rest(if outcome.is_ok() { 1.0 } else { 5.0 }).await;
         }
@@ -41,7 +41,7 @@ impl Node {
         outcome
     }
 
-    /// What could go if room is needed: blobs before journals, and the oldest first.
+    /// Candidates for eviction: blobs before journals, and the oldest first.
     fn spare(&self) -> Vec<Entry> {
         if !self.disk.is_nearly_full(EVICTION_PERCENT) {
             return Vec::new();
@@ -53,7 +53,7 @@ impl Node {
         spare
     }
 
-    /// Reads from the archive all that this node holds of a stream. What is missing or damaged is put there again.
+    /// Reads back from the archive all that this node holds of a stream, and re-uploads anything missing or damaged.
     pub(super) async fn confirm(self: &Arc<Self>, archive: &Archive, key: &Key, own: State) -> Result<()> {
         let (objects, mut point) = (archive.objects(key).await?, own.base);
         while point.offset < own.end.offset {

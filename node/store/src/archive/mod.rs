@@ -21,7 +21,7 @@ use crate::node::{blocking, lock};
 use crate::wire::Chunk;
 use crate::{Cluster, Error, Key, Pace, Result};
 
-/// So many streams can be read side by side without fetching an object twice.
+/// This many streams can be read concurrently without fetching an object twice.
 const READERS: usize = 8;
 
 pub(crate) struct Archive {
@@ -34,7 +34,7 @@ pub(crate) struct Archive {
 
 #[derive(Default)]
 struct ArchiveStatus {
-    /// Since when this node waits for the archive in order to become whole.
+    /// Since when this node has been waiting for the archive in order to catch up.
     needed: Option<Instant>,
     answered: bool,
     /// This node has taken over all that the archive had.
@@ -65,14 +65,14 @@ impl Archive {
         Self { config, cluster, client: OnceCell::new(), notes: Mutex::default(), recent: Mutex::default() }
     }
 
-    /// Asks the loop to take over what the archive has, and says whether that is done.
+    /// Asks the loop to adopt the archive's contents, and returns whether that is done.
     pub(crate) fn need(&self) -> bool {
         let mut notes = lock(&self.notes);
         notes.needed.get_or_insert_with(Instant::now);
         notes.adopted
     }
 
-    /// Whether it has failed, or kept silent for half as long as operations wait.
+    /// Whether the archive has failed, or been unresponsive for half as long as operations wait.
     pub(crate) fn is_unavailable(&self, pace: Pace) -> bool {
         let notes = lock(&self.notes);
         let overdue = notes.needed.is_some_and(|since| since.elapsed() > pace.max_wait / 2);
@@ -123,7 +123,7 @@ impl Archive {
             }
         })
         .await?;
-        // Second, since they are written first: what was half removed is seen with its tombstone.
+        // Listed second, since tombstones are written first: a half-removed stream is then seen with its tombstone.
         self.list("deleted", |meta| {
             let name =
                 meta.location.as_ref().strip_prefix("deleted/").and_then(|name| name.strip_suffix("/gone"));
@@ -172,7 +172,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Writes the tombstone of a stream or scope, then removes all that it stands for.
+    /// Writes the tombstone of a stream or scope, then removes all objects that it covers.
     async fn set_tombstone(&self, key: &Key) -> Result<()> {
         let (objects, tombstones) = (format!("streams/{}", key.path()), format!("deleted/{}", key.path()));
         let tombstone = Path::from(format!("{tombstones}/gone"));
@@ -192,14 +192,14 @@ impl Archive {
         Ok(())
     }
 
-    /// The bytes of an object that has `offset`; empty if there is none.
+    /// The bytes of an object that contains `offset`; empty if there is none.
     pub(crate) async fn read(&self, key: &Key, offset: u64) -> Result<Chunk> {
         let known = lock(&self.recent).iter().find(|reading| reading.key == *key).cloned();
         if let Some(known) = known {
             if (known.chunk.start.offset..known.chunk.end_offset()).contains(&offset) {
                 return Ok(known.chunk);
             }
-            // Fails if objects were joined or added since they were listed.
+            // Fails if objects were compacted or added since they were listed.
             if let Ok(Some(chunk)) = self.read_among(key, offset, known.objects).await {
                 return Ok(chunk);
             }
@@ -218,7 +218,7 @@ impl Archive {
     }
 }
 
-/// Keeps the outcome for `status`, and logs a trouble once.
+/// Keeps the outcome for `status`, and logs an error once.
 fn note(slot: &mut Option<String>, outcome: &Result<()>) {
     match (&slot, outcome) {
         (None, Err(error)) => {

@@ -1,4 +1,4 @@
-//! One object of the archive: its name, which tells the bytes that it covers (S5), and its encryption.
+//! One object of the archive: its name, which encodes the byte range that it covers (S5), and its encryption.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -8,7 +8,7 @@ use object_store::path::Path;
 use crate::wire::{Chunk, Point};
 use crate::{Error, Key, Result};
 
-/// No object reaches over a multiple of this. So each is one request, and no upload stays unfinished.
+/// No object spans a multiple of this. So each takes one request, and no upload stays unfinished.
 pub(super) const BLOCK: u64 = 4 << 20;
 const MAGIC: &[u8] = b"SVA1";
 
@@ -24,7 +24,7 @@ impl Object {
         format!("{}-{}", label(key, self.start, self.end), self.size).into()
     }
 
-    /// `None` for what is not ours, or was written only in part.
+    /// `None` for objects that are not ours, or were only partly written.
     pub(super) fn listed(meta: &ObjectMeta) -> Option<(Key, Self)> {
         let (stream, name) = meta.location.as_ref().strip_prefix("streams/")?.rsplit_once('/')?;
         let [start, end, before, after, _] = name.split('-').collect::<Vec<_>>()[..] else { return None };
@@ -52,7 +52,7 @@ impl Object {
         Ok((Self { start, end, size: bytes.len() as u64 }, bytes))
     }
 
-    /// Fails with [`Error::Io`], and only so, if the object is of no use.
+    /// If the object is unusable, fails with [`Error::Io`] and no other error.
     pub(super) fn open(&self, key: &Key, bytes: &[u8], secrets: &[[u8; 32]]) -> Result<Chunk> {
         let unreadable = |why| Error::Io(format!("the archive's object {} {why}", self.path(key)));
         let named = secrets.iter().find_map(|secret| Some((secret, bytes.strip_prefix(&head(secret)[..])?)));
@@ -95,7 +95,7 @@ pub(super) fn reach(objects: &mut [Object], from: Point) -> Point {
     objects.iter().fold(from, |end, object| if object.holds(end.offset) { object.end } else { end })
 }
 
-/// The one that leads furthest from `offset`.
+/// The object that reaches furthest from `offset`.
 pub(super) fn best(objects: &[Object], offset: u64) -> Option<Object> {
     objects.iter().filter(|object| object.holds(offset)).max_by_key(|object| object.end.offset).copied()
 }

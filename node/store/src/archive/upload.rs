@@ -1,4 +1,4 @@
-//! Keeps nodes and archive in step: takes over what only the archive has, and on the leader uploads and deletes.
+//! Keeps nodes and archive in sync: adopts streams that only the archive has and, on the leader, uploads and deletes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::node::{Node, blocking, lock};
 use crate::wire::{Entry, Point};
 use crate::{Error, Key, Result};
 
-/// Rounds that bytes wait for more, unless somebody hurries them.
+/// How many rounds new bytes wait for more before upload, unless they are prioritized.
 const GATHER: u32 = 45;
 /// Rounds until the archive is listed again, to find what it has lost or a former leader has added.
 const RELIST: u32 = 6 * 3600;
-/// A block that has so many objects is joined.
+/// A block with this many objects is compacted.
 const OBJECTS_MAX: usize = 16;
 
 /// What the leader knows from one listing to the next.
@@ -59,7 +59,7 @@ impl Node {
         }
     }
 
-    /// Lists the archive, and enters its tombstones and what no node has into this node's catalog.
+    /// Lists the archive, and adds its tombstones and the streams that no node has to this node's catalog.
     async fn adopt(self: &Arc<Self>, archive: &Archive) -> Result<UploadPlan> {
         let is_first_use = self.disk.is_caught_up() && !self.disk.catalog().any(|state| state.archived > 0);
         if let (Some(dir), true) = (archive.config.directory(), is_first_use) {
@@ -107,7 +107,7 @@ impl Node {
         self.work(move |node| node.disk.leave(&key, end)).await
     }
 
-    /// Enters what has changed into the plan, and gives the lengths in the archive that the catalog has wrong.
+    /// Adds changed streams to the plan, and returns the archived lengths that the catalog has wrong.
     fn revise(&self, plan: &mut UploadPlan) -> Vec<(Key, u64)> {
         let (now, mut corrections) = (Instant::now(), Vec::new());
         for Entry { key, state } in self.disk.changes(&mut plan.cursor) {
@@ -131,7 +131,7 @@ impl Node {
         corrections
     }
 
-    /// Does what is due. Fails if nothing of that could be done.
+    /// Runs the jobs that are due. Fails if none of them succeeded.
     async fn carry_out(self: &Arc<Self>, archive: &Archive, plan: &mut UploadPlan) -> Result<()> {
         loop {
             let corrections = self.revise(plan);
@@ -173,7 +173,7 @@ impl Node {
         }
     }
 
-    /// Uploads one object, so that a large stream holds up no other, or deletes. True if that was all.
+    /// Uploads one object, so that a large stream delays no other, or deletes. True if nothing is left to do.
     async fn bring_up(
         self: &Arc<Self>,
         archive: &Archive,
@@ -201,11 +201,11 @@ impl Node {
         key: &Key,
         objects: &mut Vec<Object>,
     ) -> Result<bool> {
-        // Only what a majority has: other bytes may yet be contradicted.
+        // Only bytes that a majority has: others may still be contradicted.
         let length = self.append(key, 0, Bytes::new()).await?;
         let base = self.disk.state(key)?.base;
         let from = match reach(objects, Point::default()).offset {
-            // What is lost already must not keep the rest out of the archive.
+            // Bytes that are already lost must not keep the rest out of the archive.
             from if from < base.offset && reach(objects, base).offset < length => reach(objects, base).offset,
             from => from,
         };
@@ -235,10 +235,10 @@ impl Node {
     }
 }
 
-/// Streams between two looks at what has changed.
+/// Streams processed between two checks for changes.
 const JOBS_MAX: usize = 64;
 
-/// Those that have waited longest, with their objects.
+/// The streams that have waited longest, with their objects.
 fn choose(archive: &Archive, plan: &mut UploadPlan, tight: bool) -> Vec<(Key, Vec<Object>)> {
     let (now, hurried) = (Instant::now(), lock(&archive.notes).hurried.clone());
     let mut first = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! What this node has, in memory: by name, and in the order of change, so that no loop looks at what rests.
+//! The in-memory catalog of this node's streams: by name, and in order of change, so that no loop scans idle streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -15,7 +15,7 @@ pub(crate) struct Catalog {
     pub whole: bool,
     pub bytes: u64,
     pub unarchived: u64,
-    /// Streams whose file does not have what their state says.
+    /// Streams whose file does not match their state.
     pub damaged: BTreeSet<Key>,
 }
 
@@ -71,7 +71,7 @@ impl Catalog {
         self.states.values().any(|(_, state)| test(state))
     }
 
-    /// A page of what changed after `cursor`, which moves on.
+    /// A page of the changes after `cursor`, which is advanced.
     pub(crate) fn changes(&self, cursor: &mut u64) -> Vec<Entry> {
         let changed = self.changes.range((Excluded(*cursor), Unbounded)).take(PAGE);
         changed

@@ -1,5 +1,5 @@
-//! Reads, extends and removes the files of streams. Bytes are synced before the ledger names them, and the
-//! ledger before a file goes.
+//! Reads, extends and removes the files of streams. Bytes are synced before the ledger names them, and the ledger is synced before a
+//! file is removed.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ use crate::wire::{Chunk, Point, State};
 use crate::{CHUNK_MAX, Error, Key, Result};
 
 impl Disk {
-    /// Empty if this node has no sound bytes at `offset`.
+    /// Empty if this node has no intact bytes at `offset`.
     pub(crate) fn read(&self, key: &Key, offset: u64, max: u64) -> Result<Chunk> {
         let slot = self.slot(key);
         let mut table = lock(&slot);
@@ -29,7 +29,7 @@ impl Disk {
         }
     }
 
-    /// Takes what is new in `chunk`, or nothing if that would leave a gap. The archive has all before `base`.
+    /// Appends the new part of `chunk`, or nothing if that would leave a gap. The archive has everything before `base`.
     pub(crate) fn write(&self, key: &Key, base: Point, chunk: &Chunk) -> Result<State> {
         let slot = self.slot(key);
         let mut table = lock(&slot);
@@ -56,7 +56,7 @@ impl Disk {
             added.and_then(|(end, size, pieces)| self.update(key, |old| State { end, size, pieces, ..old }));
         if result.is_err() {
             *table = None;
-            // A deletion may have swept before the file was made.
+            // A deletion may have swept before the file was created.
             self.remove_unused(key)?;
         }
         result
@@ -113,7 +113,7 @@ impl Disk {
         Ok((file, table.insert(known)))
     }
 
-    /// Notes damage for the loop that mends it. The length stays known, so the node still counts for reading.
+    /// Records damage for the repair loop. The length stays known, so the node still counts for reading.
     pub(super) fn mark_damaged(&self, key: &Key, error: io::Error) -> Error {
         let mut catalog = self.catalog();
         match catalog.state(key) {
@@ -144,7 +144,7 @@ impl Disk {
         Ok(state)
     }
 
-    /// Leaves a stream to the archive, which has it up to `end`, unless it has grown beyond that.
+    /// Evicts a stream that the archive has up to `end`, unless it has grown beyond that.
     pub(crate) fn leave(&self, key: &Key, end: Point) -> Result<()> {
         let slot = self.slot(key);
         let mut table = lock(&slot);
@@ -154,7 +154,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives up bytes that a majority contradicts. Theirs are then fetched as for any damage.
+    /// Discards bytes that a majority contradicts. The majority's bytes are then fetched as for any damage.
     pub(crate) fn discard_diverged(&self, key: &Key, theirs: State) -> Result<()> {
         let slot = self.slot(key);
         let mut table = lock(&slot);
@@ -165,7 +165,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes the files of what is deleted or left to the archive.
+    /// Removes the files of deleted or evicted streams.
     pub(crate) fn sweep(&self, key: &Key) -> Result<()> {
         if self.path(key).exists() || self.path_aside(key).exists() {
             let slot = self.slot(key);
@@ -189,7 +189,7 @@ impl Disk {
         unless_missing(fs::remove_file(self.path(key)))
     }
 
-    /// Where a file is kept that could not be mended.
+    /// Where a file is kept that could not be repaired.
     pub(super) fn path_aside(&self, key: &Key) -> PathBuf {
         self.dir.join(format!("streams/{}~damaged", key.path()))
     }
@@ -199,7 +199,7 @@ pub(crate) fn conflict(key: &Key) -> Error {
     Error::Conflict(format!("{key} already has other bytes at this place; write these under a new name"))
 }
 
-/// Takes from the files what a missing or damaged ledger does not tell.
+/// Recovers from the files what a missing or damaged ledger lacks.
 pub(super) fn recover(streams: &Path, catalog: &mut Catalog) -> io::Result<()> {
     let inside = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     for path in inside(streams).flat_map(|scope| inside(&scope)) {

@@ -1,5 +1,5 @@
-//! The catalog on disk: a checksummed line for each change. It alone is read at a start, and it tells a torn
-//! tail, which nobody was promised, from bytes that were lost.
+//! The catalog on disk: a checksummed line for each change. Only the ledger is read at startup, and it distinguishes a torn tail, which
+//! was never acknowledged, from bytes that were lost.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -17,7 +17,7 @@ use crate::wire::State;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Record {
-    /// The marker of S4. As a line, it cannot outlive the lines that it vouches for.
+    /// The caught-up marker of S4. Being a line, it cannot outlive the lines that it attests.
     Whole,
     Set(Key, State),
 }
@@ -37,7 +37,7 @@ fn verified(line: &[u8]) -> Option<&[u8]> {
 #[derive(Default)]
 pub(super) struct Ledger {
     path: PathBuf,
-    /// Made with the first line.
+    /// Created with the first line.
     pub file: Option<Arc<File>>,
     size: u64,
     pub lines: usize,
@@ -46,7 +46,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Also says whether the file was there and sound.
+    /// Also returns whether the file existed and was intact.
     pub(super) fn open(dir: &Path, catalog: &mut Catalog) -> io::Result<(Self, bool)> {
         // What a killed process wrote can be read, yet may not be synced.
         let mut ledger = Self { path: dir.join("ledger"), written: 1, ..Self::default() };

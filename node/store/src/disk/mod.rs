@@ -1,4 +1,4 @@
-//! This node's copy. Everything here blocks, except a look at the catalog.
+//! This node's copy of the store on disk. Everything here blocks, except reading the catalog.
 //!
 //! Locks are taken in this order: a stream's table, `synced`, `ledger`, `catalog`.
 
@@ -35,9 +35,9 @@ pub(crate) struct Disk {
     bytes_max: u64,
     catalog: Mutex<Catalog>,
     ledger: Mutex<Ledger>,
-    /// How much of the ledger is synced. Those who wait here share the next sync.
+    /// How much of the ledger is synced. Callers that wait here share the next sync.
     synced: Mutex<u64>,
-    /// After a failed sync nobody knows what the ledger has.
+    /// After a failed sync the ledger's content is unknown.
     failed: AtomicBool,
     /// With whether each was used since the last trim.
     slots: Mutex<HashMap<Key, (Slot, bool)>>,
@@ -78,19 +78,19 @@ impl Disk {
         self.catalog().whole
     }
 
-    /// All that changed after `cursor`, the oldest first. The catalog is free between pages.
+    /// All changes after `cursor`, oldest first. The catalog is unlocked between pages.
     pub(crate) fn changes(&self, cursor: &mut u64) -> impl Iterator<Item = Entry> {
         std::iter::repeat_with(|| self.catalog().changes(cursor))
             .take_while(|page| !page.is_empty())
             .flatten()
     }
 
-    /// True if the catalog no longer tells what the directory has.
+    /// True if the catalog no longer reflects the directory.
     pub(crate) fn is_gone(&self) -> bool {
         self.failed.load(SeqCst) || lock(&self.ledger).is_gone()
     }
 
-    /// Lasts once `sync` has returned.
+    /// Durable once `sync` has returned.
     fn update(&self, key: &Key, change: impl FnOnce(State) -> State) -> Result<State> {
         let mut ledger = lock(&self.ledger);
         let old = self.state(key)?;
@@ -140,7 +140,7 @@ impl Disk {
         ledger.replace(states.chain(self.is_caught_up().then_some(Record::Whole)))
     }
 
-    /// Forgets the tables of resting streams, and lines of the ledger that later ones have replaced.
+    /// Drops the tables of idle streams, and ledger lines that later ones have replaced.
     pub(crate) fn trim(&self) -> Result<()> {
         lock(&self.slots).retain(|_, (slot, used)| std::mem::take(used) || Arc::strong_count(slot) > 1);
         let lines = lock(&self.ledger).lines;
@@ -163,7 +163,7 @@ impl Disk {
 
     pub(crate) fn check_room(&self, key: &Key, more: u64) -> Result<()> {
         let (bytes, max) = (self.catalog().bytes, self.bytes_max);
-        // Together the others may have more than the bound, and a leader makes no room before it is whole.
+        // The other nodes together may have more than the limit, and a leader frees no space before it is caught up.
         let whole = self.is_caught_up();
         let favoured = key.file == JOURNAL || !whole;
         if whole && bytes + more > max.saturating_add(if favoured { max / 8 } else { 0 }) {
@@ -198,7 +198,7 @@ impl Disk {
     }
 }
 
-/// For work that a deletion makes needless.
+/// Ignores the error of work that a deletion has made unnecessary.
 pub(crate) fn unless_deleted<T>(result: Result<T>) -> Result<()> {
     match result {
         Ok(_) | Err(Error::Deleted) => Ok(()),
@@ -206,7 +206,7 @@ pub(crate) fn unless_deleted<T>(result: Result<T>) -> Result<()> {
     }
 }
 
-/// For the removal of what may not be there.
+/// Ignores the error when the file to remove does not exist.
 pub(crate) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

@@ -1,4 +1,4 @@
-//! The file of one stream: zstd frames, each behind a head that says which bytes it covers.
+//! The file of one stream: zstd frames, each after a header that says which bytes it covers.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +15,7 @@ const HEAD: usize = 28;
 pub(super) struct Piece {
     pub start: Point,
     pub end: Point,
-    /// Where the frame lies in the file.
+    /// The frame's position in the file.
     position: u64,
     size: u32,
 }
@@ -50,7 +50,7 @@ impl Piece {
 pub(super) struct Table(pub Vec<Piece>);
 
 impl Table {
-    /// Reads heads until `length` is covered or one is bad.
+    /// Reads headers until `length` is covered or one is bad.
     pub(super) fn scan(file: &File, length: u64) -> io::Result<Self> {
         let mut table = Self::default();
         while table.end().is_none_or(|end| end.offset < length) {
@@ -109,7 +109,7 @@ pub(super) fn damage() -> io::Error {
     io::ErrorKind::InvalidData.into()
 }
 
-/// False for what may pass, such as a lack of descriptors.
+/// False for transient errors, such as a lack of descriptors.
 pub(super) fn is_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     matches!(error.kind(), InvalidData | NotFound | UnexpectedEof)

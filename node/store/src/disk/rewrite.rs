@@ -1,4 +1,4 @@
-//! A new file for a stream, written beside the old one while that goes on growing. One at a time.
+//! Rewrites a stream into a new file, beside the old one, which keeps growing. One rewrite at a time.
 
 use std::fs::{self, File};
 use std::io;
@@ -39,9 +39,9 @@ impl Disk {
         unless_missing(fs::remove_file(self.dir.join("draft")))
     }
 
-    /// Puts `draft` in the place of the file. One that stops short cuts the stream there.
+    /// Replaces the file with `draft`. A draft that ends early truncates the stream there.
     pub(crate) fn replace(&self, key: &Key, mut draft: Draft) -> Result<()> {
-        // Most of it before appends have to wait.
+        // Syncs most of it before appends have to wait.
         draft.file.sync_data()?;
         let slot = self.slot(key);
         let mut table = lock(&slot);
@@ -63,7 +63,7 @@ impl Disk {
             return Err(conflict(key));
         }
         draft.file.sync_data()?;
-        // After a crash the ledger must not name a length in the middle of a joined piece.
+        // After a crash the ledger must not name a length in the middle of a compacted piece.
         self.sync()?;
         *table = None;
         path.parent().map_or(Ok(()), make_dir)?;

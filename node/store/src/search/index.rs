@@ -1,5 +1,5 @@
-//! The tantivy index: a document for each line. Each knows where its line ends, so how far a journal is
-//! indexed is committed with the lines themselves. Everything here blocks.
+//! The tantivy index: a document for each line. Each document records where its line ends, so a journal's indexing progress is committed
+//! with the lines themselves. Everything here blocks.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -36,7 +36,7 @@ fn schema() -> Schema {
 pub(super) struct Index {
     index: tantivy::Index,
     reader: IndexReader,
-    /// It has threads and memory, so it lives only while there is work.
+    /// The writer holds threads and memory, so it exists only while there is work.
     writer: Option<IndexWriter>,
     changed: bool,
     idle_commits: u32,
@@ -50,7 +50,7 @@ impl Index {
             return Err(TantivyError::InternalError("a file does not have its checksum".into()));
         }
         let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        // A first commit takes up the removals that a stop has interrupted.
+        // The first commit resumes the removals that a stop has interrupted.
         Ok(Self { index, reader, writer: None, changed: true, idle_commits: 0 })
     }
 
@@ -108,7 +108,7 @@ impl Index {
         Ok(())
     }
 
-    /// Makes changes searchable, follows merges, and lets the writer go after a quiet time.
+    /// Makes changes searchable, follows merges, and drops the writer after an idle period.
     pub(super) fn commit(&mut self) -> Result<()> {
         if std::mem::take(&mut self.changed) {
             self.idle_commits = 0;
@@ -134,7 +134,7 @@ impl Index {
     }
 }
 
-/// The first line with all of `wanted` for each scope. `scope_of` knows the streams that may be shown.
+/// For each scope, the first line that contains all of `wanted`. `scope_of` knows the streams that may be shown.
 pub(super) fn find(
     searcher: &Searcher,
     wanted: &[String],

@@ -1,4 +1,4 @@
-//! Search: the index follows the journals of this node, and is built anew from them whenever it fails.
+//! Search: the index follows the journals of this node, and is rebuilt from them whenever it fails.
 
 mod index;
 mod words;
@@ -25,7 +25,7 @@ const WORDS_MAX: usize = 100;
 
 #[derive(Default)]
 pub(crate) struct Search {
-    /// Made with the first line. Locked before `known`, and only off the async threads.
+    /// Created with the first line. Locked before `known`, and only off the async threads.
     index: Mutex<Option<Index>>,
     known: Mutex<Indexed>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Search {
 struct Indexed {
     journals: HashMap<u64, Journal>,
     searcher: Option<Searcher>,
-    /// Whether each lane has once had nothing left to do on a whole node.
+    /// Whether each lane has once run out of work on a caught-up node.
     complete: [bool; 2],
     /// A search has failed on the index.
     broken: Option<Error>,
@@ -49,7 +49,7 @@ struct Journal {
     seen: u64,
 }
 
-/// Journals that begin in the archive are followed apart, so that its absence does not hold up the others.
+/// Journals that begin in the archive are followed separately, so that an unavailable archive does not delay the others.
 #[derive(Clone, Copy, PartialEq)]
 enum Lane {
     Local,
@@ -199,7 +199,7 @@ impl Node {
         Ok(())
     }
 
-    /// Takes one chunk and says whether it was the last. The outer error is the index's, the inner the journal's.
+    /// Indexes one chunk and returns whether it was the last. The outer error is the index's, the inner the journal's.
     async fn index_some(self: &Arc<Self>, key: &Key) -> Result<Result<bool>> {
         let Ok(state) = self.disk.state(key) else { return Ok(Ok(true)) };
         let fresh = || Journal { key: key.clone(), done: 0, seen: 0 };
@@ -218,7 +218,7 @@ impl Node {
         }
     }
 
-    /// The lines that end in the next chunk, and where that leads.
+    /// The lines that end in the next chunk, and the journal's position after them.
     async fn next_lines(self: &Arc<Self>, old: &Journal, length: u64) -> Result<(Vec<u8>, Journal)> {
         let chunk = self.fetch(&old.key, old.seen, length - old.seen, &View::default()).await?;
         let mut new = Journal { seen: chunk.end_offset(), ..old.clone() };
@@ -250,7 +250,7 @@ impl Node {
             if text.is_some() && slot.is_none() {
                 *slot = Some(Index::open(&self.config.dir.join("index")).map_err(failure)?);
             }
-            // The last line even without a text: else it would be read again at every start.
+            // The last line is added even without text: otherwise it would be read again at every start.
             if let (Some(index), true) = (slot.as_mut(), text.is_some() || end == new.done) {
                 index.add(stream, end, &text.unwrap_or_default()).map_err(failure)?;
             }

@@ -1,4 +1,4 @@
-//! What a word is, for lines and for questions alike.
+//! Splits text into words, the same way for lines and for queries.
 
 /// Longer words are compared by their beginning.
 const WORD_MAX: usize = 64;
@@ -8,7 +8,7 @@ fn stands_alone(letter: char) -> bool {
     matches!(letter, '\u{3040}'..='\u{30ff}' | '\u{3400}'..='\u{9fff}')
 }
 
-/// Runs of letters and digits in lower case, each with its place.
+/// Runs of letters and digits in lower case, each with its offset.
 pub(super) fn words(text: &str) -> impl Iterator<Item = (usize, String)> {
     let mut letters = text.char_indices().peekable();
     std::iter::from_fn(move || {

@@ -1,4 +1,4 @@
-//! The archive: restoring from it, making room with it, and its faults.
+//! Tests of the archive: restoring from it, freeing space with it, and its faults.
 
 use std::path::Path;
 

@@ -152,7 +152,7 @@ impl Farm {
         self
     }
 
-    /// All whole, without loops: nothing is repaired behind a test's back.
+    /// All nodes are caught up and run no loops, so nothing is repaired in the background.
     pub(crate) async fn still(self) -> Self {
         self.voters().into_iter().for_each(|node| self.open(node));
         settled!(self.store(1).found()).unwrap();

@@ -1,4 +1,4 @@
-//! Whole stores in one process, on real directories and against real S3 servers.
+//! Tests of complete stores in one process, on real directories and against real S3 servers.
 
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
@@ -16,7 +16,7 @@ macro_rules! until {
     }};
 }
 
-/// Repeats an operation while it is unavailable, as callers do: the stores of tests have little patience.
+/// Repeats an operation while it is unavailable, as callers do: test stores have short timeouts.
 macro_rules! settled {
     ($operation:expr) => {{
         let began = std::time::Instant::now();

@@ -1,10 +1,10 @@
-//! S3, S4 and S5, each with the events that break the obvious way.
+//! Tests of S3, S4 and S5, each with the events that break the obvious design.
 
 use stratavore_store::{Error, Stream};
 
 use crate::farm::{Farm, blob, files, journal, noise};
 
-/// Nodes 1 and 2 have a line; 3 is whole and has not heard of it.
+/// Nodes 1 and 2 have a line; node 3 counts as caught up but has not received it.
 async fn with_a_laggard() -> Farm {
     let mut farm = Farm::plan(3).still().await;
     farm.stop(3).await;

@@ -1,4 +1,4 @@
-//! What is found, and what no longer is.
+//! Tests of search: what it finds, and what it no longer finds.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The S3 servers of `deploy/archives.sh`, on loopback, behind a door that tests can shut.
+//! The S3 servers of `deploy/archives.sh`, on loopback, behind a listener that tests can shut.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -69,7 +69,7 @@ impl Server {
         server
     }
 
-    /// Always with an endpoint and a key, so that the client asks nobody else.
+    /// Always has an endpoint and a key, so that the client contacts no other service.
     pub(crate) fn config(&self, secret: &str) -> ArchiveConfig {
         let endpoint = format!("http://127.0.0.1:{}", self.port);
         let options = [

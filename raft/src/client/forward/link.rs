@@ -14,28 +14,27 @@ use tonic::Streaming;
 use super::{ForwardResult, Item};
 use crate::network::client::Client;
 
-/// Requests and bytes of one frame: what one sync of the leader's log covers anyway, and small beside the largest
-/// message.
+/// Maximum requests and bytes per frame: what one sync of the leader's log covers anyway, and small compared with the largest message.
 const FRAME_ITEMS_MAX: usize = 512;
 const FRAME_BYTES_MAX: usize = 2 << 20;
 
-/// Frames written ahead of the network.
+/// Frames buffered for the network.
 const FRAMES_AHEAD: usize = 4;
 
-/// Opening a stream is a connection with its handshakes; a leader that needs longer is as good as none.
+/// Opening a stream includes connecting and handshakes; a leader that takes longer counts as unavailable.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause after a stream could not be opened, so that a dead peer is not dialled in a loop.
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
 
-/// Whom to tell that a stream to `node` broke or cannot be opened again.
+/// Reports that a stream to `node` broke or cannot be reopened.
 pub(super) struct Lost {
     pub(super) node: NodeId,
     pub(super) to: mpsc::Sender<NodeId>,
 }
 
 impl Lost {
-    /// A full queue has the same to say.
+    /// A full queue already carries the same news.
     fn tell(&self) {
         self.to.try_send(self.node).ok();
     }
@@ -44,7 +43,7 @@ impl Lost {
 /// Serves the queue until the link is dropped.
 pub(super) async fn run(mut client: Client, me: NodeId, mut queue: mpsc::Receiver<Item>, lost: Lost) {
     let mut batch = Vec::new();
-    // Where it never answered it may not be: a leader that has moved is heard before it is found.
+    // If the peer never answered here, the address may be wrong: a leader that has moved is heard from before its new address is known.
     let mut was_there = false;
     while take(&mut queue, &mut batch).await {
         match Exchange::open(&mut client, me).await {
@@ -71,7 +70,7 @@ async fn take(queue: &mut mpsc::Receiver<Item>, batch: &mut Vec<Item>) -> bool {
     !batch.is_empty() || queue.recv_many(batch, FRAME_ITEMS_MAX).await > 0
 }
 
-/// Whoever gave up waiting does not need the answer.
+/// A caller that gave up waiting does not need the answer.
 fn answer(to: oneshot::Sender<ForwardResult>, answer: ForwardResult) {
     drop(to.send(answer));
 }
@@ -98,7 +97,7 @@ impl Exchange {
         }
     }
 
-    /// Runs until the stream or the link ends. What is unanswered then is unknown; `batch` was not sent.
+    /// Runs until the stream or the link ends. Requests unanswered by then have an unknown outcome; `batch` was not sent.
     async fn run(mut self, queue: &mut mpsc::Receiver<Item>, batch: &mut Vec<Item>) {
         let reason = loop {
             tokio::select! {
@@ -136,7 +135,7 @@ impl Exchange {
         let upto = fits.unwrap_or(batch.len()).max(1);
         for item in batch.drain(..upto) {
             match item {
-                // Nobody waits any more, and it has not left: it need not.
+                // The caller gave up before the request was sent, so skip it.
                 Item::Propose(_, answer) | Item::Read(answer) if answer.is_closed() => {}
                 Item::Propose(entry, answer) => {
                     let id = self.take_id(vec![answer]);

@@ -1,8 +1,8 @@
-//! Proposals and reads of a node that does not lead, brought to the one that does: one open stream per peer, many
-//! requests in a frame, answers by id.
+//! Forwards proposals and reads from a non-leader to the leader: one open stream per peer, many requests per frame, answers matched by
+//! id.
 //!
-//! What was never sent may be tried again elsewhere. What was sent and not answered is unknown: the entry may be in
-//! the leader's log.
+//! A request that was never sent may be retried elsewhere. One that was sent and not answered has an unknown outcome: the entry may be
+//! in the leader's log.
 
 mod link;
 pub(crate) mod serve;
@@ -22,18 +22,18 @@ use crate::types::Member;
 /// Requests waiting to be put into a frame, per peer. A full queue makes callers wait.
 const QUEUE_MAX: usize = 4096;
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Debug)]
 pub(crate) enum ForwardResult {
     /// Committed, and applied by the leader.
     Applied { index: u64, term: u64 },
-    /// Whoever has applied `index` has seen everything committed before the request.
+    /// A node that has applied `index` has seen everything committed before the request.
     Read { index: u64, member: bool },
     /// The peer does not lead; nothing was written.
     NotLeader { leader: Option<NodeId> },
     /// It never left this node.
     NotSent(String),
-    /// It left this node, and nobody knows what came of it.
+    /// It left this node, and the outcome is unknown.
     Unknown(String),
     /// Nothing was written, and another try will not help.
     Refused(String),
@@ -72,7 +72,7 @@ impl Drop for Link {
 pub(crate) struct Forwarder {
     network: Network,
     me: NodeId,
-    /// Is told of nodes to which a stream broke.
+    /// Receives the nodes to which a stream broke.
     lost: mpsc::Sender<NodeId>,
     links: Mutex<BTreeMap<NodeId, Link>>,
 }
@@ -90,7 +90,7 @@ impl Forwarder {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The queue of the stream to `node`, which was told to be at `member`'s address.
+    /// The queue of the stream to `node`, which is expected at `member`'s address.
     fn queue(&self, node: NodeId, member: &Member) -> mpsc::Sender<Item> {
         let mut links = self.links();
         if let Some(link) = links.get(&node)
@@ -103,7 +103,7 @@ impl Forwarder {
         let client = self.network.client(node.0, &member.raft_address);
         let lost = link::Lost { node, to: self.lost.clone() };
         let task = tokio::spawn(link::run(client, self.me, items, lost)).abort_handle();
-        // A peer that moved is dialled at its new address; requests on the old stream are unknown.
+        // A peer that moved is dialled at its new address; requests on the old stream have an unknown outcome.
         links.insert(node, Link { address: member.raft_address.clone(), queue: queue.clone(), task });
         queue
     }

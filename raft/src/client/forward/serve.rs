@@ -1,8 +1,8 @@
 //! The leader's end of a forward stream.
 //!
-//! A node brings what it has heard: from itself, from hosts and persons that are connected to it, from nodes that tell it
-//! where they are. Whether those exist and may do what they ask for is judged by apply, for a leader's own entries too. What
-//! the cluster decides by itself comes from the leader's loops and never over a stream.
+//! A node forwards requests from itself, from the hosts and users connected to it, and from nodes that report their address to it. Apply
+//! checks whether those actors exist and are authorized, as it does for the leader's own entries. The cluster's own decisions come from
+//! the leader's loops and never over a stream.
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -28,7 +28,7 @@ const IN_FLIGHT_MAX: usize = 8192;
 /// Answers of one frame.
 const ANSWERS_MAX: usize = 1024;
 
-/// Frames of answers ahead of the network.
+/// Frames of answers buffered for the network.
 pub(crate) const ANSWERS_AHEAD: usize = 16;
 
 /// Which node a connection to the raft port belongs to, as its certificate says: an extension of the request.
@@ -38,8 +38,8 @@ pub struct Caller(pub NodeId);
 type Answers = mpsc::Sender<Result<pb::ForwardResponse, Status>>;
 type Pending = FuturesUnordered<BoxFuture<'static, pb::ForwardOutcome>>;
 
-/// Serves one stream until the peer ends it. What is in flight then stays in the log; nobody asks for the answer. Without a
-/// `caller`, on a port without certificates, each frame's word counts.
+/// Serves one stream until the peer ends it. Entries then in flight stay in the log, and their answers are dropped. Without a `caller`,
+/// on a port without certificates, the sender named in each frame is trusted.
 pub(crate) async fn run(
     core: Core,
     caller: Option<Caller>,
@@ -96,7 +96,7 @@ async fn write(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Outcome {
             term: written.id.committed_leader_id().term,
         }),
         Err(ProposeError::NotLeader { leader }) => not_leader(leader),
-        // A core that ends may have written it before.
+        // A core that is shutting down may already have written it.
         Err(error) => Outcome::Unknown(error.to_string()),
     }
 }
@@ -121,13 +121,13 @@ fn load(core: &Core, from: NodeId, bytes: bytes::Bytes) -> Result<Command, Strin
     Ok(Command { bytes, decoded: Some(std::sync::Arc::new(entry)) })
 }
 
-/// Whether node `from` may bring this.
+/// Whether node `from` may forward this entry.
 fn check(from: NodeId, entry: &Entry) -> Result<(), String> {
     if entry.term.is_some() {
         return Err("an entry that names a term can only be proposed by the leader of that term".into());
     }
     let may = match (&entry.command, &entry.actor) {
-        // Nodes gather reports. The whole does nothing by itself, so it does not matter whose it is.
+        // Nodes batch reports. The batch itself does nothing, so its actor does not matter.
         (model::Command::Batch(parts), _) => return parts.iter().try_for_each(|part| check(from, part)),
         (_, Actor::System) => false,
         (model::Command::SetNodeAddress(_), Actor::Node(_)) | (_, Actor::Host(_) | Actor::User(_)) => true,
@@ -142,7 +142,7 @@ fn check(from: NodeId, entry: &Entry) -> Result<(), String> {
 async fn read(core: &Core, from: NodeId) -> Outcome {
     let confirmed = async {
         let index = core.read_index().await?;
-        // Asked behind the round: a node that was deposed long ago says nothing about anyone.
+        // Checked after the round: a node that was deposed long ago must not answer about membership.
         Ok::<_, ReadError>(pb::ForwardRead { index, member: core.is_member(from.0).await? })
     };
     match confirmed.await {

@@ -69,7 +69,7 @@ pub(super) fn full_row() -> model::RunnerRecord {
     }
 }
 
-/// Without what has come since the first version.
+/// Without the fields added since the first version.
 pub(super) fn plain_row() -> model::RunnerRecord {
     model::RunnerRecord {
         want: model::Want::Run,

@@ -27,14 +27,14 @@ struct Advance {
     responses: Vec<Response>,
     membership: Option<StoredMembership>,
     recorded: Vec<(u64, [u8; 32])>,
-    /// Where the image is now, and its digest; none when there was no entry.
+    /// The image's new position and its digest; none when there was no entry.
     at: Option<(LogId, [u8; 32])>,
 }
 
 impl StateStore {
-    /// Applies entries in order, hands out their answers and persists what they did in one batch. Any error ends the node:
-    /// an entry is never skipped. Callers need not wait for the rows: what they asked for is durable in the log, from which
-    /// a node that has lost rows applies it again.
+    /// Applies entries in order, hands out their answers and persists their changes in one batch. Any error ends the node: an entry is
+    /// never skipped. Callers need not wait for the rows: their request is durable in the log, from which a node that has lost rows
+    /// applies it again.
     pub(crate) async fn apply(
         &self,
         entries: &[LogEntry],
@@ -54,7 +54,7 @@ impl StateStore {
             kept.filter_map(|(index, response)| Some((index, response.reply.clone()?))).collect();
         answer(responses);
         self.inner.replies.applied(applied.index(), kept);
-        // An answer waits on this thread until whoever gave it is through.
+        // A task woken by an answer waits on this thread until the current task yields.
         tokio::task::yield_now().await;
         persist(&self.db(), &applied, &digest, membership.as_ref(), &changes)
             .inspect_err(|error| self.inner.fatal.storage("writing applied state", error))?;
@@ -121,8 +121,8 @@ impl StateStore {
             }
         };
         let at = LogPosition { index: id.index(), term: id.committed_leader_id().term };
-        // A panic inside is discarded by the model's overlay and comes back as a refusal (P23). One that gets
-        // past that may have left half a change in memory: the process must go, what is on disk is whole.
+        // A panic inside is rolled back by the model's overlay and comes back as a refusal (P23). One that escapes may have left half a
+        // change in memory: the process must exit; the data on disk is intact.
         let attempt = catch_unwind(AssertUnwindSafe(|| (self.inner.apply)(state, changes, at, entry)));
         let outcome = attempt.map_err(|_| {
             let message =
@@ -145,7 +145,7 @@ impl StateStore {
         let (rows, events, _) = changes.into_parts();
         let mut batch = AppliedBatch { index: applied.index(), events, ..AppliedBatch::default() };
         for (key, row) in rows {
-            // A runner is shown with what its session does.
+            // A runner is shown with its session's activity.
             if let Some(stratavore_model::Row::Session(session)) = row {
                 batch.runners.extend(session.runner);
             }

@@ -1,4 +1,4 @@
-//! Replacing state that is not what was applied (P24) by a peer's, while the node runs.
+//! Replaces state that differs from what was applied (P24) with a peer's, while the node runs.
 
 use std::io;
 
@@ -13,11 +13,11 @@ use crate::types::SnapshotMeta;
 const REPLAY_CHUNK: u64 = 1024;
 
 impl StateStore {
-    /// Puts a peer's snapshot in place of the state in use. What this node had applied behind it is applied again
-    /// from its own log, so that the applied position does not move back. Apply waits meanwhile.
+    /// Replaces the state in use with a peer's snapshot. Entries that this node had applied after the snapshot are replayed from its own
+    /// log, so that the applied position does not move back. Apply waits meanwhile.
     ///
     /// # Errors
-    /// When the snapshot is ahead of what is applied here (the caller waits for that), or the log behind it is gone.
+    /// When the snapshot is ahead of what is applied here (the caller waits for that), or the log after it is gone.
     pub(crate) fn rebuild(
         &self,
         log: &LogStore,

@@ -1,4 +1,4 @@
-//! What a node says to an agent, up to what the agent has done for it. Whatever it asks for succeeds at once.
+//! Fuzzes messages from a node to an agent, through to the agent's effects. Every effect succeeds immediately.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Requests of users and joiners, up to what the cluster makes of them.
+//! Fuzzes requests from users and joining machines, through to their effect on the cluster.
 
 use prost::{Message, Oneof};
 use stratavore_model::{Actor, Command, Entry, NodeId, Rejected};

@@ -1,4 +1,4 @@
-//! Certificates and signing requests of strangers. Signatures are the handshake's to check.
+//! Fuzzes certificates and signing requests from unauthenticated peers. Signatures are checked by the handshake.
 
 use rustls::pki_types::CertificateDer;
 use stratavore_certs::{Identity, PublicKey, SpkiHash};

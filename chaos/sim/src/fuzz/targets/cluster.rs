@@ -1,4 +1,4 @@
-//! A small cluster in memory, for whatever arrives at one: what the log says that version 3 stored.
+//! A small in-memory cluster for targets that need one, built from the log that version 3 stored.
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ pub(super) const TERM: u64 = 3;
 
 pub(super) static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
     let mut cluster = Cluster::empty();
-    // The last one is a recovery, behind which no host is connected.
+    // The last entry is a recovery, after which no host is connected.
     let mut log = stored_log();
     log.pop();
     for bytes in log {
@@ -70,7 +70,7 @@ impl Cluster {
         apply(&mut self.state, &mut Changes::new(), at, entry)
     }
 
-    /// Most that is asked for is refused, and what changes no row breaks nothing.
+    /// Most requests are refused, and an entry that changes no row breaks nothing.
     pub(super) fn check_against(&self, before: &State) {
         if self.state.digest() != before.digest() {
             assert_eq!(check(&self.state), []);

@@ -1,4 +1,4 @@
-//! What an agent says to its gateway, up to what the cluster makes of it.
+//! Fuzzes messages from an agent to its gateway, through to their effect on the cluster.
 
 use std::time::Duration;
 

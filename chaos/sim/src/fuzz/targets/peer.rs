@@ -1,4 +1,4 @@
-//! What nodes say to each other on the raft port: appends, votes, and who is to lead next.
+//! Fuzzes messages between nodes on the raft port: appends, votes and leadership transfers.
 
 use prost::Message;
 use stratavore_proto::raft as pb;

@@ -1,4 +1,4 @@
-//! What lies on a node's disk or comes from another node: entries, rows, events, parts of snapshots, backups' headers, and
+//! Fuzzes data that is stored on a node's disk or comes from another node: entries, rows, events, snapshot parts, backup headers, and
 //! the envelope around log values.
 
 use prost::{Message, Oneof};
@@ -77,7 +77,7 @@ fn read<T, E: std::fmt::Display>(result: Result<T, E>, check: impl FnOnce(&T)) -
         Err(error) => {
             let text = error.to_string();
             assert!(!text.is_empty());
-            // What was found is different each time; how it is said is not.
+            // The value found differs each time; the wording of the error does not.
             hash(&text.bytes().take(24).collect::<Vec<u8>>())
         }
     }

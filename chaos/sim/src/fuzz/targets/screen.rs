@@ -1,4 +1,4 @@
-//! What a runner prints, on the screen that its shim keeps: whoever attaches is sent a picture of it.
+//! Fuzzes a runner's output on the screen that its shim keeps; a viewer that attaches is sent a snapshot of that screen.
 
 use stratavore_screen::{Screen, Size};
 

@@ -52,7 +52,7 @@ pub(super) const TARGET: Target = Target {
 };
 
 thread_local! {
-    /// Files are what these readers take. It is for nobody else: contexts hold keys, and are not read otherwise.
+    /// These readers take files. The file is private: contexts hold keys, and are not read otherwise.
     static FILE: NamedTempFile = file().unwrap_or_else(|error| panic!("no file to write to: {error}"));
 }
 

@@ -1,4 +1,4 @@
-//! Frames between an agent and a shim, which may be of another version, and the order that a shim starts with.
+//! Fuzzes frames between an agent and a shim, which may be of another version, and the shim's start request.
 
 use prost::Message;
 use stratavore_agent::shim::wire::{self, kind};

@@ -1,6 +1,6 @@
-//! What of a world matters for all that may follow: how long ago something was, not when; whether an epoch is the present
-//! one, not its number; that there is a leader, not which node it is. Worlds of one form are one state to the checker, so
-//! that time, terms and replacements need no bound.
+//! The canonical form of a world, with only what affects its future: how long ago something happened, not when; whether an epoch is the
+//! current one, not its number; that there is a leader, not which node it is. The checker treats worlds with the same form as one state,
+//! so time, terms and replacements need no bound.
 
 use std::hash::{Hash, Hasher};
 
@@ -16,7 +16,7 @@ impl Hash for World {
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Form {
     hosts: [HostForm; HOSTS],
-    /// Another one believes to lead, too.
+    /// Another node also believes it is the leader.
     deposed: bool,
 }
 
@@ -62,7 +62,7 @@ fn host_form(world: &World, leader: Option<&Node>, at: usize) -> HostForm {
             |of| world.proposed.is_some_and(|p| p.host == at && p.reboot == reboot && p.host_epoch == of);
         epoch.is_some_and(named)
     };
-    // What is a lease old gives nothing any more.
+    // A renewal that is one lease old has no effect any more.
     let young = |sent: Option<u64>| sent.map(|sent| world.now - sent).filter(|age| *age < LEASE_STEPS);
     let left_ns = |deadline_ns: u64| deadline_ns.saturating_sub(host_clock_ns(world.now, 99));
     HostForm {

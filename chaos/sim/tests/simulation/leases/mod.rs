@@ -1,13 +1,13 @@
-//! An exhaustive look at leases, fences and changes of the leader: three nodes, two hosts, one runner, clocks that are wrong
-//! by as much as is allowed, crashes, reboots, copied disks, and messages that are lost or late, in every order and for any
-//! length of time. Never do two incarnations of the runner live. Then one rule after the other is broken, and each time a
-//! shortest way to two incarnations is found; `-- --nocapture` prints them.
+//! An exhaustive model check of leases, fences and leader changes: three nodes, two hosts, one runner, clocks that are as wrong as
+//! allowed, crashes, reboots, copied disks, and lost or late messages, in every order and for any length of time. Two incarnations of
+//! the runner never run concurrently. Then each rule is broken in turn, and each time a shortest path to two incarnations is found; `--
+//! --nocapture` prints them.
 //!
-//! What the leader decides is decided by the product's own code (P5, P7, P8: `node/src/leader/lease.rs`, with `waited_enough` of
-//! `model/src/lease.rs`), and so is how long a process may live (P5, P10: `agent/src/supervisor/deadline.rs`). Written again
-//! here, in a line or two each, are the quorum round before a grant (P5: `node/src/leader/liveness.rs`), the fate of a term's
-//! proposals (P7: `node/src/leader/mod.rs`), what apply does (P3, P8: `model/src/command/{fence_host,confirm_reboot,
-//! host_connect}.rs`) and the kernel's timer (P11: `agent/src/shim/countdown.rs`).
+//! The product's own code makes the leader's decisions (P5, P7, P8: `node/src/leader/lease.rs`, with `waited_enough` of
+//! `model/src/lease.rs`) and decides how long a process may run (P5, P10: `agent/src/supervisor/deadline.rs`). Reimplemented here, in a
+//! line or two each, are the quorum round before a grant (P5: `node/src/leader/liveness.rs`), the outcome of a term's proposals (P7:
+//! `node/src/leader/mod.rs`), what apply does (P3, P8: `model/src/command/{fence_host,confirm_reboot, host_connect}.rs`) and the
+//! kernel's timer (P11: `agent/src/shim/countdown.rs`).
 
 mod form;
 mod protocol;

@@ -1,8 +1,8 @@
-//! What can happen, in any order. Who is granted a lease and who is fenced is decided by the leader's own `Leases`, how long
-//! a process may live by the agent's own `Granted`.
+//! The model's actions, which can happen in any order. The leader's own `Leases` decides grants and fences; the agent's own `Granted`
+//! decides how long a process may run.
 //!
-//! Whatever is lost never arrives, and what stands still does nothing: nothing here has to happen. A node that crashed is one
-//! that does nothing until it is elected, and then begins with an empty table like any other.
+//! A lost message never arrives and a paused process does nothing, so no action here has to happen. A crashed node is one that does
+//! nothing until it is elected, and then starts with an empty table like any other.
 
 use stateright::{Model, Property};
 use stratavore_agent::supervisor::{Granted, Terms};
@@ -25,7 +25,7 @@ pub(crate) enum Mistake {
     LeaseFromReceipt,
     /// P7: a fence waits since the last renewal or the term's first commit, not since the later of both.
     EitherClock,
-    /// P7: a new leader takes the silence before its term for its own.
+    /// P7: a new leader counts the silence before its term as if it had observed it.
     NoWaitAfterElection,
     /// P7: renewals are granted while a fence is under way.
     GrantAfterFenceProposal,
@@ -39,7 +39,7 @@ pub(crate) enum Mistake {
     LeaseFromOrder,
     /// P11: nothing ends a process whose agent has stopped.
     NoTimer,
-    /// The assumption behind all of it: a host's clock is not slower than this by more than 1 %.
+    /// The underlying assumption: a host's clock is at most 1 % slow.
     SlowClock,
 }
 
@@ -52,8 +52,8 @@ pub(crate) struct Protocol {
 pub(crate) enum Action {
     /// Half a lease goes by.
     TimePasses,
-    /// `node` is elected with the vote of its neighbour, so that each of them votes, wins, or hears nothing of it. What was
-    /// proposed is in the log of the winner, or gone for good.
+    /// `node` is elected with its neighbour's vote, so that each node votes, wins, or does not learn of the election. A pending proposal
+    /// is either in the winner's log or permanently lost.
     Elected {
         node: usize,
         proposal_survives: bool,
@@ -69,7 +69,7 @@ pub(crate) enum Action {
         host: usize,
     },
     OrderReachesHost(usize),
-    /// Its old process may live on: so it is when the host's disk was copied.
+    /// Its old process may keep running, as happens when the host's disk was copied.
     HostBootsAnew(usize),
     HostConnects(usize),
 }
@@ -99,7 +99,7 @@ impl Protocol {
         }
     }
 
-    /// P11: the kernel kills at the deadline, whoever is stopped or gone.
+    /// P11: the kernel kills at the deadline, whichever processes are stopped or gone.
     fn time_passes(&self, world: &mut World) -> Option<()> {
         world.now += 1;
         let now_ns = self.clock_ns(world.now);
@@ -147,8 +147,8 @@ impl Protocol {
         Some(())
     }
 
-    /// P5. A renewal takes no time to get here and be confirmed, which is the worst that it can do: its lease counts from
-    /// when it was sent, the leader's clock from when it came.
+    /// P5. A renewal arrives and is confirmed instantly, which is the worst case: its lease counts from when it was sent, the leader's
+    /// timer from when it arrived.
     fn renew(&self, world: &mut World, host: usize, node: usize) -> Option<()> {
         (has_quorum(world, node) || self.is(Mistake::GrantWithoutQuorum)).then_some(())?;
         let named = world.hosts[host].epoch;
@@ -247,7 +247,7 @@ fn place(world: &mut World, host: usize) -> Option<()> {
     Some(())
 }
 
-/// P3: the present host epoch is only for an agent that has ended what ran under an earlier one.
+/// P3: only an agent that has ended the runners of an earlier host epoch gets the current one.
 fn connect(world: &mut World, host: usize) -> Option<()> {
     let present = world.applied.hosts[host].live;
     (is_led(world) && present != Some(world.hosts[host].epoch)).then_some(())?;

@@ -1,7 +1,7 @@
-//! What there is: three nodes, two hosts, one runner, what the log says of them, and what is under way.
+//! The model's state: three nodes, two hosts, one runner, what the log records about them, and the messages in flight.
 //!
-//! Time goes in halves of a lease. Each clock is wrong by as much as the rules allow, in the direction that hurts: two
-//! steps are 0.99 leases to a host and 1.01 to a node, so a decision that is one step early is seen.
+//! Time advances in half leases. Each clock is as wrong as the rules allow, in the unsafe direction: two steps are 0.99 leases to a host
+//! and 1.01 to a node, so a decision that is one step early is detected.
 
 use std::time::Duration;
 
@@ -69,9 +69,9 @@ pub(crate) struct Proposal {
 pub(crate) struct Host {
     /// As the agent knows it.
     pub(crate) epoch: u64,
-    /// When the renewal was sent that the newest grant echoes.
+    /// The send time of the renewal that the newest grant echoes.
     pub(crate) granted: Option<u64>,
-    /// The same of a grant on its way.
+    /// The same for a grant in flight.
     pub(crate) under_way: Option<u64>,
     /// The host epoch that a start order on its way names.
     pub(crate) order: Option<u64>,
@@ -93,12 +93,12 @@ pub(crate) struct State {
 pub(crate) struct HostRow {
     /// None after a fence.
     pub(crate) live: Option<u64>,
-    /// Of the boot under which the runner was placed, while its silence is waited out.
+    /// The host epoch of the boot under which the runner was placed, while the leader waits out its silence.
     pub(crate) rebooted: Option<u64>,
 }
 
 impl State {
-    /// Refused when it names what is not so any more.
+    /// Refused when the proposal is out of date.
     pub(crate) fn apply(&mut self, Proposal { host, host_epoch, reboot }: Proposal) {
         let row = &mut self.hosts[host];
         let named = if reboot { &mut row.rebooted } else { &mut row.live };
