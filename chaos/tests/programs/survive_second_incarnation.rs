@@ -33,9 +33,10 @@ fn p1_a_recovery_is_refused_while_the_others_can_serve() {
     farm.project("demo");
     farm.kill_node_at(1);
     assert_ne!(farm.leader(), 1);
-    recover(&farm, 1).refused(5, &["the quorum is not lost", "serves", "stratavored run", "cluster remove"]);
+    recover(&farm, 1)
+        .refused(5, &["the quorum is not lost", "reported by", "stratavored run", "cluster remove"]);
     farm.kill_node_at(0);
-    recover(&farm, 1).refused(5, &["the quorum is not lost", "lives", "stratavored run"]);
+    recover(&farm, 1).refused(5, &["the quorum is not lost", "would form one", "stratavored run"]);
     farm.start_node_at(1);
     farm.project("still-there");
     // Without the others it is lost, and an interrupted recovery is not half a cluster.

@@ -91,7 +91,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
         QuorumCheck::Removed(by) => Err(data_dir::removed(me.0, &format!("{} say so", names(&by)))),
         QuorumCheck::Serving(by) => Err(Failure::saying(
             Code::Conflict,
-            format!("the quorum is not lost: {} answers and has a quorum", names(&by)),
+            format!("the quorum is not lost: it is reported by {}", names(&by)),
             if stratavore_raft::is_half_recovered(dir.path()) {
                 format!("this directory is half recovered: {again}")
             } else {
@@ -100,10 +100,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
         )),
         QuorumCheck::Living(by) => Err(Failure::saying(
             Code::Conflict,
-            format!(
-                "the quorum is not lost: {} is up, and together with this node forms a quorum",
-                names(&by)
-            ),
+            format!("the quorum is not lost: this node would form one with {}", names(&by)),
             format!(
                 "{run}. If its directory is damaged, the other's data is complete: stop that one and recover it instead"
             ),
