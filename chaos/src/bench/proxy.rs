@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -34,14 +34,20 @@ fn read_until(mut stream: &TcpStream, end: &[u8]) {
     }
 }
 
-/// Both ends of each stream, and the median time to the first chunk. Requests are as large as Claude Code's first.
-fn open(url: &str, key: &str, provider: &TcpListener) -> (Vec<[TcpStream; 2]>, f64) {
+/// The address to connect to, and a request as large as Claude Code's first.
+fn request<'a>(url: &'a str, key: &str, version: &str) -> (&'a str, String) {
     let (address, path) = url.trim_start_matches("http://").split_once('/').expect("a path");
     let body = format!("{{\"model\":\"m\",\"stream\":true,\"system\":\"{}\"}}", "word ".repeat(10_000));
     let request = format!(
-        "POST /{path}/messages HTTP/1.0\r\nx-api-key: {key}\r\ncontent-length: {}\r\n\r\n{body}",
+        "POST /{path}/messages HTTP/{version}\r\nhost: {address}\r\nx-api-key: {key}\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
+    (address, request)
+}
+
+/// Both ends of each stream, and the median time to the first chunk. Requests are as large as Claude Code's first.
+fn open(url: &str, key: &str, provider: &TcpListener) -> (Vec<[TcpStream; 2]>, f64) {
+    let (address, request) = request(url, key, "1.0");
     let answer = [b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\n", CHUNK].concat();
     let (mut streams, mut samples) = (Vec::new(), Samples::default());
     for _ in 0..STREAMS {
@@ -57,6 +63,35 @@ fn open(url: &str, key: &str, provider: &TcpListener) -> (Vec<[TcpStream; 2]>, f
         streams.push([near, far]);
     }
     (streams, samples.p50())
+}
+
+/// The median time to the first chunk of requests that follow each other on one connection, as those of a session do.
+fn kept_alive(url: &str, key: &str, provider: &TcpListener) -> f64 {
+    let (address, request) = request(url, key, "1.1");
+    let framed = |data: &[u8]| [format!("{:x}\r\n", data.len()).as_bytes(), data, b"\r\n"].concat();
+    let head = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n";
+    let first = [&head[..], &framed(CHUNK)].concat();
+    let rest = [framed(b"event: message_stop\ndata: {\"type\":\"message_stop\"}\n\n"), framed(b"")].concat();
+    let prepared = |stream: TcpStream| {
+        stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| stream.set_nodelay(true)).expect("set options");
+        stream
+    };
+    let (mut near, mut far) = (prepared(TcpStream::connect(address).expect("connect")), None);
+    let mut samples = Samples::default();
+    for _ in 0..STREAMS {
+        let began = Instant::now();
+        near.write_all(request.as_bytes()).expect("ask");
+        let far = far.get_or_insert_with(|| prepared(provider.accept().expect("accept").0));
+        read_until(far, b"\"}");
+        far.write_all(&first).expect("send");
+        read_until(&near, b"}\n\n\r\n");
+        samples.push(began.elapsed());
+        far.write_all(&rest).expect("send");
+        read_until(&near, b"0\r\n\r\n");
+        // The proxy returns the connection to its pool, and falls asleep as it does between real requests.
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    samples.p50()
 }
 
 fn chunks(streams: &[[TcpStream; 2]]) -> f64 {
@@ -99,8 +134,11 @@ pub fn overhead() -> Vec<Figure> {
     let (streams, first) = open(&url, &key, &provider);
     let (before, chunk) = (cpu_time(proxy), chunks(&streams));
     let rate = f64::from(STREAMS * CHUNKS) / (cpu_time(proxy) - before).as_secs_f64();
+    let stream_memory = (memory() - idle) / f64::from(STREAMS);
+    let kept = kept_alive(&url, &key, &provider) - kept_alive(&direct, &key, &provider);
     vec![
         Figure::new("proxy_first_byte_added_p50", first - first_direct, "ms", "< 0.5 ms"),
+        Figure::new("proxy_first_byte_kept_alive_added_p50", kept, "ms", "< 0.5 ms"),
         Figure::new(
             "proxy_disk_sync_p50",
             sync(&farm.path("sync")),
@@ -110,6 +148,6 @@ pub fn overhead() -> Vec<Figure> {
         Figure::new("proxy_chunk_added_p50", chunk - chunk_direct, "ms", "< 0.1 ms"),
         Figure::new("proxy_chunks_per_core", rate, "1/s", "enough for 1,000 streams"),
         Figure::new("proxy_memory_idle", idle / 1024.0, "MiB", "< 20 MiB"),
-        Figure::new("proxy_memory_per_stream", (memory() - idle) / f64::from(STREAMS), "KiB", "< 50 KB"),
+        Figure::new("proxy_memory_per_stream", stream_memory, "KiB", "< 50 KB"),
     ]
 }
