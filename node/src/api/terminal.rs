@@ -83,6 +83,15 @@ impl Api {
         self.confirmed().await?;
         let id = session::id_of(&open.session_id)?;
         self.raft.read(|state| who.require(state, state.session(id).map(|row| &row.project)))?;
+        // A new runner is shown as running a moment before its host has taken the session over.
+        let is_starting = |state: &stratavore_model::State| {
+            let runner = state.session(id).filter(|row| row.joint.is_none()).and_then(|row| row.runner);
+            runner.and_then(|id| state.runner(id)).is_some_and(|runner| runner.state.is_placed())
+        };
+        let give_up = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
+        while self.raft.read(is_starting) && tokio::time::Instant::now() < give_up {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
         let runs = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
         let found = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;

@@ -148,6 +148,10 @@ async fn connect(server: &str, token: &JoinToken) -> Result<Channel, JoinError> 
 fn error_of(status: &Status) -> JoinError {
     let message = status.message().to_owned();
     let kind = match status.code() {
+        // The API port completes a handshake without a certificate, for REST. The join service gives a reason with each refusal.
+        Code::Unauthenticated if status.get_details_error_info().is_none() => {
+            return JoinError::Unanswered(format!("this is not the join port ({message})"));
+        }
         Code::InvalidArgument => Kind::Argument,
         Code::PermissionDenied | Code::Unauthenticated | Code::NotFound => Kind::Permission,
         Code::AlreadyExists | Code::FailedPrecondition | Code::ResourceExhausted => Kind::Conflict,
