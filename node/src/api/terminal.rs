@@ -88,9 +88,9 @@ impl Api {
             let runner = state.session(id).filter(|row| row.joint.is_none()).and_then(|row| row.runner);
             runner.and_then(|id| state.runner(id)).is_some_and(|runner| runner.state.is_placed())
         };
-        let give_up = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
+        let give_up = tokio::time::Instant::now() + Duration::from_secs(20);
         while self.raft.read(is_starting) && tokio::time::Instant::now() < give_up {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let runs = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
         let found = self.raft.read(|state| {
