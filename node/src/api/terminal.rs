@@ -84,7 +84,7 @@ impl Api {
         let id = session::id_of(&open.session_id)?;
         self.raft.read(|state| who.require(state, state.session(id).map(|row| &row.project)))?;
         // A new runner is shown as running a moment before its host has taken the session over.
-        let is_starting = |state: &stratavore_model::State| {
+        let is_starting = |state: &State| {
             let runner = state.session(id).filter(|row| row.joint.is_none()).and_then(|row| row.runner);
             runner.and_then(|id| state.runner(id)).is_some_and(|runner| runner.state.is_placed())
         };
