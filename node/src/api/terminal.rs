@@ -25,6 +25,8 @@ use crate::server::tasks::TaskKind;
 
 /// A client that attaches sends its request immediately.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a host to take over a session that has just been placed.
+const SESSION_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a call waits for a runner that is about to start: placement and start take milliseconds.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -88,10 +90,9 @@ impl Api {
             let runner = state.session(id).filter(|row| row.joint.is_none()).and_then(|row| row.runner);
             runner.and_then(|id| state.runner(id)).is_some_and(|runner| runner.state.is_placed())
         };
-        let give_up = tokio::time::Instant::now() + Duration::from_secs(20);
-        while self.raft.read(is_starting) && tokio::time::Instant::now() < give_up {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let mut applied = self.raft.applied();
+        let started = async { while self.raft.read(is_starting) && applied.changed().await.is_ok() {} };
+        tokio::time::timeout(SESSION_START_TIMEOUT, started).await.ok();
         let runs = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
         let found = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
