@@ -33,7 +33,7 @@ cargo:
 	  echo "next: install Rust 1.95 or newer from https://rustup.rs, then make again" >&2; exit 2; }
 
 build: packages cargo ## build the release programs into target/release
-	@echo "building (the first time takes about 15 minutes: RocksDB)" >&2
+	@echo "building (the first time takes up to an hour on two cores)" >&2
 	@cargo build --release -p stratavore-cli -p stratavore-node -p stratavore-agent
 	@deploy/link-release.sh "$(CARGO_TARGET_DIR)" $(PROGRAMS)
 
