@@ -7,6 +7,8 @@ export CC := ccache gcc
 export CXX := ccache g++
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 PROGRAMS := stratavore stratavored stratavore-agent
+# The whole workspace selects the features, so that every target shares one build of the dependencies.
+RELEASE_BUILD := cargo build --release --workspace
 UP := --nodes 3 --agents 2
 # For example UP_FLAGS="--with-postgres --with-rabbitmq".
 UP_FLAGS ?=
@@ -34,7 +36,7 @@ cargo:
 
 build: packages cargo ## build the release programs into target/release
 	@echo "building (the first time takes up to an hour on two cores)" >&2
-	@cargo build --release -p stratavore-cli -p stratavore-node -p stratavore-agent
+	@$(RELEASE_BUILD) $(addprefix --bin ,$(PROGRAMS))
 	@deploy/link-release.sh "$(CARGO_TARGET_DIR)" $(PROGRAMS)
 
 up: build ## build, start a local cluster, run the demo
@@ -47,17 +49,17 @@ demo: ## start the demo runner on a local cluster that is up
 
 demo-claude: build ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result
 	@deploy/packages.sh agents && deploy/agents.sh claude
-	@cargo build --quiet --release -p stratavore-stub
+	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
 	@deploy/demo-claude.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-budget: build ## five projects share three hosts; a budget ends, a limit passes, a session makes room; the bill is compared
 	@deploy/packages.sh agents && deploy/agents.sh claude
-	@cargo build --quiet --release -p stratavore-stub
+	@$(RELEASE_BUILD) --quiet --bin stratavore-stub
 	@deploy/demo-budget.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-inbox: build ## Claude Code asks, and is answered from the command line, the page and a message
 	@deploy/packages.sh agents && deploy/agents.sh claude
-	@cargo build --quiet --release -p stratavore-stub -p stratavore-chaos
+	@$(RELEASE_BUILD) --quiet --bin stratavore-stub --bin stratavore-chaos
 	@deploy/demo-inbox.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-stub" \
 	  "$(CARGO_TARGET_DIR)/release/stratavore-chaos" "$(CACHE)/agents/bin"
 
@@ -66,7 +68,7 @@ demo-failover: build ## kill nodes, silence and shut down hosts, put a clock wro
 
 demo-history: build ## launches under dying Postgres and RabbitMQ; then log, tables and messages are compared
 	@deploy/packages.sh history
-	@cargo build --release -p stratavore-chaos
+	@$(RELEASE_BUILD) --bin stratavore-chaos
 	@deploy/demo-history.sh target/release/stratavore "$(CARGO_TARGET_DIR)/release/stratavore-chaos"
 
 down: ## stop the local cluster and its runners
@@ -123,11 +125,11 @@ bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's
 	@deploy/packages.sh bench || echo "going on without etcd" >&2
 	@deploy/agents.sh claude
-	@cargo build --release -p stratavore-chaos -p stratavore-sim
+	@$(RELEASE_BUILD) --bin stratavore-chaos --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench
 
 sim: packages cargo ## play 500 seeds of the simulation, two days of steady load and a year of budgets, and say what was tried
-	@cargo build --release -p stratavore-sim
+	@$(RELEASE_BUILD) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" --seeds 1..501
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" steady
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" spending --seeds 1..501
@@ -137,11 +139,11 @@ mutants: packages cargo ## make mistakes on purpose, and see which seed notices 
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" mutants
 
 sim-long: packages cargo ## play seeds up to 20,000; go on with make sim-long SIM_FROM=N
-	@cargo build --release -p stratavore-sim
+	@$(RELEASE_BUILD) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" --seeds $(SIM_FROM)..$(SIM_TO)
 
 fuzz: cargo ## give every reader of foreign bytes what nobody would write; make fuzz TARGET=frame SECONDS=600
-	@cargo build --release -p stratavore-sim
+	@$(RELEASE_BUILD) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" fuzz $(TARGET) --seconds $(SECONDS)
 
 install: ## install what build made under PREFIX, as root with systemd units; ISOLATION=user keeps colleagues apart
