@@ -60,6 +60,10 @@ impl Drop for Taken {
     }
 }
 
+fn is_success(end: &v1::AttachExit) -> bool {
+    end.exit.as_ref().is_some_and(|exit| exit.code == Some(0))
+}
+
 impl Api {
     pub(crate) async fn get_diff(
         &self,
@@ -69,7 +73,9 @@ impl Api {
         let session = self.readable_session(&who, request.session).await?;
         let summary = session.summary.clone().unwrap_or_default();
         let mut response = GetDiffResponse::default();
-        if request.fresh && session.live && !session.host.is_empty() {
+        // A session that has ended may still have unstored files on its host, until the host reports it as closed.
+        let may_have_newer_files = session.live || (!summary.closed && session.state != "found");
+        if request.fresh && may_have_newer_files && !session.host.is_empty() {
             let stored =
                 tokio::time::timeout(HOST_TIMEOUT, Box::pin(self.store_files(who, &session.id))).await;
             if stored != Ok(true) {
@@ -107,8 +113,8 @@ impl Api {
         let requests = stream::iter([v1::TunnelRequest { message: Some(open) }]).chain(stream::pending());
         let Ok(mut answers) = Box::pin(self.tunnel(who, requests)).await else { return false };
         while let Some(Ok(answer)) = answers.next().await {
-            if matches!(answer.message, Some(attach_response::Message::Exit(_))) {
-                return true;
+            if let Some(attach_response::Message::Exit(end)) = answer.message {
+                return is_success(&end);
             }
         }
         false
@@ -158,5 +164,17 @@ impl Api {
             response.files.push(ChangedFile { path: change.path, kind: change.kind });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_exit_code_zero_means_that_the_checkpoint_was_taken() {
+        let with_code = |code| v1::AttachExit { exit: Some(v1::Exit { code, ..Default::default() }) };
+        let ends = [with_code(Some(0)), with_code(Some(1)), with_code(None), v1::AttachExit::default()];
+        assert_eq!(ends.each_ref().map(is_success), [true, false, false, false]);
     }
 }
