@@ -29,6 +29,8 @@ struct Channel {
     row: ChannelRecord,
     person: Person,
     outbox: Outbox,
+    /// The time and id of each open question that this channel reports, oldest first.
+    open_questions: Vec<(Millis, String)>,
     attempt: Option<AbortHandle>,
     /// The attempt has ended, and the outbox is told at the next check.
     outcome: Option<Result<(), Failed>>,
@@ -54,12 +56,16 @@ struct Delivery {
     began: Instant,
     channels: BTreeMap<String, Channel>,
     attempts: JoinSet<Result<(), Failed>>,
+    /// The Raft index at which the channels were last copied from the state. Nothing is copied again while the state stays there.
+    channels_index: Option<u64>,
+    /// The same for the channels' open questions.
+    questions_index: Option<u64>,
 }
 
 /// The loop of one term.
 pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken) {
     let (began, channels, attempts) = (Instant::now(), BTreeMap::new(), JoinSet::new());
-    let mut delivery = Delivery { term, notifier, began, channels, attempts };
+    let mut delivery = Delivery { term, notifier, began, channels, attempts, channels_index: None, questions_index: None };
     stop.run_until_cancelled(Box::pin(delivery.run())).await;
     delivery.notifier.counters.set_waiting(0);
 }
@@ -83,6 +89,7 @@ impl Delivery {
                 }
                 tokio::task::yield_now().await;
             }
+            self.refresh_questions();
             self.send();
             self.release_events().await;
             self.notifier
@@ -112,6 +119,12 @@ impl Delivery {
 
     /// A channel that was replaced has a new key, and begins again at its replicated cursor.
     fn follow_state(&mut self) {
+        let index = Some(self.applied_index());
+        if index == self.channels_index {
+            return;
+        }
+        // The questions that a channel reports depend on its owner's roles, and a new channel has none yet.
+        (self.channels_index, self.questions_index) = (index, None);
         let channels = &mut self.channels;
         self.term.raft.read(|state| {
             channels.retain(|id, known| {
@@ -123,11 +136,29 @@ impl Delivery {
                     known.person = person;
                 } else {
                     let outbox = Outbox::new(&row.progress);
-                    let channel = Channel { row: row.clone(), person, outbox, attempt: None, outcome: None };
+                    let channel = Channel { row: row.clone(), person, outbox, open_questions: Vec::new(), attempt: None, outcome: None };
                     channels.insert(row.id.clone(), channel);
                 }
             }
         });
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.term.raft.read_at(|_| ()).0
+    }
+
+    /// Must run after [`Self::read_events`], so that it knows the question of every event that was read.
+    fn refresh_questions(&mut self) {
+        if self.questions_index == Some(self.applied_index()) {
+            return;
+        }
+        let (index, questions) = self.term.raft.read_at(open_questions);
+        self.questions_index = Some(index);
+        for channel in self.channels.values_mut() {
+            let (wants, person) = (&channel.row.preferences, &channel.person);
+            let own = questions.iter().filter(|open| person.is_asked(wants, &open.project, &open.started_by));
+            channel.open_questions = own.map(|open| (open.asked_at, open.id.clone())).collect();
+        }
     }
 
     /// Reads one page for each distinct channel position, of which there is nearly always one. Returns whether there is more.
@@ -165,18 +196,16 @@ impl Delivery {
 
     fn send(&mut self) {
         let (term, notifier) = (&self.term, &self.notifier);
-        let (elapsed, now, questions) = (self.began.elapsed(), term.now(), term.raft.read(open_questions));
+        let (elapsed, now) = (self.began.elapsed(), term.now());
         for channel in self.channels.values_mut().filter(|channel| channel.attempt.is_none()) {
-            let (wants, person) = (&channel.row.preferences, &channel.person);
-            let own = questions.iter().filter(|open| person.is_asked(wants, &open.project, &open.started_by));
-            let open: Vec<_> = own.map(|open| (open.asked_at, open.id.clone())).collect();
+            let wants = &channel.row.preferences;
             let at = Circumstances {
                 elapsed,
                 now,
                 floor: if super::is_quiet(wants, now) { wants.wake_priority } else { Priority::Min },
                 joined_max: service::joined_max(channel.row.destination.service),
                 remind_after_ms: if happening::wants_questions(wants) { wants.remind_after_ms } else { 0 },
-                open: &open,
+                open: &channel.open_questions,
             };
             match channel.outcome.take() {
                 Some(Ok(())) => channel.outbox.delivered(&at),

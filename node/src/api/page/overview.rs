@@ -65,13 +65,18 @@ impl Overview {
     async fn keep(self, raft: Handle, table: watch::Sender<Table>) {
         // Subscribed before the first pass, so that no change falls between.
         let mut changes = raft.changes();
+        let mut needs_full_pass = true;
         while !self.end_if_unused() {
-            let mut keys: BTreeSet<Key> = table.borrow().keys().collect();
-            keys.extend(raft.read(all_keys));
-            update(&raft, &table, keys).await;
-            table.send_if_modified(|table| !std::mem::replace(&mut table.is_filled, true));
+            if std::mem::take(&mut needs_full_pass) {
+                let mut keys: BTreeSet<Key> = table.borrow().keys().collect();
+                keys.extend(raft.read(all_keys));
+                update(&raft, &table, keys).await;
+                table.send_if_modified(|table| !std::mem::replace(&mut table.is_filled, true));
+            }
             let next_pass = Instant::now() + PASS_PERIOD;
             while let Ok(received) = timeout_at(next_pass, changes.recv()).await {
+                // Rows are computed from the state alone, so they cannot change while nothing is applied.
+                needs_full_pass = true;
                 match received {
                     Ok(batch) if !batch.jumped => follow(&raft, &table, &batch).await,
                     Err(RecvError::Closed) => return,
