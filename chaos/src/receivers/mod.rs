@@ -4,6 +4,7 @@ mod mail;
 mod ntfy;
 mod server;
 mod telegram;
+mod tls;
 mod webhook;
 
 use std::path::Path;
@@ -14,6 +15,7 @@ pub use self::mail::{Mail, MailServer};
 pub use self::ntfy::Ntfy;
 pub use self::server::Request;
 pub use self::telegram::Telegram;
+pub use self::tls::TlsProxy;
 pub use self::webhook::{Behaviour, Webhook};
 use crate::farm::LocalFarm;
 use crate::ran::{Ran, run};

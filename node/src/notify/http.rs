@@ -8,6 +8,7 @@ use std::time::Duration;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::RETRY_AFTER;
 use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode};
+use rustls::CertificateError;
 
 use super::address::{self, Unreachable};
 
@@ -32,6 +33,30 @@ impl Failed {
     pub(super) fn stalled() -> Self {
         Self::new("the server does not answer in time")
     }
+
+    /// Explains why the server's certificate was refused, if that is the cause of `error`.
+    pub(super) fn of_certificate(error: &(dyn Error + 'static)) -> Option<Self> {
+        let rustls::Error::InvalidCertificate(problem) = find_cause::<rustls::Error>(error)? else { return None };
+        let why = match problem {
+            CertificateError::UnknownIssuer => "its CA is unknown; install that CA on every node, and restart them",
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                "it is for another host name than the URL's"
+            }
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => "it has expired",
+            _ => "it is not a valid server certificate",
+        };
+        Some(Self::new(format!("the node does not trust the server's certificate: {why}")))
+    }
+}
+
+/// Finds the first error of type `T` among `error` and its causes.
+fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
+    let mut causes = std::iter::successors(Some(error), |cause| match cause.downcast_ref::<io::Error>() {
+        // An I/O error's `source` skips the error that it wraps.
+        Some(io) => io.get_ref().map(|inner| inner as &(dyn Error + 'static)),
+        None => (*cause).source(),
+    });
+    causes.find_map(|cause| cause.downcast_ref::<T>())
 }
 
 impl From<reqwest::Error> for Failed {
@@ -39,19 +64,11 @@ impl From<reqwest::Error> for Failed {
         if error.is_timeout() {
             return Self::stalled();
         }
-        let first: &(dyn Error + 'static) = &error;
-        let causes = std::iter::successors(Some(first), |cause| match cause.downcast_ref::<io::Error>() {
-            // An I/O error's `source` skips the error that it wraps.
-            Some(io) => io.get_ref().map(|inner| inner as &(dyn Error + 'static)),
-            None => (*cause).source(),
-        });
-        for cause in causes {
-            if let Some(unreachable) = cause.downcast_ref::<Unreachable>() {
-                return Self::new(unreachable);
-            }
-            if let Some(rustls::Error::InvalidCertificate(_)) = cause.downcast_ref() {
-                return Self::new("the node does not trust the server's certificate");
-            }
+        if let Some(unreachable) = find_cause::<Unreachable>(&error) {
+            return Self::new(unreachable);
+        }
+        if let Some(failed) = Self::of_certificate(&error) {
+            return failed;
         }
         Self::new(if error.is_connect() { "the server cannot be reached" } else { "the connection broke" })
     }

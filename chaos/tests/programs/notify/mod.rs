@@ -4,6 +4,7 @@ mod answers;
 mod choices;
 mod delivery;
 mod links;
+mod tls;
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use lettre::message::Mailbox;
 use lettre::message::header::{ContentType, HeaderName, HeaderValue};
 use lettre::transport::smtp::authentication::Credentials;
-use lettre::transport::smtp::client::{Tls, TlsParameters};
+use lettre::transport::smtp::client::{CertificateStore, Tls, TlsParameters};
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use stratavore_model::Rejected;
 use stratavore_model::channel::{Destination, Priority};
@@ -77,12 +77,21 @@ pub(super) async fn send(to: &Destination, message: &Message) -> Result<(), Fail
         let transport = transport(to, &url, &host, server).map_err(|error| explain(&error))?;
         match tokio::time::timeout(TIMEOUT, transport.send(mail.clone())).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) if error.status().is_some() => return Err(explain(&error)),
+            // The server was reached and has refused, or was refused: a further address must not replace that reason.
+            Ok(Err(error)) if error.status().is_some() || Failed::of_certificate(&error).is_some() => {
+                return Err(explain(&error));
+            }
             Ok(Err(error)) => outcome = Err(explain(&error)),
             Err(_) => outcome = Err(Failed::stalled()),
         }
     }
     outcome
+}
+
+/// Trusts the machine's CA certificates, as HTTPS does. A machine that has none falls back to the built-in list of public CAs.
+fn tls_parameters(host: &str) -> Result<TlsParameters, lettre::transport::smtp::Error> {
+    TlsParameters::new(host.into())
+        .or_else(|_| TlsParameters::builder(host.into()).certificate_store(CertificateStore::WebpkiRoots).build())
 }
 
 fn transport(
@@ -92,9 +101,9 @@ fn transport(
     server: SocketAddr,
 ) -> Result<AsyncSmtpTransport<Tokio1Executor>, lettre::transport::smtp::Error> {
     let tls = match (url.scheme(), url.query()) {
-        ("smtps", _) => Tls::Wrapper(TlsParameters::new(host.into())?),
+        ("smtps", _) => Tls::Wrapper(tls_parameters(host)?),
         (_, Some(WITHOUT_TLS)) => Tls::None,
-        _ => Tls::Required(TlsParameters::new(host.into())?),
+        _ => Tls::Required(tls_parameters(host)?),
     };
     let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(server.ip().to_string())
         .port(server.port())
@@ -107,13 +116,15 @@ fn transport(
 
 /// Without the server's own words.
 fn explain(error: &lettre::transport::smtp::Error) -> Failed {
+    if let Some(failed) = Failed::of_certificate(error) {
+        return failed;
+    }
     Failed::new(match error.status().map(u16::from) {
         Some(code @ (530 | 534 | 535)) => format!("the server refuses the login (SMTP {code})"),
         Some(code @ ..500) => format!("the server cannot take mail at the moment (SMTP {code})"),
         Some(code) => format!("the server refuses the message (SMTP {code})"),
         None if error.is_timeout() => return Failed::stalled(),
         None if error.is_client() => "the server offers no STARTTLS, or no login by password".into(),
-        None => "the server cannot be reached, does not speak SMTP, or has a certificate that is not trusted"
-            .into(),
+        None => "the server cannot be reached, or does not speak SMTP with the TLS that the URL asks for".into(),
     })
 }
