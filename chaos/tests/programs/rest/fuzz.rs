@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use stratavore_chaos::farm::Plan;
+use stratavore_chaos::receivers::Webhook;
 use stratavore_chaos::rest;
 use stratavore_chaos::spawned::Spawned;
 
@@ -14,6 +15,8 @@ fn no_request_made_from_the_description_gets_an_answer_outside_of_it() {
     farm.project("web");
     let _waiting = farm.launch("web", &[], &["cat"]);
     let (_, token) = rest::api_token(&farm, "--as admin");
+    let (spare_id, _) = rest::api_token(&farm, "--as viewer");
+    let receiver = Webhook::start();
     let python =
         PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache/stratavore/schemathesis/bin/python");
     assert!(python.exists(), "schemathesis is missing: run deploy/schemathesis.sh");
@@ -22,6 +25,7 @@ fn no_request_made_from_the_description_gets_an_answer_outside_of_it() {
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/rest/fuzz.py"))
         .args([&nobody.base, &token]);
     command.arg(if std::env::var_os("STRATAVORE_LONG").is_some() { "100" } else { "5" });
+    command.args([&receiver.url, &spare_id]);
     let mut fuzzer = Spawned::start("schemathesis", &mut command, &farm.path("fuzz.log"));
     assert!(fuzzer.wait_for(Duration::from_secs(3000)).success(), "{}", fuzzer.log());
     println!("{}", fuzzer.log());
