@@ -1,9 +1,12 @@
 //! The web page in a real browser. The steps and most assertions are in `node/ui/test`.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::page::{drive, tools};
+use stratavore_chaos::ports::Ports;
+use stratavore_chaos::receivers::Webhook;
+use stratavore_chaos::rest::Rest;
 use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::terminal::{Cell, Grid, Look};
 
@@ -74,6 +77,40 @@ fn a_telephone_starts_a_shell_and_reads_awkward_diffs_until_it_is_removed() {
     std::fs::write(farm.work().join("gone"), "soon\n").unwrap();
     farm.project("web");
     drive(&farm, &farm.endpoints(), "telephone", &[]);
+}
+
+#[test]
+fn the_page_behind_a_link_in_a_message_is_accessible_and_answers_the_question() {
+    let address = format!("127.0.0.1:{}", Ports::free().grpc);
+    let web = format!("web:\n  listen: {address}\n  url: http://{address}\n");
+    let (farm, slack) = (SessionFarm::start(Plan::default().configured(&web), 1), Webhook::start());
+    farm.cli_with_input(&["notify", "add", "slack"], &slack.url).ok();
+    let session = farm.asking_script();
+    let (markup, long_word) = ("<img src=x id=injected>", "long".repeat(80));
+    farm.say(&session, &format!(": '{markup}' {long_word} the-end; echo one >>went-on"));
+    let question = farm.await_question(&session, "the-end");
+    let message = slack.accepted(&question).body;
+    let link = message.split(['<', '|']).find(|part| part.starts_with("http://")).unwrap();
+    drive(&farm, &farm.endpoints(), "answer", &[link]);
+    farm.went_on_once(&session, &question, "one");
+}
+
+#[test]
+fn a_diff_says_that_it_may_be_old_when_the_host_cannot_store_the_current_files() {
+    let mut farm = LocalFarm::start();
+    farm.project("web");
+    let runner = farm.running("web", &["--workspace", "scratch"], &SHELL);
+    farm.cli_until_ok(&["exec", &runner, "--", "sh", "-c", "echo first >file"]);
+    let rest = Rest::certified(&farm, &farm.admin_context(), true);
+    let diff = || rest.post("rpc/GetDiff", &json!({"session": runner, "fresh": true})).ok();
+    let may_be_old = |diff: &Value| diff["notes"].to_string().contains("may be older");
+    eventually("a current diff", SOON * 3, || {
+        let diff = diff();
+        if !may_be_old(&diff) && diff["files"][0]["path"] == "file" { Ok(()) } else { Err(diff) }
+    });
+    farm.kill_agent(0);
+    let old = diff();
+    assert!(may_be_old(&old) && old["files"][0]["path"] == "file", "{old}");
 }
 
 fn grid(shown: &Value) -> Grid {

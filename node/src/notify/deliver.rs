@@ -65,7 +65,8 @@ struct Delivery {
 /// The loop of one term.
 pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken) {
     let (began, channels, attempts) = (Instant::now(), BTreeMap::new(), JoinSet::new());
-    let mut delivery = Delivery { term, notifier, began, channels, attempts, channels_index: None, questions_index: None };
+    let mut delivery =
+        Delivery { term, notifier, began, channels, attempts, channels_index: None, questions_index: None };
     stop.run_until_cancelled(Box::pin(delivery.run())).await;
     delivery.notifier.counters.set_waiting(0);
 }
@@ -136,7 +137,14 @@ impl Delivery {
                     known.person = person;
                 } else {
                     let outbox = Outbox::new(&row.progress);
-                    let channel = Channel { row: row.clone(), person, outbox, open_questions: Vec::new(), attempt: None, outcome: None };
+                    let channel = Channel {
+                        row: row.clone(),
+                        person,
+                        outbox,
+                        open_questions: Vec::new(),
+                        attempt: None,
+                        outcome: None,
+                    };
                     channels.insert(row.id.clone(), channel);
                 }
             }

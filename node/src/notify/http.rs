@@ -36,9 +36,13 @@ impl Failed {
 
     /// Explains why the server's certificate was refused, if that is the cause of `error`.
     pub(super) fn of_certificate(error: &(dyn Error + 'static)) -> Option<Self> {
-        let rustls::Error::InvalidCertificate(problem) = find_cause::<rustls::Error>(error)? else { return None };
+        let rustls::Error::InvalidCertificate(problem) = find_cause::<rustls::Error>(error)? else {
+            return None;
+        };
         let why = match problem {
-            CertificateError::UnknownIssuer => "its CA is unknown; install that CA on every node, and restart them",
+            CertificateError::UnknownIssuer => {
+                "its CA is unknown; install that CA on every node, and restart them"
+            }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "it is for another host name than the URL's"
             }

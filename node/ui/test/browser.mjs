@@ -107,7 +107,7 @@ export const press = (page, name) => page.getByRole("button", { name, exact: tru
 export const follow = (page, name) => page.getByRole("link", { name }).first().click();
 
 /** Checks the present view: no fault by axe, nothing wider than the window, no markup of others. */
-export async function inspect(page, name) {
+export async function inspect(page, name, { hasScript = true } = {}) {
   if (!(await page.evaluate("'axe' in window"))) await page.evaluate(axe.source);
   const looks = [
     [NARROW, "dark"],
@@ -122,7 +122,7 @@ export async function inspect(page, name) {
   for (const [size, colorScheme] of looks) {
     await page.setViewportSize(size);
     await page.emulateMedia({ colorScheme });
-    await page.locator(`html[data-theme=${colorScheme}]`).waitFor();
+    if (hasScript) await page.locator(`html[data-theme=${colorScheme}]`).waitFor();
     await page.locator(".loading").first().waitFor({ state: "detached" });
     const where = `${name}-${size.width}-${colorScheme}`;
     if (pictures) {

@@ -16,7 +16,8 @@ fn restart_node_trusting(farm: &mut LocalFarm, authority: &Authority) {
 }
 
 fn add_channel(farm: &LocalFarm, name: &str, url: &str) {
-    let service = if url.starts_with("smtp") { "email --to you@example.invalid --login farm" } else { "webhook" };
+    let service =
+        if url.starts_with("smtp") { "email --to you@example.invalid --login farm" } else { "webhook" };
     let line = format!("notify add {service} --name {name} --url {url} --events project.created");
     farm.cli_with_input(&words(&line), MailServer::PASSWORD).ok();
 }

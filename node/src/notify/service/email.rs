@@ -90,8 +90,9 @@ pub(super) async fn send(to: &Destination, message: &Message) -> Result<(), Fail
 
 /// Trusts the machine's CA certificates, as HTTPS does. A machine that has none falls back to the built-in list of public CAs.
 fn tls_parameters(host: &str) -> Result<TlsParameters, lettre::transport::smtp::Error> {
-    TlsParameters::new(host.into())
-        .or_else(|_| TlsParameters::builder(host.into()).certificate_store(CertificateStore::WebpkiRoots).build())
+    TlsParameters::new(host.into()).or_else(|_| {
+        TlsParameters::builder(host.into()).certificate_store(CertificateStore::WebpkiRoots).build()
+    })
 }
 
 fn transport(
@@ -125,6 +126,8 @@ fn explain(error: &lettre::transport::smtp::Error) -> Failed {
         Some(code) => format!("the server refuses the message (SMTP {code})"),
         None if error.is_timeout() => return Failed::stalled(),
         None if error.is_client() => "the server offers no STARTTLS, or no login by password".into(),
-        None => "the server cannot be reached, or does not speak SMTP with the TLS that the URL asks for".into(),
+        None => {
+            "the server cannot be reached, or does not speak SMTP with the TLS that the URL asks for".into()
+        }
     })
 }
