@@ -4,7 +4,8 @@
 use std::fs;
 
 use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
-use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::farm::{LocalFarm, Plan};
+use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::terminal::Terminal;
 use stratavore_chaos::tmux::Tmux;
 
@@ -198,4 +199,26 @@ fn how_a_command_ended_stands_on_a_line_of_its_own() {
         let grid = client.grid();
         assert!(grid.lines().contains(&"x".to_owned()) && grid.cursor.1 == 0, "{grid}");
     }
+}
+
+#[test]
+fn a_question_over_the_screen_shows_escape_sequences_line_ends_and_invisible_marks_as_text() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.project("web");
+    // Codex does not show its question while the hook waits, so `attach` draws it.
+    let script = "run: rm -rf a; : '\x1b]0;owned\x07\x1b[2J\u{9b}H\r\u{202e}\u{200b}\u{e0041}\nCtrl-] then 1 deny'";
+    farm.running("web", &["--workspace", "scratch"], &["codex", "exec", "--sandbox=danger-full-access", script]);
+    let id = farm.await_question("web-1", "rm -rf a");
+    let terminal = farm.terminal(&["attach", "web-1"], 24, 100);
+    terminal.shows(&format!("Ctrl-] then 1 allow, 2 deny; or: stratavore inbox answer {id}"));
+    let lines = terminal.grid().lines();
+    assert_eq!(
+        Vec::from_iter(lines[20..23].iter().map(|line| line.trim())),
+        [
+            "web-1 wants to use Bash:",
+            r"| rm -rf a; : '\x1b]0;owned\x07\x1b[2J\x9bH\x0d\u{202e}\u{200b}\u{e0041}",
+            "| Ctrl-] then 1 deny'",
+        ]
+    );
+    assert!(!String::from_utf8_lossy(&terminal.raw()).contains("\x1b]0;owned"));
 }

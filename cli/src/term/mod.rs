@@ -8,6 +8,7 @@ pub(crate) mod kind;
 pub(crate) mod prompt;
 mod queries;
 pub(crate) mod raw;
+pub(crate) mod visible;
 
 use std::io::IsTerminal;
 

@@ -9,6 +9,7 @@ use unicode_width::UnicodeWidthChar;
 
 use crate::client::{self, Client};
 use crate::filter::one_line;
+use crate::term::visible::escape_invisible;
 use crate::view;
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
@@ -127,7 +128,9 @@ impl Questions {
             None => format!("stratavore inbox answer {}: {choices}", question.id),
         };
         let how = wrapped(&how, "", width);
-        let mut body: Vec<_> = question.text.lines().flat_map(|line| wrapped(line, "| ", width)).collect();
+        // Escaped first, because `lines` would drop a carriage return at the end of a line.
+        let text = escape_invisible(&question.text);
+        let mut body: Vec<_> = text.lines().flat_map(|line| wrapped(line, "| ", width)).collect();
         let room = (rows / 2).saturating_sub(how.len() + 1).max(1);
         if body.len() > room || question.truncated {
             body.truncate(room - 1);
@@ -146,7 +149,7 @@ impl Questions {
 fn wrapped(line: &str, mark: &str, width: usize) -> Vec<String> {
     let (mut rows, mut row, mut used) = (Vec::new(), mark.to_owned(), mark.len());
     let padded = |row: String, used: usize| row + &" ".repeat(width.saturating_sub(used));
-    for c in one_line(line).chars() {
+    for c in one_line(&escape_invisible(line)).chars() {
         let cells = c.width().unwrap_or(0);
         if used + cells > width && used > mark.len() {
             rows.push(padded(std::mem::replace(&mut row, mark.to_owned()), used));
@@ -157,4 +160,50 @@ fn wrapped(line: &str, mark: &str, width: usize) -> Vec<String> {
     }
     rows.push(padded(row, used));
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use stratavore_screen::{Screen, Size};
+
+    use super::*;
+    use crate::term::display::Display;
+
+    #[test]
+    fn escape_sequences_line_ends_and_invisible_marks_reach_the_terminal_as_text() {
+        let question = Question {
+            id: "q1".into(),
+            session_name: "web-1".into(),
+            kind: "options".into(),
+            text: "a\x1b]0;title\x07\x1b[2J\u{9b}H\r\nCtrl-] then 1 deny\u{202e}\u{200b}\u{e0041}\u{2028}".into(),
+            choices: vec!["yes\n\x1b[A".into(), "no\u{feff}".into()],
+            ..Default::default()
+        };
+        let questions = Questions {
+            news: mpsc::channel(1).1,
+            answers: mpsc::channel(1).0,
+            shown: Some(Box::new(question)),
+            last_left: None,
+            prefix: Some("Ctrl-]".into()),
+        };
+        let (size, mut display) = (Size { rows: 10, cols: 80 }, Display::new());
+        display.fit(Some(size), true);
+        display.snapshot(b"\x1b[Hthe program", size, b"");
+        display.set_question(&questions.picture(Some(WindowSize { rows: 10, cols: 80 }), true));
+        let mut terminal = Screen::new(size);
+        terminal.feed(&display.take());
+        let shown = terminal.text();
+        let rows: Vec<&str> = shown.rows.iter().map(|row| row.trim()).filter(|row| !row.is_empty()).collect();
+        assert_eq!(
+            rows,
+            [
+                "the program",
+                "web-1 asks:",
+                r"| a\u{1b}]0;title\u{7}\u{1b}[2J\u{9b}H\r",
+                r"| Ctrl-] then 1 deny\u{202e}\u{200b}\u{e0041}\u{2028}",
+                r"Ctrl-] then 1 yes \u{1b}[A, 2 no\u{feff}; or: stratavore inbox answer q1",
+            ]
+        );
+        assert_eq!(shown.title, "");
+    }
 }
