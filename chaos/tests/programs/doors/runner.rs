@@ -1,10 +1,11 @@
 //! What a runner can do without a login, and what it cannot.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use stratavore_chaos::eventually::{SOON, eventually};
-use stratavore_chaos::farm::{LocalFarm, text};
+use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::ran::run;
 use stratavore_chaos::sessions::TIMEOUT;
 
@@ -134,6 +135,62 @@ fn no_other_command_gets_further(farm: &LocalFarm, access: &str) {
     for (line, said) in lines {
         run(&mut inside(farm, access, &words(line))).refused(4, &[said]);
     }
+}
+
+/// Sends all calls at once, kills the leader as soon as the first has returned, and restarts it when all have. Returns their results.
+fn call_while_the_leader_dies(farm: &mut LocalFarm, mcp: &mut Peer, tool: &str, calls: &[Value]) -> Vec<Value> {
+    let (leader, mut results) = (farm.leader(), Vec::new());
+    for arguments in calls {
+        mcp.begin("tools/call", json!({"name": tool, "arguments": arguments}));
+    }
+    for at in 0..calls.len() {
+        let mut response = mcp.until("result", |message| message.get("id").is_some());
+        assert_eq!(response["result"]["isError"], false, "{response}");
+        results.push(response["result"]["structuredContent"].take());
+        if at == 0 {
+            farm.kill_node_at(leader);
+        }
+    }
+    farm.start_node_at(leader);
+    farm.await_voters(3);
+    results
+}
+
+#[test]
+fn mcp_in_a_runner_works_through_the_death_of_a_leader_and_does_nothing_twice() {
+    const SESSIONS: usize = 8;
+    let mut farm = Plan::default().nodes(3).slots(20).start();
+    light_project(&farm, "web");
+    farm.running("web", &words("--name parent --no-tty"), &["sh", "-c", TELL]);
+    let mut mcp = Peer::mcp(&mut inside(&farm, &access(&farm, "parent"), &["mcp"]));
+    // The host forwards the runner's calls to one node. When that node is the leader, its death cuts them off midway.
+    let lead_from_the_hosts_node = |farm: &LocalFarm| {
+        let host = text(&farm.cli_until_ok(&words("hosts -o json")).items("HostList")[0], "name");
+        farm.cli_until_ok(&["cluster", "transfer-leader", &farm.node_id(farm.gateway(&host))]);
+    };
+
+    // The sessions have no names, so the cluster would accept a second launch of each.
+    lead_from_the_hosts_node(&farm);
+    let starts = vec![json!({"prompt": "one", "files": "empty"}); SESSIONS];
+    let started = call_while_the_leader_dies(&mut farm, &mut mcp, "start_session", &starts);
+    let ids: BTreeSet<String> = started.iter().map(|result| text(&result["session"], "id")).collect();
+    assert_eq!((ids.len(), farm.runners().len()), (SESSIONS, SESSIONS + 1));
+    for id in &ids {
+        let first = mcp.tool("wait_for_session", json!({"session": id, "wait_seconds": 200}));
+        assert_eq!((&first["answer"], &first["session"]["turns"]), (&json!("Heard."), &json!(1)), "{first}");
+    }
+
+    lead_from_the_hosts_node(&farm);
+    let ask = |id| json!({"session": id, "message": "two", "wait_seconds": 0});
+    call_while_the_leader_dies(&mut farm, &mut mcp, "ask_session", &Vec::from_iter(ids.iter().map(ask)));
+    for id in &ids {
+        assert_eq!(mcp.tool("wait_for_session", json!({"session": id, "wait_seconds": 200}))["done"], true);
+        let read = mcp.tool("read_session", json!({"session": id}));
+        let messages = read["messages"].as_array().unwrap().iter().map(|message| text(message, "text"));
+        assert_eq!(Vec::from_iter(messages), ["one", "Heard.", "two", "Heard."], "{read}");
+    }
+    assert_eq!(farm.runners().len(), SESSIONS + 1);
+    mcp.close();
 }
 
 #[test]

@@ -71,7 +71,21 @@ pub(super) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Res
     }
     let launched =
         Box::pin(launch::send(app, &format!("launch in {}", args.project), None, &request)).await?;
-    session::get(app, launched.runners.first().map_or("", |runner| &runner.id)).await
+    Box::pin(get_with_retries(app, launched.runners.first().map_or("", |runner| &runner.id))).await
+}
+
+/// Reads a session right after a launch or a message. It retries through a fail-over, because a caller that got an error now would
+/// assume that nothing had happened, and would launch or send again.
+pub(super) async fn get_with_retries(app: &App, name: &str) -> Result<Session> {
+    let began = Instant::now();
+    loop {
+        match session::get(app, name).await {
+            Err(failure) if is_passing(&failure) && began.elapsed() < TYPING_TIMEOUT => {
+                tokio::time::sleep(RETRY).await;
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Begins a turn of a session that is not busy. One that rests is resumed; `no_queue` refuses what would have to wait.

@@ -151,7 +151,7 @@ impl<'a> Tools<'a> {
             Box::pin(chat::start(self.app, chat::launch_args(&project, &options)?, &wish.prompt)).await;
         let session = started.map_err(without_queue)?;
         self.expect(&session, Turn::after(&Session::default(), &wish.prompt));
-        Box::pin(self.wait(session, wish.wait_seconds.or(Some(0)))).await
+        Box::pin(self.wait_after_sending(session, wish.wait_seconds.or(Some(0)))).await
     }
 
     async fn ask(&self, wish: Ask) -> Result<Value> {
@@ -174,7 +174,18 @@ impl<'a> Tools<'a> {
         let turn =
             Box::pin(chat::tell(self.app, &session, &wish.message, true)).await.map_err(without_queue)?;
         self.expect(&session, turn);
-        Box::pin(self.wait(session::get(self.app, &session.id).await?, wish.wait_seconds)).await
+        let session = Box::pin(chat::get_with_retries(self.app, &session.id)).await?;
+        Box::pin(self.wait_after_sending(session, wish.wait_seconds)).await
+    }
+
+    /// Like [`Self::wait`], but reports an outage of the cluster as `done: false`. The message has been delivered, and an error would
+    /// make the caller send it again.
+    async fn wait_after_sending(&self, session: Session, seconds: Option<u64>) -> Result<Value> {
+        let unfinished = json!({"session": brief(&session), "done": false, "answer": null});
+        match Box::pin(self.wait(session, seconds)).await {
+            Err(failure) if chat::is_passing(&failure) => Ok(unfinished),
+            result => result,
+        }
     }
 
     fn expect(&self, session: &Session, turn: Turn) {
@@ -303,6 +314,9 @@ fn without_queue(failure: Failure) -> Failure {
             failure.next("stop a session that is done with stop_session, or try later")
         }
         "no_host" => failure.next("ask a person: no host of the farm has this agent"),
+        _ if chat::is_passing(&failure) => {
+            failure.next("it may have taken effect: check with list_sessions or read_session before you try again")
+        }
         _ => failure,
     }
 }
