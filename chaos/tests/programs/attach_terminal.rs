@@ -206,8 +206,13 @@ fn a_question_over_the_screen_shows_escape_sequences_line_ends_and_invisible_mar
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.project("web");
     // Codex does not show its question while the hook waits, so `attach` draws it.
-    let script = "run: rm -rf a; : '\x1b]0;owned\x07\x1b[2J\u{9b}H\r\u{202e}\u{200b}\u{e0041}\nCtrl-] then 1 deny'";
-    farm.running("web", &["--workspace", "scratch"], &["codex", "exec", "--sandbox=danger-full-access", script]);
+    let script =
+        "run: rm -rf a; : '\x1b]0;owned\x07\x1b[2J\u{9b}H\r\u{202e}\u{200b}\u{e0041}\nCtrl-] then 1 deny'";
+    farm.running(
+        "web",
+        &["--workspace", "scratch"],
+        &["codex", "exec", "--sandbox=danger-full-access", script],
+    );
     let id = farm.await_question("web-1", "rm -rf a");
     let terminal = farm.terminal(&["attach", "web-1"], 24, 100);
     terminal.shows(&format!("Ctrl-] then 1 allow, 2 deny; or: stratavore inbox answer {id}"));

@@ -13,6 +13,7 @@ use stratavore_chaos::tmux::Tmux;
 use crate::roles::{person, words};
 
 const ESC: &[u8] = b"\x1b";
+const UP: &str = "\x1b[A";
 const DETACH: &[u8] = b"\x1dd";
 const IDLE: [&str; 2] = ["sleep", "100000"];
 
@@ -196,4 +197,87 @@ fn it_goes_through_a_fail_over_says_when_its_data_is_old_and_gives_the_terminal_
     top.signal(Signal::TERM);
     assert_eq!(top.wait().code(), Some(143));
     assert!(top.is_cooked() && top.with_screen(|screen| !screen.alternate_screen() && !screen.hide_cursor()));
+}
+
+#[test]
+fn the_form_starts_claude_with_a_first_message_and_the_chart_shows_its_spending() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.project("api");
+    farm.cli(&words("new web -- claude --permission-mode manual")).ok();
+    farm.cli(&words("budget set --scope project:web daily 100M")).ok();
+    let top = farm.terminal(&["top"], 24, 80);
+    top.shows("Press n");
+    press(&top, "n", "‹ api ›");
+    press(&top, &format!("{}w", UP.repeat(4)), "claude --permission-mode manual");
+    press(&top, "\t\t '\t\x1b[D\tsay: quince\t", "Enter starts it");
+    press(&top, "\r", "a quote that is not closed");
+    back(&top);
+    press(&top, "n", "say: quince");
+    assert!(farm.runners().is_empty());
+    press(&top, &format!("{UP}{UP}\x7f\t\t\t"), "Enter starts it");
+    press(&top, "\r\r\r", "> web-1");
+    farm.await_session("web-1", "its answer", |session| session["last_sentence"] == "quince");
+    assert_eq!(farm.runners().len(), 1);
+    press(&top, "5", "┄ daily budget");
+    eventually("a bar in the chart", SOON, || {
+        let screen = text_of(&top);
+        if screen.contains("k tokens in 30 days") && screen.contains('▁') { Ok(()) } else { Err(screen) }
+    });
+    press(&top, "u", "web: $");
+}
+
+#[test]
+fn the_form_shows_a_refusal_in_place_and_the_audit_tab_lists_requests() {
+    let farm = LocalFarm::start();
+    farm.project("web");
+    let viewer = top_of(&farm, &person(&farm, "vera", "--as viewer"));
+    let top = farm.terminal(&["top"], 24, 100);
+    for terminal in [&viewer, &top] {
+        terminal.shows("Press n");
+        press(terminal, "n", "‹ web ›");
+        // Which program is preselected depends on what this machine has installed.
+        terminal.type_bytes(format!("{}\t", UP.repeat(4)).as_bytes());
+        terminal.shows("> Program");
+        for (shown, next) in [("Claude Code", "Codex"), ("Codex", "OpenCode"), ("OpenCode", "plain command")]
+        {
+            if text_of(terminal).contains(shown) {
+                press(terminal, " ", next);
+            }
+        }
+        press(terminal, "\techo \"from the\" form; exec cat\t\t", "Enter starts it");
+    }
+    press(&viewer, "\r", "cannot launch in web");
+    assert!(text_of(&viewer).contains("exec cat"), "the form keeps its values");
+    press(&top, "\r", "> web-1");
+    press(&top, "l", "from the form");
+    back(&top);
+
+    press(&top, "7", "create_project");
+    farm.cli(&words("quotas set web max-runners 7")).ok();
+    top.shows("set_quota");
+    press(&top, "/admin launch\r", "1/1");
+    press(&top, "\r", "user/admin");
+}
+
+#[test]
+fn a_launch_that_the_cluster_did_not_confirm_is_repeated_and_starts_one_runner() {
+    let farm = LocalFarm::start();
+    farm.cli(&words("new web -- sleep 100000")).ok();
+    let top = farm.terminal(&words("--timeout 5s top"), 24, 100);
+    top.shows("Press n");
+    press(&top, "n", "sleep 100000");
+    // In the project's own directory a plain command needs no other call before the launch itself.
+    top.type_bytes(b"\t");
+    top.shows("> Works in");
+    if !text_of(&top).contains("if it is free") {
+        press(&top, " ", "if it is free");
+    }
+    press(&top, "\t", "Enter starts it");
+    // The request waits in the frozen node's socket, so the node may still carry it out later.
+    farm.freeze_node(0);
+    press(&top, "\r", "may or may not exist");
+    farm.thaw_node(0);
+    farm.cli_until_ok(&["runners"]);
+    press(&top, "\r", "> web-1");
+    assert_eq!(farm.runners().len(), 1);
 }

@@ -138,7 +138,12 @@ fn no_other_command_gets_further(farm: &LocalFarm, access: &str) {
 }
 
 /// Sends all calls at once, kills the leader as soon as the first has returned, and restarts it when all have. Returns their results.
-fn call_while_the_leader_dies(farm: &mut LocalFarm, mcp: &mut Peer, tool: &str, calls: &[Value]) -> Vec<Value> {
+fn call_while_the_leader_dies(
+    farm: &mut LocalFarm,
+    mcp: &mut Peer,
+    tool: &str,
+    calls: &[Value],
+) -> Vec<Value> {
     let (leader, mut results) = (farm.leader(), Vec::new());
     for arguments in calls {
         mcp.begin("tools/call", json!({"name": tool, "arguments": arguments}));

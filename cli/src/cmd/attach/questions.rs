@@ -175,7 +175,8 @@ mod tests {
             id: "q1".into(),
             session_name: "web-1".into(),
             kind: "options".into(),
-            text: "a\x1b]0;title\x07\x1b[2J\u{9b}H\r\nCtrl-] then 1 deny\u{202e}\u{200b}\u{e0041}\u{2028}".into(),
+            text: "a\x1b]0;title\x07\x1b[2J\u{9b}H\r\nCtrl-] then 1 deny\u{202e}\u{200b}\u{e0041}\u{2028}"
+                .into(),
             choices: vec!["yes\n\x1b[A".into(), "no\u{feff}".into()],
             ..Default::default()
         };

@@ -314,9 +314,8 @@ fn without_queue(failure: Failure) -> Failure {
             failure.next("stop a session that is done with stop_session, or try later")
         }
         "no_host" => failure.next("ask a person: no host of the farm has this agent"),
-        _ if chat::is_passing(&failure) => {
-            failure.next("it may have taken effect: check with list_sessions or read_session before you try again")
-        }
+        _ if chat::is_passing(&failure) => failure
+            .next("it may have taken effect: check with list_sessions or read_session before you try again"),
         _ => failure,
     }
 }

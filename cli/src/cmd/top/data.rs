@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use stratavore_proto::v1::{
-    Budget, Host, Node, Question, Runner, RunnerState, Session, WatchRunnersResponse,
+    AuditEntry, BillLine, Budget, Host, Node, Question, Runner, RunnerState, Session, WatchRunnersResponse,
 };
 
 use super::text::cell;
@@ -134,6 +134,12 @@ pub(super) struct Data {
     pub(super) nodes: Vec<Rc<Node>>,
     pub(super) budgets: Vec<Rc<Budget>>,
     pub(super) alarms: Vec<String>,
+    /// The spending per day and project, or the reason why it could not be read. `None` before the first response.
+    pub(super) bill: Option<Result<Vec<BillLine>, String>>,
+    /// The newest entry is first.
+    pub(super) audit: Vec<Rc<AuditEntry>>,
+    /// The node's remark about the audit entries, or the reason why they could not be read. `None` before the first response.
+    pub(super) audit_note: Option<Result<String, String>>,
     /// While a new stream sends its first state: the runners that it has named so far.
     arriving: Option<HashSet<String>>,
 }

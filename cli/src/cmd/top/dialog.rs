@@ -7,7 +7,8 @@ use stratavore_proto::v1::{GetQuestionResponse, Host, Question};
 use super::data::Entry;
 use super::keys::Key;
 use super::message::Effect;
-use super::text::{spelled_out, wrap};
+use super::text::wrap;
+use crate::term::visible::escape_invisible;
 
 /// A pager that follows a log keeps so much of its end.
 const PAGER_BYTES_MAX: usize = 256 * 1024;
@@ -15,39 +16,50 @@ const PAGER_BYTES_MAX: usize = 256 * 1024;
 /// A question takes no answer before it has been on the screen for so long: earlier keys were meant for something else.
 const READ_MS: i64 = 400;
 
-/// Of a filter or an answer.
-const FIELD_BYTES_MAX: usize = 4096;
+/// The maximum size of a filter or of a free-text answer.
+pub(super) const FIELD_BYTES_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(super) enum Dialog {
-    Pager { number: u64, title: String, text: Pager },
+    Pager {
+        number: u64,
+        title: String,
+        text: Pager,
+    },
     Ask(Box<Ask>),
     Kill(Rc<Entry>),
-    Move { entry: Rc<Entry>, hosts: Vec<Rc<Host>>, at: usize },
+    /// The form that starts a session. `State` owns its values and passes it the keys.
+    Launch,
+    Move {
+        entry: Rc<Entry>,
+        hosts: Vec<Rc<Host>>,
+        at: usize,
+    },
 }
 
 /// What a key does to a dialog.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum KeyResult {
     Stay(Option<Effect>),
     Close(Option<Effect>),
 }
 
 impl Dialog {
     /// `page` is the number of rows that a page key goes.
-    pub(super) fn key(&mut self, key: &Key, page: usize, now_ms: i64) -> Step {
+    pub(super) fn key(&mut self, key: &Key, page: usize, now_ms: i64) -> KeyResult {
         match (self, key) {
+            (Self::Launch, _) => {}
             (Self::Ask(ask), _) => return ask.key(key, page, now_ms),
             (Self::Kill(entry), Key::Char('y')) => {
-                return Step::Close(Some(Effect::Kill {
+                return KeyResult::Close(Some(Effect::Kill {
                     runner: entry.runner.clone(),
                     name: entry.name.clone(),
                 }));
             }
-            (Self::Kill(_), _) | (_, Key::Esc | Key::Char('q')) => return Step::Close(None),
+            (Self::Kill(_), _) | (_, Key::Esc | Key::Char('q')) => return KeyResult::Close(None),
             (Self::Move { entry, hosts, at }, Key::Enter | Key::Char('!')) => {
                 let (session, now) = (entry.session.clone(), *key != Key::Enter);
-                return Step::Close(hosts.get(*at).map(|host| Effect::Move {
+                return KeyResult::Close(hosts.get(*at).map(|host| Effect::Move {
                     session,
                     host: host.name.clone(),
                     now,
@@ -56,7 +68,7 @@ impl Dialog {
             (Self::Move { hosts, at, .. }, _) => *at = moved(*at, key, page, hosts.len()).unwrap_or(*at),
             (Self::Pager { text, .. }, _) => text.scroll(key, page),
         }
-        Step::Stay(None)
+        KeyResult::Stay(None)
     }
 }
 
@@ -74,18 +86,26 @@ pub(super) fn moved(at: usize, key: &Key, page: usize, positions: usize) -> Opti
     Some(to.min(positions.saturating_sub(1)))
 }
 
-/// Changes a line of input by a key. A paste that is too long is refused whole.
-pub(super) fn edit(field: &mut String, key: &Key) {
+/// Applies a key to a text field. Returns false, and leaves the field unchanged, if the text would exceed `bytes_max`.
+pub(super) fn edit(field: &mut String, key: &Key, bytes_max: usize) -> bool {
     let typed = match key {
         Key::Char(letter) => letter.to_string(),
         Key::Paste(text) => text.replace("\r\n", "\n").replace('\r', "\n"),
-        Key::Backspace => return field.truncate(field.char_indices().next_back().map_or(0, |(at, _)| at)),
-        Key::Ctrl('u') => return field.clear(),
-        _ => return,
+        Key::Backspace => {
+            field.pop();
+            return true;
+        }
+        Key::Ctrl('u') => {
+            field.clear();
+            return true;
+        }
+        _ => return true,
     };
-    if field.len() + typed.len() <= FIELD_BYTES_MAX {
+    let fits = field.len() + typed.len() <= bytes_max;
+    if fits {
         field.push_str(&typed);
     }
+    fits
 }
 
 /// Text that scrolls. It has no control characters but line ends and tabs.
@@ -180,7 +200,7 @@ pub(super) struct Ask {
 
 impl Ask {
     pub(super) fn new(question: Rc<Question>) -> Self {
-        let text = Pager::new(&spelled_out(&question.text), false);
+        let text = Pager::new(&escape_invisible(&question.text), false);
         Self { question, text, phase: Phase::Loading, chosen: None, typed: None, problem: String::new() }
     }
 
@@ -191,7 +211,7 @@ impl Ask {
         self.phase = Phase::Loaded;
         let problem = match whole {
             Ok(whole) if whole.problem.is_empty() && !whole.full_text.is_empty() => {
-                return self.text.replace(spelled_out(&whole.full_text));
+                return self.text.replace(escape_invisible(&whole.full_text));
             }
             Ok(whole) => whole.problem,
             Err(problem) => problem,
@@ -205,17 +225,19 @@ impl Ask {
         matches!(self.phase, Phase::Shown { since_ms } if (now_ms - since_ms).abs() >= READ_MS)
     }
 
-    fn key(&mut self, key: &Key, page: usize, now_ms: i64) -> Step {
+    fn key(&mut self, key: &Key, page: usize, now_ms: i64) -> KeyResult {
         let (is_ready, choices) = (self.is_ready(now_ms), self.question.choices.len());
         match (&mut self.typed, key) {
             (Some(_), Key::Esc) if is_ready => self.typed = None,
             // No letter closes it: the rest of a sentence that is being typed would go to the list.
-            (_, Key::Esc) => return Step::Close(None),
+            (_, Key::Esc) => return KeyResult::Close(None),
             (Some(typed), Key::Enter) if is_ready && !typed.trim().is_empty() => {
                 let text = typed.clone();
                 return self.send(String::new(), text);
             }
-            (Some(typed), Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl(_)) => edit(typed, key),
+            (Some(typed), Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl(_)) => {
+                edit(typed, key, FIELD_BYTES_MAX);
+            }
             (None, Key::Char('t')) if is_ready && self.question.takes_text => {
                 (self.typed, self.chosen) = (Some(String::new()), None);
             }
@@ -235,11 +257,11 @@ impl Ask {
             }
             _ => self.text.scroll(key, page),
         }
-        Step::Stay(None)
+        KeyResult::Stay(None)
     }
 
-    fn send(&mut self, choice: String, text: String) -> Step {
+    fn send(&mut self, choice: String, text: String) -> KeyResult {
         self.phase = Phase::Sending;
-        Step::Stay(Some(Effect::Answer { id: self.question.id.clone(), choice, text }))
+        KeyResult::Stay(Some(Effect::Answer { id: self.question.id.clone(), choice, text }))
     }
 }

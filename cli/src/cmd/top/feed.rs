@@ -6,14 +6,15 @@ use std::future::pending;
 use std::time::{Duration, Instant};
 
 use stratavore_proto::v1::{
-    GetStatusRequest, ListBudgetsRequest, ListSessionsRequest, RunnerFilter, WatchQuestionsRequest,
-    WatchRunnersRequest,
+    AuditEntry, BillLine, GetBillRequest, GetStatusRequest, ListAuditRequest, ListBudgetsRequest,
+    ListSessionsRequest, RunnerFilter, WatchQuestionsRequest, WatchRunnersRequest,
 };
 use tokio::sync::mpsc::Sender;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use super::chart::{DAY_MS, DAYS};
 use super::data::{Entry, RECENT_MS};
 use super::list::Tab;
 use super::message::Message;
@@ -30,6 +31,12 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Data without a stream is polled this often, and less often if that takes long: see [`rest`].
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The audit tab lists this many of the newest entries.
+const AUDIT_ENTRIES: u32 = 500;
+
+/// A node returns a short page when its search takes long. One poll of the audit log asks for at most this many pages.
+const AUDIT_PAGES_MAX: usize = 5;
 
 /// All but `found`, which the store would be searched for each time.
 const SESSION_STATES: &str =
@@ -153,6 +160,52 @@ impl Feed<'_> {
             }
             rest(began).await;
         }
+    }
+
+    /// Polls the data that only `tab` needs. These queries can be expensive, so the caller runs this only while that tab is shown.
+    pub(super) async fn poll_for_tab(self, tab: Tab) {
+        loop {
+            let began = Instant::now();
+            let message = match tab {
+                Tab::Budgets => {
+                    Message::Bill(Box::pin(self.bill()).await.map_err(|failure| failure.sentence()))
+                }
+                Tab::Audit => {
+                    Message::Audit(Box::pin(self.audit()).await.map_err(|failure| failure.sentence()))
+                }
+                _ => return pending().await,
+            };
+            self.send(message).await;
+            rest(began).await;
+        }
+    }
+
+    async fn bill(self) -> Result<Vec<BillLine>> {
+        let request = GetBillRequest {
+            by: vec!["day".into(), "project".into()],
+            since_unix_ms: (now_ms() - (DAYS as i64 - 1) * DAY_MS).unsigned_abs(),
+            until_unix_ms: None,
+        };
+        let call = async |channel| client::budgets(channel).get_bill(request.clone()).await;
+        Ok(self.app.client()?.read("read the bill", call).await?.lines)
+    }
+
+    /// Returns the newest audit entries, oldest first, and the node's remark about them.
+    async fn audit(self) -> Result<(Vec<AuditEntry>, String)> {
+        let (project, page_size) = (self.project.into(), AUDIT_ENTRIES);
+        let mut request = ListAuditRequest { project, page_size, last: true, ..Default::default() };
+        let (mut entries, mut note) = (Vec::new(), String::new());
+        for _ in 0..AUDIT_PAGES_MAX {
+            let call = async |channel| client::audit(channel).list_audit(request.clone()).await;
+            let page = self.app.client()?.read("read the audit log", call).await?;
+            request.page_size = request.page_size.saturating_sub(page.entries.len() as u32);
+            (request.before, note) = (page.previous, page.note);
+            entries.splice(..0, page.entries);
+            if request.page_size == 0 || request.before.is_none() {
+                break;
+            }
+        }
+        Ok((entries, note))
     }
 
     /// A list that is refused stays empty and says why; the others go on.

@@ -1,17 +1,19 @@
 //! The calls that keys cause. Each runs beside the dashboard, and ends with a message to it.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
-use stratavore_proto::v1::{AnswerQuestionRequest, GetQuestionRequest, KillRunnersRequest, ReadLogsRequest};
+use stratavore_proto::v1::{
+    AnswerQuestionRequest, GetQuestionRequest, KillRunnersRequest, LaunchRunnersRequest, ReadLogsRequest,
+};
 
 use super::feed::{Feed, is_final};
-use super::message::{Content, Effect, Message};
-use crate::client;
-use crate::cmd::{explain, relocate};
-use crate::errors::{Failure, Result};
+use super::message::{Content, Effect, Launch, LaunchFailure, Launched, Message};
+use crate::cmd::{chat, explain, launch, relocate};
+use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
 use crate::session::{self, content};
-use crate::view;
+use crate::{client, read, view};
 
 const LOG_LINES: u64 = 1000;
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
@@ -47,6 +49,14 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
                 moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(said),
             )
         }
+        Effect::ReadProjects => {
+            Message::Projects(Box::pin(read::projects(feed.app, feed.project, false)).await.map_err(said))
+        }
+        Effect::Launch(values) => Message::Launched(match Box::pin(launch_request(feed, *values)).await {
+            Ok(request) => Box::pin(send_launch(feed, request)).await,
+            Err(failure) => Err(LaunchFailure { problem: failure.sentence(), unconfirmed: None }),
+        }),
+        Effect::RepeatLaunch(request) => Message::Launched(Box::pin(send_launch(feed, *request)).await),
         Effect::Quit | Effect::Redraw | Effect::Command(_) => return,
     };
     feed.send(message).await;
@@ -119,4 +129,46 @@ async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {
     };
     feed.app.client()?.mutate(&format!("kill {name}"), None, call).await?;
     Ok(format!("{name} is told to stop"))
+}
+
+/// Builds the request that `stratavore launch --detach` would send for these values, and uploads the user's agent settings for it.
+async fn launch_request(feed: Feed<'_>, values: Launch) -> Result<LaunchRunnersRequest> {
+    let mut args = chat::launch_args(&values.project, &[])?;
+    // The session gets a terminal with the program's own screen, so that the user can attach to it.
+    (args.session.chat, args.no_tty) = (false, false);
+    (args.session.agent, args.session.workspace) = (Some(values.program), values.workspace);
+    args.command = values.command;
+    let mut request = Box::pin(launch::request(feed.app, &args)).await?;
+    if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
+        session.message = values.message;
+    }
+    Ok(request)
+}
+
+/// Sends a launch. A request that already has a request id is the repetition of an unconfirmed one.
+async fn send_launch(
+    feed: Feed<'_>,
+    request: LaunchRunnersRequest,
+) -> std::result::Result<Launched, LaunchFailure> {
+    let (earlier_id, doing) = (request.request_id.parse().ok(), format!("launch in {}", request.project));
+    let sent = RefCell::new(request);
+    let call = async |channel, request_id| {
+        sent.borrow_mut().request_id = request_id;
+        let request = sent.borrow().clone();
+        client::runners(channel).launch_runners(request).await
+    };
+    let response = Box::pin(async { feed.app.client()?.mutate(&doing, earlier_id, call).await }).await;
+    let response = response.map_err(|failure| {
+        let was_sent = !sent.borrow().request_id.is_empty();
+        if was_sent && matches!(failure.exit(), Exit::Timeout | Exit::Unreachable) {
+            let problem = "The cluster has not confirmed the launch, so the session may or may not exist.";
+            return LaunchFailure { problem: problem.into(), unconfirmed: Some(Box::new(sent.take())) };
+        }
+        LaunchFailure { problem: failure.sentence(), unconfirmed: None }
+    })?;
+    let runner = response.runners.into_iter().next().unwrap_or_default();
+    let state = if response.queued_reason.is_empty() { "is launched" } else { "is queued; e explains why" };
+    let notice = [vec![format!("{} {state}", runner.name)], response.notes].concat().join("; ");
+    let session = runner.spec.and_then(|spec| spec.session);
+    Ok(Launched { row_key: session.map_or(runner.id, |session| session.id), notice })
 }

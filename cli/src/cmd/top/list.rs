@@ -5,10 +5,11 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use stratavore_proto::v1::{Budget, Host, HostState, Node, Question};
+use stratavore_proto::v1::{AuditEntry, Budget, Host, HostState, Node, Question};
 
 use super::data::{Data, Entry, Group, RECENT_MS};
 use super::text::cell;
+use crate::term::visible::escape_invisible;
 use crate::view::{self, time};
 
 const BAR_CELLS: u64 = 10;
@@ -22,11 +23,12 @@ pub(super) enum Tab {
     Queue,
     Budgets,
     Cluster,
+    Audit,
 }
 
 impl Tab {
-    pub(super) const ALL: [Self; 6] =
-        [Self::Sessions, Self::Inbox, Self::Hosts, Self::Queue, Self::Budgets, Self::Cluster];
+    pub(super) const ALL: [Self; 7] =
+        [Self::Sessions, Self::Inbox, Self::Hosts, Self::Queue, Self::Budgets, Self::Cluster, Self::Audit];
 
     pub(super) const fn title(self) -> &'static str {
         match self {
@@ -36,6 +38,7 @@ impl Tab {
             Self::Queue => "queue",
             Self::Budgets => "budgets",
             Self::Cluster => "cluster",
+            Self::Audit => "audit",
         }
     }
 
@@ -48,17 +51,19 @@ impl Tab {
             Self::Queue => &["NAME", "WAITS", "PRIORITY", "PROJECT", "WHY"],
             Self::Budgets => &["SCOPE", "PERIOD", "USE", "RENEWS", "ACTION", "SPENT"],
             Self::Cluster => &["NODE", "ROLE", "REACHABLE", "APPLIED", "VERSION", "ADDRESS"],
+            Self::Audit => &["AGE", "WHO", "REQUEST", "PROJECT", "ARGUMENTS"],
         }
     }
 
     pub(super) const fn when_empty(self) -> &'static str {
         match self {
-            Self::Sessions => "Nothing runs. stratavore launch --from . -- claude starts a session.",
+            Self::Sessions => "Nothing runs. Press n to start a session.",
             Self::Inbox => "Nobody waits for an answer.",
             Self::Hosts => "No hosts. stratavore token create --role host invites one.",
             Self::Queue => "Nothing waits for a place.",
             Self::Budgets => "No budget. stratavore budget set daily 50 --usd makes one.",
             Self::Cluster => "No node has answered yet.",
+            Self::Audit => "No entries. Every change that a person requests is listed here.",
         }
     }
 }
@@ -107,6 +112,7 @@ pub(super) enum Row {
     Host(Rc<Host>),
     Budget(Rc<Budget>),
     Node(Rc<Node>),
+    Audit(Rc<AuditEntry>),
 }
 
 impl Row {
@@ -118,6 +124,8 @@ impl Row {
             Self::Host(host) => host.id.as_str().into(),
             Self::Budget(budget) => format!("{} {} {}", budget.scope, budget.period, budget.unit).into(),
             Self::Node(node) => node.id.to_string().into(),
+            // After a restore, an abandoned entry can have the same id as a newer one.
+            Self::Audit(entry) => format!("{:?} {}", entry.id, entry.time_unix_ms).into(),
         }
     }
 
@@ -136,7 +144,9 @@ impl Row {
             Self::Budget(budget) if budget.exhausted => Tone::Bad,
             Self::Budget(budget) if budget.spent >= budget.amount - budget.amount / 4 => Tone::Care,
             Self::Node(node) if !node.reachable || !node.quarantined.is_empty() => Tone::Bad,
-            Self::Host(_) | Self::Budget(_) | Self::Node(_) => Tone::Plain,
+            Self::Audit(entry) if entry.abandoned => Tone::Quiet,
+            Self::Audit(entry) if entry.outcome != "done" => Tone::Bad,
+            Self::Host(_) | Self::Budget(_) | Self::Node(_) | Self::Audit(_) => Tone::Plain,
         }
     }
 
@@ -176,20 +186,7 @@ impl Row {
                     .map(cell)
                     .into()
             }
-            Self::Host(host) => {
-                let mut labels: Vec<_> =
-                    host.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-                labels.sort();
-                vec![
-                    cell(&host.name),
-                    view::host::state_text(host),
-                    format!("{}/{}", host.slots_used, host.slots),
-                    bar(host.slots_used.into(), host.slots.into()),
-                    host.runners.to_string(),
-                    view::host::memory(host),
-                    cell(&labels.join(" ")),
-                ]
-            }
+            Self::Host(host) => host_cells(host),
             Self::Budget(budget) => {
                 let amount = |amount| view::spending::amount(budget, amount);
                 let unit = if budget.unit == "tokens" { " tokens" } else { "" };
@@ -210,6 +207,12 @@ impl Row {
                 cell(&node.version),
                 cell(&node.address),
             ],
+            Self::Audit(entry) => {
+                let person = entry.actor.trim_start_matches("user/");
+                [&age(entry.time_unix_ms), person, &audit_request(entry), &entry.project, &entry.arguments]
+                    .map(cell)
+                    .into()
+            }
         }
     }
 
@@ -219,6 +222,7 @@ impl Row {
         let (project, host, state) = match self {
             Self::Work(work) => (work.entry.project.as_str(), work.entry.host.as_str(), work.state()),
             Self::Question(question) => (question.project.as_str(), "", "waiting"),
+            Self::Audit(entry) => (entry.project.as_str(), "", entry.outcome.as_str()),
             _ => return words.iter().all(|word| self.cells(tab, 0).iter().any(|text| has(text, word))),
         };
         words.iter().all(|word| match (word.split_once(':'), self) {
@@ -243,6 +247,44 @@ pub(super) fn asks(question: &Question) -> &str {
     } else {
         "question"
     }
+}
+
+/// The verb of an audit entry, with a remark if the cluster refused the request or a restore from a backup has undone it.
+fn audit_request(entry: &AuditEntry) -> String {
+    match entry.outcome.as_str() {
+        _ if entry.abandoned => format!("{} (abandoned)", entry.verb),
+        "done" => entry.verb.clone(),
+        outcome => format!("{} ({outcome})", entry.verb),
+    }
+}
+
+/// The complete text of an audit entry, for the pager.
+pub(super) fn audit_details(entry: &AuditEntry) -> String {
+    let fields = [
+        ("time", time::rfc3339(entry.time_unix_ms).unwrap_or_default()),
+        ("event", view::event::id_text(&entry.id.unwrap_or_default())),
+        ("who", entry.actor.clone()),
+        ("request", audit_request(entry)),
+        ("project", entry.project.clone()),
+        ("arguments", entry.arguments.clone()),
+    ];
+    fields
+        .map(|(name, value)| format!("{name:<10} {}", escape_invisible(&value).replace('\n', r"\n")))
+        .join("\n")
+}
+
+fn host_cells(host: &Host) -> Vec<String> {
+    let mut labels: Vec<_> = host.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    labels.sort();
+    vec![
+        cell(&host.name),
+        view::host::state_text(host),
+        format!("{}/{}", host.slots_used, host.slots),
+        bar(host.slots_used.into(), host.slots.into()),
+        host.runners.to_string(),
+        view::host::memory(host),
+        cell(&labels.join(" ")),
+    ]
 }
 
 fn bar(used: u64, total: u64) -> String {
@@ -300,6 +342,7 @@ pub(super) fn rows(tab: Tab, data: &Data, works: &[Work], filter: &str) -> Vec<R
         Tab::Hosts => data.hosts.iter().cloned().map(Row::Host).collect(),
         Tab::Budgets => data.budgets.iter().cloned().map(Row::Budget).collect(),
         Tab::Cluster => data.nodes.iter().cloned().map(Row::Node).collect(),
+        Tab::Audit => data.audit.iter().cloned().map(Row::Audit).collect(),
     };
     let filter = filter.to_lowercase();
     let words: Vec<&str> = filter.split_whitespace().collect();

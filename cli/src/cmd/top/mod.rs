@@ -1,10 +1,12 @@
 //! `top`: the farm on one screen. This file is the shell around the core in `state`: it waits for keys, updates and calls concurrently,
 //! and so never blocks on one of them.
 
+mod chart;
 mod data;
 mod dialog;
 mod draw;
 mod feed;
+mod form;
 mod jobs;
 mod keys;
 mod list;
@@ -81,8 +83,15 @@ pub(crate) async fn run(app: &App, args: TopArgs) -> Result<ExitCode> {
     let project = args.project.or(args.only).unwrap_or_default();
     let (out, news) = mpsc::channel(MESSAGES_AHEAD);
     let feed = Feed { app, project: &project, out: &out };
-    let mut shell =
-        Shell { feed, news, state: State::default(), jobs: FuturesUnordered::new(), reader: None };
+    let mut shell = Shell {
+        feed,
+        news,
+        state: State::default(),
+        jobs: FuturesUnordered::new(),
+        reader: None,
+        tab_poller: std::future::pending().boxed_local(),
+        needs_repaint: false,
+    };
     tokio::select! {
         ended = Box::pin(shell.run()) => ended,
         Err(failure) = Box::pin(feed.run()) => Err(failure),
@@ -97,6 +106,10 @@ struct Shell<'a> {
     jobs: FuturesUnordered<LocalBoxFuture<'a, ()>>,
     /// What fills the open pager; it ends with that.
     reader: Option<LocalBoxFuture<'a, ()>>,
+    /// Polls the data that only the current tab needs. It never completes.
+    tab_poller: LocalBoxFuture<'a, ()>,
+    /// A launch may have printed warnings to stderr, on top of the dashboard.
+    needs_repaint: bool,
 }
 
 impl Shell<'_> {
@@ -134,9 +147,11 @@ impl Shell<'_> {
         tokio::select! {
             Some(message) = self.news.recv() => {
                 self.state.now_ms = now_ms();
+                self.needs_repaint |= matches!(message, Message::Launched(_));
                 self.state.take(message);
             }
             Some(()) = self.jobs.next() => {}
+            () = &mut self.tab_poller => {}
             () = reading => self.reader = None,
         }
     }
@@ -148,7 +163,15 @@ impl Shell<'_> {
         let mut quit = signal(SignalKind::quit())?;
         let (mut screen, mut input, mut decoder) = (Screen::open()?, Input::open()?, Decoder::default());
         let (mut drawn_at, mut draw_at, mut typed_at) = (Instant::now(), Instant::now(), Instant::now());
+        let mut polled_tab = None;
         loop {
+            if polled_tab.replace(self.state.tab) != Some(self.state.tab) {
+                self.tab_poller = self.feed.poll_for_tab(self.state.tab).boxed_local();
+            }
+            if std::mem::take(&mut self.needs_repaint) {
+                screen.reclaim()?;
+                draw_at = Instant::now();
+            }
             if draw_at <= Instant::now() {
                 self.state.now_ms = now_ms();
                 screen.draw(|buffer| draw::draw(&mut self.state, buffer))?;

@@ -5,10 +5,11 @@ use std::rc::Rc;
 use stratavore_proto::v1::{GetStatusResponse, HostState, Question};
 
 use super::data::{Data, Entry, Group};
-use super::dialog::{Ask, Dialog, Pager, Phase, Step, edit, moved};
+use super::dialog::{Ask, Dialog, FIELD_BYTES_MAX, KeyResult, Pager, Phase, edit, moved};
+use super::form::Form;
 use super::keys::Key;
 use super::list::{self, Row, Tab, Work};
-use super::message::{Content, Effect, Message, Outcome};
+use super::message::{Content, Effect, LaunchFailure, Launched, Message, Outcome};
 
 /// In a smaller window nobody can read what they would agree to, so keys do nothing there.
 const SIZE_MIN: (usize, usize) = (30, 8);
@@ -19,7 +20,8 @@ const FRAME_ROWS: usize = 4;
 const KEYS: &str = "\
 Everywhere
   ↑ ↓ j k     one row; PgUp, PgDn a page; g, G first, last
-  1-6, Tab    sessions, inbox, hosts, queue, budgets, cluster
+  1-7, Tab    sessions, inbox, hosts, queue, budgets, cluster, audit
+  n           start a new session
   /           filter by words, or host:NAME project:NAME state:WORD
   w           answer the question that has waited longest
   Esc         back; clears the filter
@@ -37,7 +39,16 @@ The selected session
   m           move it to another host
   K           kill it, after a question
 The selected host
-  Enter       what runs there";
+  Enter       what runs there
+Budgets
+  u           show the chart in dollars or in tokens
+The selected audit entry
+  Enter       its complete text
+The form for a new session
+  Tab ↑ ↓     go to another field
+  ← →         choose a project, program or workspace
+  Ctrl-U      clear the text
+  Enter       on Start: launch it; in the message: a new line";
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -61,6 +72,9 @@ pub(super) struct State {
     pub(super) top: usize,
     pub(super) dialog: Option<Dialog>,
     pub(super) notice: Option<Outcome>,
+    pub(super) form: Form,
+    /// The user has switched the chart from the selected budget's unit to the other one.
+    pub(super) is_chart_unit_switched: bool,
     cursor: usize,
     /// The key of the selected row. When that row goes, no other one takes its place by itself.
     selected: Option<String>,
@@ -91,6 +105,14 @@ impl State {
             }
             Message::Questions(questions) => self.take_questions(questions),
             Message::Budgets(budgets) => self.data.budgets = budgets.into_iter().map(Rc::new).collect(),
+            Message::Bill(bill) => self.data.bill = Some(bill),
+            Message::Audit(Ok((entries, note))) => {
+                self.data.audit = entries.into_iter().rev().map(Rc::new).collect();
+                self.data.audit_note = Some(Ok(note));
+            }
+            Message::Audit(Err(problem)) => self.data.audit_note = Some(Err(problem)),
+            Message::Projects(projects) => self.form.set_projects(projects),
+            Message::Launched(result) => self.take_launched(result),
             Message::Refused(tab, why) => self.refused.push((tab, why)),
             Message::Text { pager, replaces, text: more } => match &mut self.dialog {
                 Some(Dialog::Pager { number, text, .. }) if *number == pager && replaces => {
@@ -143,6 +165,27 @@ impl State {
         }
     }
 
+    fn take_launched(&mut self, result: Result<Launched, LaunchFailure>) {
+        let is_form_open = matches!(self.dialog, Some(Dialog::Launch));
+        match result {
+            Ok(launched) => {
+                (self.form, self.notice) = (Form::default(), Some(Ok(launched.notice)));
+                // A user who has left the form is doing something else, and keeps their selection.
+                if is_form_open {
+                    self.dialog = None;
+                    self.show(Tab::Sessions, String::new());
+                    self.selected = Some(launched.row_key);
+                }
+            }
+            Err(failure) => {
+                if !is_form_open {
+                    self.notice = Some(Err(format!("{} (n opens the form again)", failure.problem)));
+                }
+                self.form.launch_failed(failure);
+            }
+        }
+    }
+
     fn ask_of(&mut self, id: &str) -> Option<&mut Ask> {
         match &mut self.dialog {
             Some(Dialog::Ask(ask)) if ask.question.id == id => Some(ask),
@@ -187,6 +230,10 @@ impl State {
         (row.key() == self.selected.as_deref()?).then_some(self.cursor)
     }
 
+    pub(super) fn selected_row(&self) -> Option<&Row> {
+        self.selection().map(|at| &self.rows[at])
+    }
+
     /// Scrolls so that the cursor is among `height` rows.
     pub(super) fn scroll(&mut self, height: usize) {
         let least = (self.cursor + 1).saturating_sub(height);
@@ -211,9 +258,13 @@ impl State {
         }
         let page = self.size.1 - FRAME_ROWS;
         if let Some(dialog) = &mut self.dialog {
-            return match dialog.key(key, page, self.now_ms) {
-                Step::Stay(effect) => effect,
-                Step::Close(effect) => {
+            let result = match dialog {
+                Dialog::Launch => self.form.handle_key(key),
+                other => other.key(key, page, self.now_ms),
+            };
+            return match result {
+                KeyResult::Stay(effect) => effect,
+                KeyResult::Close(effect) => {
                     self.dialog = None;
                     effect
                 }
@@ -221,7 +272,7 @@ impl State {
         }
         if self.is_filtering && matches!(key, Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl(_)) {
             let mut filter = std::mem::take(&mut self.filter);
-            edit(&mut filter, key);
+            edit(&mut filter, key, FIELD_BYTES_MAX);
             self.show(self.tab, filter);
             return None;
         }
@@ -251,9 +302,19 @@ impl State {
                 self.filter.clear();
                 self.list();
             }
-            Key::Char(digit @ '1'..='6') => self.show(tab(*digit as usize - '1' as usize), String::new()),
+            Key::Char(digit @ '1'..='7') => self.show(tab(*digit as usize - '1' as usize), String::new()),
             Key::Tab | Key::Right => self.show(tab(self.tab as usize + 1), String::new()),
             Key::BackTab | Key::Left => self.show(tab(self.tab as usize + Tab::ALL.len() - 1), String::new()),
+            Key::Char('n') => {
+                let project = match self.selected_row() {
+                    Some(Row::Work(work)) => Some(work.entry.project.clone()),
+                    _ => None,
+                };
+                self.form.open(project.as_deref(), &self.data.hosts);
+                self.dialog = Some(Dialog::Launch);
+                return Ok(Some(Effect::ReadProjects));
+            }
+            Key::Char('u') if self.tab == Tab::Budgets => self.is_chart_unit_switched ^= true,
             Key::Char('w') => {
                 let oldest = self.data.questions.first().cloned();
                 return Ok(self.ask(oldest.ok_or_else(|| self.no_question("no question is open"))?));
@@ -272,8 +333,7 @@ impl State {
 
     /// Does something with the selected row; a line end stands for Enter.
     fn act(&mut self, letter: char) -> Result<Option<Effect>, String> {
-        let row =
-            self.selection().map(|at| self.rows[at].clone()).ok_or("nothing is selected; ↑ or ↓ selects")?;
+        let row = self.selected_row().cloned().ok_or("nothing is selected; ↑ or ↓ selects")?;
         let entry = match (row, letter) {
             (Row::Question(question), '\n' | 'a')
             | (Row::Work(Work { question: Some(question), .. }), 'a') => {
@@ -285,6 +345,10 @@ impl State {
             }
             (Row::Host(host), '\n') => {
                 self.show(Tab::Sessions, format!("host:{}", host.name));
+                return Ok(None);
+            }
+            (Row::Audit(entry), '\n') => {
+                self.page("audit entry".into(), Pager::new(&list::audit_details(&entry), false));
                 return Ok(None);
             }
             _ => return Err("that key is for a session; 1 lists them".into()),

@@ -2,11 +2,13 @@
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
-use stratavore_proto::v1::{GetQuestionResponse, Question, Runner, RunnerState, WatchRunnersResponse};
+use stratavore_proto::v1::{
+    GetQuestionResponse, LaunchRunnersRequest, Project, Question, Runner, RunnerState, WatchRunnersResponse,
+};
 
 use super::draw::draw;
-use super::keys::Decoder;
-use super::message::{Effect, Message};
+use super::keys::{Decoder, Key};
+use super::message::{Effect, LaunchFailure, Message};
 use super::state::State;
 
 fn runners(state: &mut State, names: &[&str]) {
@@ -127,9 +129,10 @@ fn a_silent_cluster_is_called_stale() {
 
 #[test]
 fn every_view_is_drawn_at_every_size_and_a_tiny_one_takes_no_answer() {
-    for keys in ["", "2", "3", "6", "?", "K", "l", "/zz", "a"] {
+    for keys in ["", "2", "3", "5", "6", "7", "?", "K", "l", "/zz", "a", "n", "n\t\t"] {
         let mut state = asked();
         typed(&mut state, keys);
+        state.take(Message::Bill(Ok(Vec::new())));
         state.take(Message::Lost("a long reason ".repeat(20)));
         state.take(Message::Done(Err("a long problem ".repeat(20))));
         for width in [0, 1, 2, 29, 30, 31, 80] {
@@ -143,4 +146,35 @@ fn every_view_is_drawn_at_every_size_and_a_tiny_one_takes_no_answer() {
     open_and_read(&mut state, "q1");
     screen(&mut state, 1, 24);
     assert_eq!(typed(&mut state, "1\rq"), [Effect::Quit]);
+}
+
+/// Opens the launch form for a project that runs Claude Code.
+fn open_form(state: &mut State) {
+    assert_eq!(typed(state, "n"), [Effect::ReadProjects]);
+    let project = Project { name: "web".into(), command: vec!["claude".into()], ..Default::default() };
+    state.take(Message::Projects(Ok(vec![project])));
+    screen(state, 80, 24);
+}
+
+#[test]
+fn the_form_launches_only_from_a_start_button_that_was_drawn_and_only_once() {
+    let mut state = asked();
+    open_form(&mut state);
+    assert_eq!(typed(&mut state, "\x1b[A\x1b[A\x1b[A\r\r\r\r\r\x1b[200~fix it\t\r\x1b[201~\t\r"), []);
+    screen(&mut state, 80, 24);
+    let effects = typed(&mut state, "\r\r");
+    assert!(matches!(&effects[..], [Effect::Launch(launch)] if launch.message == "fix it"), "{effects:?}");
+    state.key(&Key::Esc);
+    open_form(&mut state);
+    assert_eq!(typed(&mut state, "\t\r"), [], "the first launch is still in progress");
+}
+
+#[test]
+fn an_unconfirmed_launch_is_repeated_unchanged() {
+    let mut state = asked();
+    open_form(&mut state);
+    let request = Box::new(LaunchRunnersRequest { request_id: "the first".into(), ..Default::default() });
+    let failure = LaunchFailure { problem: "not confirmed".into(), unconfirmed: Some(request.clone()) };
+    state.take(Message::Launched(Err(failure)));
+    assert_eq!(typed(&mut state, "other text\r\r"), [Effect::RepeatLaunch(request)]);
 }

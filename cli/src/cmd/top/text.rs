@@ -12,22 +12,6 @@ pub(super) fn cell(text: &str) -> String {
     one_line(&text.chars().take(CELL_CHARS_MAX).collect::<String>())
 }
 
-/// For text that a user must approve: nothing is dropped, and characters that a terminal would act on or hide are spelled out.
-pub(super) fn spelled_out(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for letter in text.chars() {
-        let is_hidden = letter.is_control()
-            || matches!(letter, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
-            || matches!(letter, '\u{feff}' | '\u{e0000}'..='\u{e007f}');
-        match letter {
-            '\n' | '\t' => out.push(letter),
-            _ if is_hidden => out.extend(letter.escape_default()),
-            _ => out.push(letter),
-        }
-    }
-    out
-}
-
 /// Lines of at most `width` cells, broken after a space where there is one. Indentation is kept.
 pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut rows = Vec::new();

@@ -1,6 +1,8 @@
 //! Draws the state as a screen. Drawing also settles what depends on the available space: how far things scroll, and whether a question
 //! is visible.
 
+mod form;
+
 use std::rc::Rc;
 
 use ratatui::buffer::Buffer;
@@ -10,11 +12,13 @@ use ratatui::widgets::{Paragraph, Widget};
 use stratavore_proto::v1::Host;
 use unicode_width::UnicodeWidthStr;
 
+use super::chart::Chart;
 use super::data::Group;
 use super::dialog::{Ask, Dialog, Phase};
 use super::list::{Row, Tab, Tone, asks};
 use super::state::State;
-use super::text::{cell, cut, spelled_out, wrap};
+use super::text::{cell, cut, wrap};
+use crate::term::visible::escape_invisible;
 use crate::view::time;
 
 /// Data that has not been confirmed for this long is marked stale, even if nothing has failed yet.
@@ -23,6 +27,10 @@ const STALE_MS: i64 = 10_000;
 /// The last column keeps so many cells, and no other one gets more than its maximum.
 const LAST_COLUMN_MIN: usize = 20;
 const COLUMN_MAX: usize = 32;
+
+/// The chart of spending takes half of the list's rows, within these limits. With fewer rows it is left out.
+const CHART_ROWS_MIN: usize = 4;
+const CHART_ROWS_MAX: usize = 10;
 
 type Lines = Vec<Line<'static>>;
 
@@ -45,7 +53,7 @@ const fn style(tone: Tone) -> Style {
 
 /// At most `most` lines; the last one shows when there would be more.
 fn wrapped(text: &str, tone: Tone, width: usize, most: usize) -> Lines {
-    let mut rows = wrap(&spelled_out(text), width);
+    let mut rows = wrap(&escape_invisible(text), width);
     if rows.len() > most {
         let rest = rows.split_off(most.saturating_sub(1)).concat();
         rows.push(cut(&format!("{rest}…"), width));
@@ -101,6 +109,8 @@ fn screen(state: &mut State) -> Lines {
             foot.extend(asked);
             (body, "y kills it  any other key does not".into())
         }
+        Some(Dialog::Launch) => form::draw(&mut state.form, width, room),
+        None if state.tab == Tab::Budgets => (budgets(state, room), list_keys(state)),
         None => (list(state, room), list_keys(state)),
     };
     lines.extend(body);
@@ -153,7 +163,7 @@ fn title_line(title: &str, right: &str, width: usize) -> Line<'static> {
 fn tabs(state: &State) -> Line<'static> {
     let mut line = Line::default();
     for (at, tab) in Tab::ALL.into_iter().enumerate() {
-        line.push_span(match (tab == state.tab, state.size.0 >= 66) {
+        line.push_span(match (tab == state.tab, state.size.0 >= 76) {
             (true, _) => Span::styled(format!("[{} {}]", at + 1, tab.title()), Style::new().bold()),
             (false, true) => Span::raw(format!(" {} {} ", at + 1, tab.title())),
             (false, false) => Span::raw(format!(" {} ", at + 1)),
@@ -173,10 +183,18 @@ fn list(state: &mut State, room: usize) -> Lines {
         let alarms = state.data.alarms.iter().map(|alarm| format!("alarm: {alarm}\n"));
         lines.extend(wrapped(&alarms.collect::<String>(), Tone::Bad, width, room / 2));
     }
+    if state.tab == Tab::Audit {
+        match &state.data.audit_note {
+            Some(Ok(note)) => lines.extend(wrapped(note, Tone::Care, width, room / 4)),
+            Some(Err(problem)) => lines.extend(wrapped(problem, Tone::Bad, width, room / 4)),
+            None => {}
+        }
+    }
     if state.rows.is_empty() {
         let text = match state.refused.iter().find(|(tab, _)| *tab == state.tab) {
             Some((_, why)) => why,
             None if state.confirmed.is_none() => "",
+            None if state.tab == Tab::Audit && !matches!(state.data.audit_note, Some(Ok(_))) => "",
             None if state.filter.is_empty() => state.tab.when_empty(),
             None => "Nothing matches the filter; Esc clears it.",
         };
@@ -193,6 +211,28 @@ fn list(state: &mut State, room: usize) -> Lines {
     lines.extend(seen().zip(&cells).map(|((at, row), cells)| {
         choice(&aligned(cells, &columns), style(row.tone()), state.selection() == Some(at))
     }));
+    lines
+}
+
+/// The list of budgets, and below it the chart of spending per day.
+fn budgets(state: &mut State, room: usize) -> Lines {
+    let (width, height) = (state.size.0, (room / 2).min(CHART_ROWS_MAX));
+    let selected = match state.selected_row() {
+        Some(Row::Budget(budget)) => Some(&**budget),
+        _ => None,
+    };
+    let chart = match &state.data.bill {
+        Some(Ok(bill)) if height >= CHART_ROWS_MIN => {
+            let chart = Chart::new(bill, selected, state.is_chart_unit_switched, state.now_ms);
+            chart.lines(width, height).iter().map(|line| Line::from(cut(line, width))).collect()
+        }
+        Some(Err(problem)) => wrapped(problem, Tone::Bad, width, height),
+        _ => Lines::new(),
+    };
+    let list_rows = room.saturating_sub(chart.len());
+    let mut lines = list(state, list_rows);
+    lines.resize(list_rows, Line::default());
+    lines.extend(chart);
     lines
 }
 
@@ -230,7 +270,7 @@ fn list_keys(state: &State) -> String {
     if state.is_filtering {
         return format!("/{filter}▏  Enter keeps it  Esc clears it");
     }
-    let own = match state.selection().map(|at| &state.rows[at]) {
+    let own = match state.selected_row() {
         Some(Row::Work(work)) if work.question.is_some() => "a answer  Enter attach  l logs  K kill  ",
         Some(Row::Work(work)) if work.group == Group::Queued => "e explain  K kill  ",
         Some(Row::Work(work)) if work.entry.is_live => "Enter attach  l logs  e explain  m move  K kill  ",
@@ -238,10 +278,12 @@ fn list_keys(state: &State) -> String {
         Some(Row::Work(_)) => "r resume  c conversation  l logs  ",
         Some(Row::Question(_)) => "Enter answer  o observe  c conversation  ",
         Some(Row::Host(_)) => "Enter what runs there  ",
+        Some(Row::Audit(_)) => "Enter details  ",
+        _ if state.tab == Tab::Budgets => "u dollars or tokens  ",
         _ => "",
     };
     let filter = if filter.is_empty() { String::new() } else { format!("/{filter}  Esc clears  ") };
-    format!("? keys  {filter}{own}/ filter  q quit")
+    format!("? keys  {filter}{own}n new  / filter  q quit")
 }
 
 fn host_choices(hosts: &[Rc<Host>], chosen: usize, room: usize) -> Lines {
@@ -261,7 +303,7 @@ fn question(ask: &mut Ask, width: usize, room: usize, now_ms: i64) -> (Lines, St
     let half = (room / 2).saturating_sub(below.len()).max(1);
     if let Some(typed) = &ask.typed {
         let label = if question.kind == "options" { "Your answer" } else { "Deny, because" };
-        let rows = wrap(&spelled_out(&format!("{label}: {typed}▏")), width);
+        let rows = wrap(&escape_invisible(&format!("{label}: {typed}▏")), width);
         below.extend(rows[rows.len().saturating_sub(half)..].iter().cloned().map(Line::from));
     } else if ask.phase != Phase::Gone {
         let first = (ask.chosen.unwrap_or(0) + 1).saturating_sub(half);

@@ -1,0 +1,277 @@
+//! The form in which a user of `top` starts a session. This file holds its values and handles its keys; `draw` shows it, and `jobs`
+//! sends the launch request.
+//!
+//! Only Enter on the Start button launches, and Enter never moves the focus to that button, so keys that were typed ahead start nothing.
+
+use std::rc::Rc;
+
+use stratavore_adapter::{Kind, recognise};
+use stratavore_proto::v1::{Host, LaunchRunnersRequest, Project};
+
+use super::dialog::{KeyResult, edit};
+use super::keys::Key;
+use super::message::{Effect, Launch, LaunchFailure};
+use crate::cmd::chat::FIRST_MESSAGE_BYTES_MAX;
+use crate::cmd::session_args::Workspace;
+use crate::program::quoted;
+
+/// `None` lets the cluster choose: the project's directory, or a clone of it if another session works there.
+const WORKSPACES: [Option<Workspace>; 3] = [None, Some(Workspace::Worktree), Some(Workspace::Scratch)];
+
+/// The rows of the form, from top to bottom.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Field {
+    Project,
+    Program,
+    Command,
+    Workspace,
+    #[default]
+    Message,
+    Start,
+}
+
+#[derive(Debug, Default)]
+pub(super) enum Phase {
+    #[default]
+    Editing,
+    Sending,
+    /// The cluster has not confirmed this request, so the session may or may not exist. The values are locked, and Enter sends the
+    /// same request again: its request id makes the cluster launch at most once.
+    Unconfirmed(Box<LaunchRunnersRequest>),
+}
+
+/// The form keeps its values while it is closed, so Esc loses no text, and a user who reopens it sees a launch that is in progress.
+#[derive(Debug, Default)]
+pub(super) struct Form {
+    pub(super) focus: Field,
+    pub(super) phase: Phase,
+    pub(super) message: String,
+    /// The error that is shown below the fields; empty if there is none.
+    pub(super) problem: String,
+    /// Set by `draw`. Enter launches only after the user could see that the Start button has the focus.
+    pub(super) is_start_drawn: bool,
+    projects: Vec<Project>,
+    project_name: String,
+    /// The agent programs that some host has installed.
+    installed: Vec<Kind>,
+    // The user's own choices. While one is `None`, the form uses the default for the project.
+    chosen_program: Option<Kind>,
+    typed_command: Option<String>,
+    workspace_index: Option<usize>,
+}
+
+impl Form {
+    /// Prepares the form for being shown. A form that the user has not changed begins with `suggested_project`.
+    pub(super) fn open(&mut self, suggested_project: Option<&str>, hosts: &[Rc<Host>]) {
+        let is_installed = |kind: &Kind| {
+            let Some(program) = kind.default_command().into_iter().next() else { return true };
+            // A host reports a program as the feature `program:NAME`, which a version may follow.
+            let mut features = hosts.iter().flat_map(|host| &host.features);
+            let wanted = format!("program:{program}");
+            features.any(|feature| feature.split(['=', '@', ' ']).next() == Some(wanted.as_str()))
+        };
+        if !matches!(self.phase, Phase::Editing) {
+            return;
+        }
+        self.installed = Kind::ALL.into_iter().filter(is_installed).collect();
+        let is_unchanged = self.message.is_empty() && self.typed_command.is_none();
+        if let Some(project) = suggested_project.filter(|_| is_unchanged) {
+            project.clone_into(&mut self.project_name);
+        }
+        // Which fields exist depends on the project, so `set_projects` corrects the focus if it has to.
+        (self.focus, self.is_start_drawn) = (Field::Message, false);
+    }
+
+    pub(super) fn set_projects(&mut self, projects: Result<Vec<Project>, String>) {
+        if !matches!(self.phase, Phase::Editing) {
+            return;
+        }
+        match projects {
+            Ok(projects) => self.projects = projects,
+            Err(problem) => return self.problem = problem,
+        }
+        if self.project().is_none() {
+            self.project_name = self.projects.first().map(|first| first.name.clone()).unwrap_or_default();
+            self.is_start_drawn = false;
+        }
+        if self.projects.is_empty() {
+            self.problem = "There is no project. stratavore new NAME creates one.".into();
+        }
+        self.set_focus(self.focus);
+    }
+
+    pub(super) fn project(&self) -> Option<&Project> {
+        self.projects.iter().find(|project| project.name == self.project_name)
+    }
+
+    /// The program that the project is configured to run, if it has one.
+    fn project_program(&self) -> Option<Kind> {
+        let project = self.project()?;
+        Kind::parse(&project.agent)
+            .or_else(|| (!project.command.is_empty()).then(|| recognise(&project.command)))
+    }
+
+    pub(super) fn program(&self) -> Kind {
+        let first_installed = self.installed.first().copied();
+        self.chosen_program.or_else(|| self.project_program()).or(first_installed).unwrap_or_default()
+    }
+
+    pub(super) fn is_program_installed(&self) -> bool {
+        self.installed.contains(&self.program())
+    }
+
+    /// The command line, in shell syntax.
+    pub(super) fn command(&self) -> String {
+        if let Some(typed) = &self.typed_command {
+            return typed.clone();
+        }
+        let words = match self.project() {
+            Some(project)
+                if self.project_program() == Some(self.program()) && !project.command.is_empty() =>
+            {
+                project.command.clone()
+            }
+            _ => self.program().default_command(),
+        };
+        words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
+    }
+
+    pub(super) fn workspace(&self) -> Option<Workspace> {
+        match self.workspace_index {
+            Some(index) => WORKSPACES[index],
+            // The cluster never stores a home directory, so a session there would have no changes to show.
+            None => self.project().filter(|project| is_home(&project.path)).map(|_| Workspace::Scratch),
+        }
+    }
+
+    /// The fields that are shown. A plain command takes no first message.
+    pub(super) fn fields(&self) -> Vec<Field> {
+        let all =
+            [Field::Project, Field::Program, Field::Command, Field::Workspace, Field::Message, Field::Start];
+        all.into_iter().filter(|field| *field != Field::Message || self.program() != Kind::Command).collect()
+    }
+
+    fn set_focus(&mut self, field: Field) {
+        let field = if self.fields().contains(&field) { field } else { Field::Command };
+        self.is_start_drawn &= field == self.focus;
+        self.focus = field;
+    }
+
+    pub(super) fn handle_key(&mut self, key: &Key) -> KeyResult {
+        match (&self.phase, key) {
+            (Phase::Unconfirmed(_), Key::Esc) => {
+                *self = Self::default();
+                return KeyResult::Close(None);
+            }
+            (_, Key::Esc) => return KeyResult::Close(None),
+            (Phase::Unconfirmed(request), Key::Enter) => {
+                let effect = Effect::RepeatLaunch(request.clone());
+                self.phase = Phase::Sending;
+                return KeyResult::Stay(Some(effect));
+            }
+            (Phase::Sending | Phase::Unconfirmed(_), _) => {}
+            (Phase::Editing, Key::Enter) if self.focus == Field::Start => {
+                return KeyResult::Stay(self.submit());
+            }
+            (Phase::Editing, _) => self.edit(key),
+        }
+        KeyResult::Stay(None)
+    }
+
+    fn edit(&mut self, key: &Key) {
+        let fields = self.fields();
+        let at = fields.iter().position(|field| *field == self.focus).unwrap_or(0);
+        let next = fields[(at + 1).min(fields.len() - 1)];
+        let fits = match (self.focus, key) {
+            (_, Key::Tab | Key::Down) => return self.set_focus(next),
+            (_, Key::BackTab | Key::Up) => return self.set_focus(fields[at.saturating_sub(1)]),
+            (Field::Message, Key::Enter) => {
+                edit(&mut self.message, &Key::Char('\n'), FIRST_MESSAGE_BYTES_MAX)
+            }
+            (Field::Message, _) => edit(&mut self.message, key, FIRST_MESSAGE_BYTES_MAX),
+            (_, Key::Enter) if next != Field::Start => return self.set_focus(next),
+            (Field::Command, Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl('u')) => {
+                let command = self.command();
+                edit(self.typed_command.insert(command), key, FIRST_MESSAGE_BYTES_MAX)
+            }
+            _ => return self.choose(key),
+        };
+        self.problem = if fits { String::new() } else { "That is too long: a field holds 16 KiB.".into() };
+    }
+
+    /// Handles a key in a field that offers a fixed set of values.
+    fn choose(&mut self, key: &Key) {
+        let step = |at: Option<usize>, count: usize| match key {
+            Key::Right | Key::Char(' ') => Some((at? + 1) % count),
+            Key::Left => Some((at? + count - 1) % count),
+            _ => None,
+        };
+        match self.focus {
+            Field::Project => {
+                let at = self.projects.iter().position(|project| project.name == self.project_name);
+                let count = self.projects.len();
+                // A letter selects the next project whose name begins with it.
+                let by_letter = || {
+                    let (Key::Char(letter), Some(at)) = (key, at) else { return None };
+                    (1..=count)
+                        .map(|ahead| (at + ahead) % count)
+                        .find(|to| self.projects[*to].name.starts_with(*letter))
+                };
+                if let Some(to) = step(at, count).or_else(by_letter) {
+                    self.project_name = self.projects[to].name.clone();
+                }
+            }
+            Field::Program => {
+                if let Some(to) =
+                    step(Kind::ALL.iter().position(|kind| *kind == self.program()), Kind::ALL.len())
+                {
+                    (self.chosen_program, self.typed_command) = (Some(Kind::ALL[to]), None);
+                }
+            }
+            Field::Workspace => {
+                let at = WORKSPACES.iter().position(|workspace| *workspace == self.workspace());
+                self.workspace_index = step(at, WORKSPACES.len()).or(self.workspace_index);
+            }
+            Field::Command | Field::Message | Field::Start => {}
+        }
+    }
+
+    fn submit(&mut self) -> Option<Effect> {
+        if !self.is_start_drawn {
+            return None;
+        }
+        let project = self.project()?;
+        let (program, line) = (self.program(), self.command());
+        let command = match (program, line.trim()) {
+            // An empty command would run the project's command, and only without one the host's shell.
+            (Kind::Command, "") if project.command.is_empty() => Some(Vec::new()),
+            (Kind::Command, "") => Some(shell_command(r#"exec "${SHELL:-sh}""#)),
+            (Kind::Command, line) => Some(shell_command(line)),
+            (_, line) => shlex::split(line).filter(|words| !words.is_empty()),
+        };
+        let Some(command) = command else {
+            self.problem = "The command is empty, or has a quote that is not closed.".into();
+            self.set_focus(Field::Command);
+            return None;
+        };
+        let message = if program == Kind::Command { String::new() } else { self.message.trim().to_owned() };
+        let launch =
+            Launch { project: project.name.clone(), program, command, message, workspace: self.workspace() };
+        (self.phase, self.problem) = (Phase::Sending, String::new());
+        Some(Effect::Launch(Box::new(launch)))
+    }
+
+    pub(super) fn launch_failed(&mut self, failure: LaunchFailure) {
+        self.problem = failure.problem;
+        self.phase = failure.unconfirmed.map_or(Phase::Editing, Phase::Unconfirmed);
+    }
+}
+
+fn shell_command(line: &str) -> Vec<String> {
+    vec!["sh".into(), "-c".into(), line.into()]
+}
+
+fn is_home(path: &str) -> bool {
+    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+    matches!(parts[..], [] | ["root"] | ["home" | "Users", _] | [.., "home"])
+}
