@@ -45,11 +45,7 @@ pub(crate) fn of(dir: &Path, call: &Call, is_printed: bool) -> Option<Receipt> {
         super::status::not_waiting_since(dir)
             .is_some_and(|since| since > call.at_ms && now_ms() > since.saturating_add(BETWEEN_DIALOGS_MS))
     };
-    told.or_else(|| (!is_printed && !call.of_sub_agent && dialog_is_gone()).then(at_terminal))
-}
-
-fn at_terminal() -> Receipt {
-    Receipt::Terminal { choice: String::new(), text: String::new() }
+    told.or_else(|| (!is_printed && !call.of_sub_agent && dialog_is_gone()).then(Receipt::unknown_terminal_answer))
 }
 
 fn lines(path: &Path, from: u64) -> impl Iterator<Item = String> + use<> {
@@ -100,7 +96,7 @@ fn judge(call: &Call, is_printed: bool, lines: impl Iterator<Item = String>) -> 
     if is_printed && calls.iter().any(|it| it.is_decided) {
         return Some(Receipt::Taken);
     }
-    (!calls.is_empty() && calls.iter().all(|it| it.has_ended)).then(at_terminal)
+    (!calls.is_empty() && calls.iter().all(|it| it.has_ended)).then(Receipt::unknown_terminal_answer)
 }
 
 #[cfg(test)]
@@ -141,7 +137,7 @@ mod tests {
         assert_eq!(after(vec![decided(11, "it"), ended(12, "it")]), Some(Receipt::Taken));
         assert_eq!(
             after(vec![ended(12, "it"), used(13, "next", "make"), decided(14, "next")]),
-            Some(at_terminal())
+            Some(Receipt::unknown_terminal_answer())
         );
     }
 }

@@ -3,6 +3,7 @@
 mod exec;
 mod plan;
 mod provider;
+pub(crate) mod questions;
 mod server;
 mod status;
 mod transcript;
@@ -90,7 +91,10 @@ impl Adapter for Codex {
         if ours.activity != Activity::Unknown {
             return ours;
         }
-        let log = files::tail(&dir.join(status::LOG), 16 << 10).unwrap_or_default();
+        let Some(log) = files::tail(&dir.join(status::LOG), 16 << 10) else { return ours };
+        if ours.started_ms.is_some_and(|started_ms| status::is_at_start_dialog(dir, &log, started_ms)) {
+            return Status { activity: Activity::Waiting { what: status::START_DIALOG.into() }, ..ours };
+        }
         Status { activity: status::activity(&log, crate::status::now_ms()), ..ours }
     }
 

@@ -118,24 +118,69 @@ fn configure(start: &Start, host: &Host, own: &Arguments, launch: &mut Launch) {
             settings.push("shell_environment_policy.exclude=[\"RUST_LOG\"]".to_owned());
         }
     }
-    // A chat asks in its stream.
-    settings
-        .extend(hook::handler(start).filter(|_| start.mode != Mode::Chat).into_iter().flat_map(trusted_hook));
+    settings.extend(hook::handler(start).map(|handler| hook_settings(&handler, start.mode)).unwrap_or_default());
     settings.extend(provider::settings(start, host, own, &personal, launch));
     launch.add(settings.iter().flat_map(|setting| ["-c", setting]));
 }
 
-/// Codex runs a hook only if it has the hash of its definition. The option that trusts all would run the repository's, too.
-fn trusted_hook(mut handler: Value) -> [String; 2] {
-    handler["statusMessage"] = "waits for an answer in `stratavore inbox`".into();
-    handler["async"] = false.into();
-    let fields = handler.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={value}"));
-    let fields = fields.collect::<Vec<_>>().join(",");
-    let mut definition = json!({"event_name": "permission_request", "hooks": [handler]});
-    definition.sort_all_objects();
-    let (key, hash) = ("/<session-flags>/config.toml:permission_request:0:0", digest(definition.to_string()));
-    [
-        format!("hooks.PermissionRequest=[{{hooks=[{{{fields}}}]}}]"),
-        format!("hooks.state={{\"{key}\"={{trusted_hash=\"sha256:{hash}\"}}}}"),
-    ]
+/// A hook through which a request of Codex reaches the inbox.
+struct Hook {
+    event: &'static str,
+    /// The event as Codex spells it in its list of trusted hooks.
+    trust_key: &'static str,
+    /// The only tool that triggers the hook.
+    tool: Option<&'static str>,
+    /// Codex does not wait for the hook.
+    in_background: bool,
+    modes: &'static [Mode],
+}
+
+/// In a chat, the requests that Codex waits for come as JSON-RPC calls, and need no hook.
+const HOOKS: [Hook; 4] = [
+    Hook {
+        event: "PermissionRequest",
+        trust_key: "permission_request",
+        tool: None,
+        in_background: false,
+        modes: &[Mode::Terminal, Mode::Task],
+    },
+    Hook {
+        event: "PreToolUse",
+        trust_key: "pre_tool_use",
+        tool: Some("request_user_input"),
+        in_background: false,
+        modes: &[Mode::Terminal],
+    },
+    Hook {
+        event: "PostToolUse",
+        trust_key: "post_tool_use",
+        tool: Some("request_user_input_async"),
+        in_background: true,
+        modes: &[Mode::Terminal, Mode::Chat],
+    },
+    Hook { event: "Stop", trust_key: "stop", tool: None, in_background: true, modes: &[Mode::Terminal] },
+];
+
+/// The settings that define the hooks of a mode and mark them as trusted. Codex runs a hook only if its settings have the hash of the
+/// hook's definition. Codex's option that trusts all hooks would run those of the repository, too.
+fn hook_settings(handler: &Value, mode: Mode) -> Vec<String> {
+    let (mut settings, mut trusted) = (Vec::new(), Vec::new());
+    for Hook { event, trust_key, tool, in_background, .. } in HOOKS.iter().filter(|hook| hook.modes.contains(&mode)) {
+        let mut handler = handler.clone();
+        handler["statusMessage"] = "waits for an answer in `stratavore inbox`".into();
+        handler["async"] = (*in_background).into();
+        let fields = handler.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={value}"));
+        let mut group = format!("hooks=[{{{}}}]", fields.collect::<Vec<_>>().join(","));
+        let mut definition = json!({"event_name": trust_key, "hooks": [handler]});
+        if let Some(tool) = tool {
+            definition["matcher"] = format!("^{tool}$").into();
+            group += &format!(",matcher={}", definition["matcher"]);
+        }
+        definition.sort_all_objects();
+        let hash = digest(definition.to_string());
+        settings.push(format!("hooks.{event}=[{{{group}}}]"));
+        trusted.push(format!("\"/<session-flags>/config.toml:{trust_key}:0:0\"={{trusted_hash=\"sha256:{hash}\"}}"));
+    }
+    settings.push(format!("hooks.state={{{}}}", trusted.join(",")));
+    settings
 }

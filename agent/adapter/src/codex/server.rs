@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::questions::ANSWER_PREFIX;
 use super::transcript::{completed, error, started};
 use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
 use crate::said::{self, Loose};
@@ -99,7 +100,8 @@ impl Server {
             "item/started" => {
                 started(&params["item"]).inspect(|_| self.last_item.clone_from(&params["item"]))
             }
-            "item/completed" => completed(&params["item"]).filter(|said| said.role != "person"),
+            "item/completed" => completed(&params["item"])
+                .filter(|said| said.role != "person" || said.text.starts_with(ANSWER_PREFIX)),
             _ => return Vec::new(),
         };
         let shown = said.map(|said| Effect::Show(if main { said } else { said.of_sub_agent() }));

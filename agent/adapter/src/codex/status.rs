@@ -1,18 +1,36 @@
 //! Reads from Codex's terminal log what its transcript lacks: open questions and retries.
 
-use crate::Activity;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
 use crate::reader::PERMISSION;
 use crate::status::parse_ms;
+use crate::{Activity, Kind};
 
 pub(super) const LOG: &str = "run/codex-tui.log";
 /// These two write names of events and times, no content.
 pub(super) const FILTER: &str = "codex_app_server::outgoing_message=trace,codex_core::responses_retry=warn";
+const EVENT_PREFIX: &str = "app-server event: ";
+pub(super) const START_DIALOG: &str = "a dialog before Codex's first turn, such as a login or a review of hooks";
+/// Codex opens its conversation within this time unless a dialog comes first.
+const START_TIME: Duration = Duration::from_secs(15);
+
+/// Codex logs its first event when it has opened the conversation. The transcripts are checked too, because a later version may word its
+/// log differently.
+pub(super) fn is_at_start_dialog(dir: &Path, log: &str, started_ms: u64) -> bool {
+    let started = UNIX_EPOCH + Duration::from_millis(started_ms);
+    let is_written_since =
+        |file: &String| dir.join(file).metadata().and_then(|meta| meta.modified()).is_ok_and(|at| at > started);
+    !log.contains(EVENT_PREFIX)
+        && started.elapsed().is_ok_and(|elapsed| elapsed > START_TIME)
+        && !Kind::Codex.transcripts(dir).iter().any(is_written_since)
+}
 
 /// Unknown defers to the transcript, also if a later version words its log differently.
 pub(super) fn activity(log: &str, now_ms: u64) -> Activity {
     let (mut events, mut retry) = (Vec::new(), None);
     for line in log.lines() {
-        if let Some(event) = word_after(line, "app-server event: ") {
+        if let Some(event) = word_after(line, EVENT_PREFIX) {
             events.push(event);
         } else if line.contains("responses_retry") {
             retry = retry_at(line).map(|until| (until, events.len()));

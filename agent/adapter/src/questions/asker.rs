@@ -6,10 +6,14 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{Answer, Call, FOLDER, Question, Receipt, load, path, save, wakeup};
 use crate::{Error, Result, files};
+
+/// A wakeup may be lost, so a waiting process checks the files this often.
+const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
 
 pub(crate) struct Asker {
     dir: PathBuf,
@@ -39,6 +43,12 @@ impl Asker {
     /// Readable when an answer may have come.
     pub(crate) fn wakeup(&self) -> Option<BorrowedFd<'_>> {
         self.wakeup.as_ref().map(AsFd::as_fd)
+    }
+
+    /// Returns at a wakeup, or after [`POLL_INTERVAL`].
+    pub(crate) fn wait_for_wakeup(&self) {
+        let mut polled = Vec::from_iter(self.wakeup.as_ref().map(|wakeup| PollFd::new(wakeup, PollFlags::IN)));
+        poll(&mut polled, Some(&POLL_INTERVAL)).ok();
     }
 
     pub(crate) fn clear_wakeup(&self) {

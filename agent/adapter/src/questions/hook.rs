@@ -5,40 +5,44 @@ use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
 use super::asker::{Asker, Posted};
 use super::{Answer, Question, Receipt};
 use crate::dialogue::PermissionAnswer;
 use crate::said::Loose;
-use crate::{Kind, Mode, Start, claude};
+use crate::{Kind, Mode, Start, claude, codex};
 
 /// First argument of the program in [`Start::hook`].
 pub const HOOK: &str = "session-question";
 /// Thirty days.
 const TIMEOUT_SECONDS: u64 = 2_592_000;
 const REQUEST_BYTES_MAX: u64 = 64 << 20;
-const LOOK: Timespec = Timespec { tv_sec: 0, tv_nsec: 500_000_000 };
 
 /// The hook as both programs have it in their settings.
 pub(crate) fn handler(start: &Start) -> Option<Value> {
     let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
     let (program, dir) = (quoted(start.hook.as_ref()?), quoted(&start.dir));
-    let command = format!("exec {program} {HOOK} {} {} {dir}", start.kind.name(), start.mode.name());
+    let agent_program = quoted(Path::new(start.command.first()?));
+    let (kind, mode) = (start.kind.name(), start.mode.name());
+    let command = format!("exec {program} {HOOK} {kind} {mode} {dir} {agent_program}");
     Some(json!({"type": "command", "command": command, "timeout": TIMEOUT_SECONDS}))
 }
 
 /// `arguments` are those after [`HOOK`].
 pub fn hook(arguments: &[OsString]) {
-    let [kind, mode, dir] = arguments else { return };
-    let is_claude = kind == Kind::Claude.name();
-    let Ok(request) = serde_json::from_reader(io::stdin().lock().take(REQUEST_BYTES_MAX)) else { return };
-    if let Some(decision) =
-        decide(&request, is_claude, is_claude && mode == Mode::Terminal.name(), Path::new(dir))
-    {
-        let output =
-            json!({"hookSpecificOutput": {"hookEventName": "PermissionRequest", "decision": decision}});
+    // A session that an older version started passes no agent program, and has no hook that needs it.
+    let [kind, mode, dir, agent_program @ ..] = arguments else { return };
+    let (is_claude, dir) = (kind == Kind::Claude.name(), Path::new(dir));
+    let Ok(request) = serde_json::from_reader::<_, Value>(io::stdin().lock().take(REQUEST_BYTES_MAX)) else { return };
+    let output = match (request["hook_event_name"].text(), agent_program) {
+        ("PreToolUse", _) => codex::questions::ask_and_wait(&request, dir),
+        ("PostToolUse", [program]) => codex::questions::ask_in_background(&request, dir, program).and(None),
+        ("Stop", _) => codex::questions::list_plan(&request, dir).and(None),
+        _ => decide(&request, is_claude, is_claude && mode == Mode::Terminal.name(), dir)
+            .map(|decision| json!({"hookSpecificOutput": {"hookEventName": "PermissionRequest", "decision": decision}})),
+    };
+    if let Some(output) = output {
         writeln!(io::stdout(), "{output}").ok();
     }
 }
@@ -73,7 +77,8 @@ fn decide(request: &Value, is_claude: bool, has_dialog: bool, dir: &Path) -> Opt
     })
 }
 
-fn wait(asker: &Asker, posted: &Posted) -> Option<Answer> {
+/// Waits for the answer from the inbox. Returns `None` if the question has ended in another way.
+pub(crate) fn wait(asker: &Asker, posted: &Posted) -> Option<Answer> {
     loop {
         asker.clear_wakeup();
         if let Some(answer) = posted.answer() {
@@ -81,8 +86,6 @@ fn wait(asker: &Asker, posted: &Posted) -> Option<Answer> {
         } else if posted.is_over() {
             return None;
         }
-        let wakeup = asker.wakeup();
-        let mut polled = Vec::from_iter(wakeup.as_ref().map(|wakeup| PollFd::new(wakeup, PollFlags::IN)));
-        poll(&mut polled, Some(&LOOK)).ok();
+        asker.wait_for_wakeup();
     }
 }

@@ -51,6 +51,13 @@ pub enum Receipt {
     Withdrawn,
 }
 
+impl Receipt {
+    /// A person has answered at the terminal, and the program does not report what.
+    pub(crate) fn unknown_terminal_answer() -> Receipt {
+        Receipt::Terminal { choice: String::new(), text: String::new() }
+    }
+}
+
 /// A call of a tool that Claude Code's own dialog may answer, too. It is the content of the lock file.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Call {

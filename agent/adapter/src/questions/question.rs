@@ -77,8 +77,9 @@ impl Question {
         Question::new(OPTIONS, "", text, labels, input)
     }
 
-    pub(super) fn at_terminal(what: &str) -> Question {
-        let text = format!("Waiting: {what}\nThe program takes this answer only in its own terminal.");
+    /// A question that the inbox shows but cannot answer.
+    pub(crate) fn at_terminal(text: &str) -> Question {
+        let text = cut(format!("{text}\nThe program takes this answer only in its own terminal."));
         Question { kind: AT_TERMINAL.into(), text, ..Question::default() }
     }
 

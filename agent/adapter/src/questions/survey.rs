@@ -49,7 +49,7 @@ pub fn survey(kind: Kind, dir: &Path, known: &[String]) -> Vec<Found> {
 fn receipt(kind: Kind, dir: &Path, key: &str) -> Option<Receipt> {
     if key.starts_with(AT_TERMINAL) {
         let waits = matches!(kind.status(dir).activity, Activity::Waiting { .. });
-        return (!waits).then(|| Receipt::Terminal { choice: String::new(), text: String::new() });
+        return (!waits).then(Receipt::unknown_terminal_answer);
     }
     // In this order, because the asker writes the receipt and then releases the lock.
     let (is_held, written) = (is_held(dir, key), load::<Receipt>(dir, key, "receipt"));
@@ -68,7 +68,7 @@ pub(crate) fn hidden_wait(dir: &Path) -> Option<String> {
 
 /// Creates a question for a dialog that the program reported to no hook, so that it does not wait unnoticed.
 pub fn note_wait(dir: &Path, what: &str) -> Result<()> {
-    save(dir, &format!("{AT_TERMINAL}-{}", status::now_ms()), "json", &Question::at_terminal(what))
+    save(dir, &format!("{AT_TERMINAL}-{}", status::now_ms()), "json", &Question::at_terminal(&format!("Waiting: {what}")))
 }
 
 pub fn deliver(dir: &Path, key: &str, answer: &Answer) -> Result<()> {

@@ -2,6 +2,7 @@
 
 mod answers;
 mod claude;
+mod codex_questions;
 mod others;
 mod policies;
 mod race;
