@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 pub use conversation::Conversation;
+pub use drive::terminal::accept_long_lines;
 pub use home::{Home, HomeFile};
 pub use order::Order;
 pub use reader::{Reader, Summary};

@@ -1,7 +1,7 @@
 //! Chat input sent by a program. Unlike a typed line it can contain newlines, and is never taken as the answer to a question.
 
 /// Begins the line: Ctrl-P, which a terminal passes on as it is. `node/src/api/for_runner.rs` knows it, too.
-const MARK: char = '\x10';
+pub(crate) const MARK: char = '\x10';
 const CANCEL: &str = "cancel";
 
 #[derive(Debug, Clone, PartialEq, Eq)]

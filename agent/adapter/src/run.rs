@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::adapter::{Host, Launch};
-use crate::drive::{Keyboard, drive};
+use crate::drive::{Keyboard, drive, terminal};
 use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, said, status};
 
 /// For a program that only has to print something, on a host that may be very busy.
@@ -61,6 +61,7 @@ fn turns(mut start: Start) -> Result<u8> {
     let program = start.command.first().ok_or_else(no_command)?.clone();
     let cannot = |why| Error::Program { program: program.clone(), why };
     let mut host = look(&start);
+    let is_task_or_chat = terminal::is_task_or_chat(&start);
     if start.mode == Mode::Task && host.begun && start.message.is_none() {
         return Ok(0);
     }
@@ -88,6 +89,10 @@ fn turns(mut start: Start) -> Result<u8> {
         command.envs(adapter.facts().home.map(|(variable, _)| (variable, &start.dir)));
         if launch.no_stdin {
             command.stdin(Stdio::null());
+        }
+        if is_task_or_chat {
+            // A program that reads the terminal itself expects the kernel's line editing.
+            terminal::set_canonical(launch.dialogue.is_none());
         }
         let Some(dialogue) = launch.dialogue else { return Err(cannot(command.exec())) };
         let single = dialogue.is_single();

@@ -71,6 +71,7 @@ fn awaited(path: &Path) -> Result<Plan, String> {
     let mut shown = 0;
     loop {
         let plan = session_dir::read(path).ok_or_else(|| format!("{} cannot be read", path.display()))?;
+        stratavore_adapter::accept_long_lines(&plan.start);
         let said = fs::read_to_string(path.with_extension("said")).unwrap_or_default();
         tell(said.get(shown..).unwrap_or_default());
         shown = shown.max(said.len());

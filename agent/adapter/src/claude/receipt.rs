@@ -45,7 +45,9 @@ pub(crate) fn of(dir: &Path, call: &Call, is_printed: bool) -> Option<Receipt> {
         super::status::not_waiting_since(dir)
             .is_some_and(|since| since > call.at_ms && now_ms() > since.saturating_add(BETWEEN_DIALOGS_MS))
     };
-    told.or_else(|| (!is_printed && !call.of_sub_agent && dialog_is_gone()).then(Receipt::unknown_terminal_answer))
+    told.or_else(|| {
+        (!is_printed && !call.of_sub_agent && dialog_is_gone()).then(Receipt::unknown_terminal_answer)
+    })
 }
 
 fn lines(path: &Path, from: u64) -> impl Iterator<Item = String> + use<> {

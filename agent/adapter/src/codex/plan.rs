@@ -118,7 +118,8 @@ fn configure(start: &Start, host: &Host, own: &Arguments, launch: &mut Launch) {
             settings.push("shell_environment_policy.exclude=[\"RUST_LOG\"]".to_owned());
         }
     }
-    settings.extend(hook::handler(start).map(|handler| hook_settings(&handler, start.mode)).unwrap_or_default());
+    settings
+        .extend(hook::handler(start).map(|handler| hook_settings(&handler, start.mode)).unwrap_or_default());
     settings.extend(provider::settings(start, host, own, &personal, launch));
     launch.add(settings.iter().flat_map(|setting| ["-c", setting]));
 }
@@ -165,7 +166,9 @@ const HOOKS: [Hook; 4] = [
 /// hook's definition. Codex's option that trusts all hooks would run those of the repository, too.
 fn hook_settings(handler: &Value, mode: Mode) -> Vec<String> {
     let (mut settings, mut trusted) = (Vec::new(), Vec::new());
-    for Hook { event, trust_key, tool, in_background, .. } in HOOKS.iter().filter(|hook| hook.modes.contains(&mode)) {
+    for Hook { event, trust_key, tool, in_background, .. } in
+        HOOKS.iter().filter(|hook| hook.modes.contains(&mode))
+    {
         let mut handler = handler.clone();
         handler["statusMessage"] = "waits for an answer in `stratavore inbox`".into();
         handler["async"] = (*in_background).into();
@@ -179,7 +182,9 @@ fn hook_settings(handler: &Value, mode: Mode) -> Vec<String> {
         definition.sort_all_objects();
         let hash = digest(definition.to_string());
         settings.push(format!("hooks.{event}=[{{{group}}}]"));
-        trusted.push(format!("\"/<session-flags>/config.toml:{trust_key}:0:0\"={{trusted_hash=\"sha256:{hash}\"}}"));
+        trusted.push(format!(
+            "\"/<session-flags>/config.toml:{trust_key}:0:0\"={{trusted_hash=\"sha256:{hash}\"}}"
+        ));
     }
     settings.push(format!("hooks.state={{{}}}", trusted.join(",")));
     settings

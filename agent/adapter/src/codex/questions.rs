@@ -44,8 +44,7 @@ pub(crate) fn ask_and_wait(request: &Value, dir: &Path) -> Option<Value> {
         "This is not an error. The user has answered outside the terminal, so do not ask again: {}",
         answers.join(", ")
     );
-    let output =
-        json!({"hookEventName": "PreToolUse", "permissionDecision": "deny", "permissionDecisionReason": reason});
+    let output = json!({"hookEventName": "PreToolUse", "permissionDecision": "deny", "permissionDecisionReason": reason});
     (!answers.is_empty()).then(|| json!({"hookSpecificOutput": output}))
 }
 
@@ -65,12 +64,16 @@ pub(crate) fn ask_in_background(request: &Value, dir: &Path, codex: &OsStr) -> O
         let is_superseded = transcript.is_superseded();
         for (posted, question) in std::mem::take(&mut pending) {
             if let Some(answer) = posted.answer() {
-                let message =
-                    format!("{ANSWER_PREFIX}{}: {}", Value::from(question.text.as_str()), question.as_typed(&answer));
+                let message = format!(
+                    "{ANSWER_PREFIX}{}: {}",
+                    Value::from(question.text.as_str()),
+                    question.as_typed(&answer)
+                );
                 if queue_message(codex, dir, request["session_id"].text(), &message) {
                     posted.settle(&Receipt::Taken);
                 } else {
-                    let text = format!("{}\n`codex queue` has failed, so Codex lacks the answer.", question.text);
+                    let text =
+                        format!("{}\n`codex queue` has failed, so Codex lacks the answer.", question.text);
                     let question = Question::at_terminal(&text);
                     pending.extend(asker.post(&question, None).ok().map(|posted| (posted, question)));
                 }
@@ -95,7 +98,8 @@ pub(crate) fn list_plan(request: &Value, dir: &Path) -> Option<()> {
     }
     let plan = transcript.plan.take().filter(|_| !transcript.has_later_message)?;
     let mut asker = Asker::open(dir).ok()?;
-    let posted = asker.post(&Question::at_terminal(&format!("Implement this plan?\n{}", plan.trim())), None).ok()?;
+    let posted =
+        asker.post(&Question::at_terminal(&format!("Implement this plan?\n{}", plan.trim())), None).ok()?;
     while !transcript.is_superseded() && !posted.is_over() {
         asker.wait_for_wakeup();
         asker.clear_wakeup();
@@ -110,7 +114,15 @@ pub(crate) fn list_plan(request: &Value, dir: &Path) -> Option<()> {
 /// Returns whether the message is in Codex's queue. Codex checks that queue every ten seconds, and starts a turn once it is idle.
 fn queue_message(codex: &OsStr, dir: &Path, thread: &str, message: &str) -> bool {
     let mut command = Command::new(codex);
-    command.args(["queue", "-c", "features.daemon_auto_start=false", "--thread", thread, "--message", message]);
+    command.args([
+        "queue",
+        "-c",
+        "features.daemon_auto_start=false",
+        "--thread",
+        thread,
+        "--message",
+        message,
+    ]);
     matches!(run::output(command.env("CODEX_HOME", dir)), Ok(Some(_)))
 }
 

@@ -11,7 +11,8 @@ pub(super) const LOG: &str = "run/codex-tui.log";
 /// These two write names of events and times, no content.
 pub(super) const FILTER: &str = "codex_app_server::outgoing_message=trace,codex_core::responses_retry=warn";
 const EVENT_PREFIX: &str = "app-server event: ";
-pub(super) const START_DIALOG: &str = "a dialog before Codex's first turn, such as a login or a review of hooks";
+pub(super) const START_DIALOG: &str =
+    "a dialog before Codex's first turn, such as a login or a review of hooks";
 /// Codex opens its conversation within this time unless a dialog comes first.
 const START_TIME: Duration = Duration::from_secs(15);
 
@@ -19,8 +20,9 @@ const START_TIME: Duration = Duration::from_secs(15);
 /// log differently.
 pub(super) fn is_at_start_dialog(dir: &Path, log: &str, started_ms: u64) -> bool {
     let started = UNIX_EPOCH + Duration::from_millis(started_ms);
-    let is_written_since =
-        |file: &String| dir.join(file).metadata().and_then(|meta| meta.modified()).is_ok_and(|at| at > started);
+    let is_written_since = |file: &String| {
+        dir.join(file).metadata().and_then(|meta| meta.modified()).is_ok_and(|at| at > started)
+    };
     !log.contains(EVENT_PREFIX)
         && started.elapsed().is_ok_and(|elapsed| elapsed > START_TIME)
         && !Kind::Codex.transcripts(dir).iter().any(is_written_since)

@@ -1,24 +1,29 @@
 //! Reads lines from a descriptor, one read at a time, so that a single thread can serve several descriptors.
 
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 
 use rustix::io::Errno;
 
-const PIECE: usize = 16 << 10;
-/// Longer lines are handed on in parts.
-const LINE_MAX: usize = 64 << 20;
+use super::terminal;
+
+const READ_BYTES: usize = 16 << 10;
+/// A longer line is returned in parts.
+const LINE_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
 pub(super) struct Lines {
-    begun: Vec<u8>,
+    unfinished: Vec<u8>,
+    /// The input has ended.
     pub(super) ended: bool,
 }
 
 impl Lines {
-    /// The lines that one read completes, without empty ones. The Enter key of a raw terminal ends a line too.
+    /// Reads once, and returns the non-empty lines that are now complete. A carriage return ends a line too. If `from` is a terminal, this
+    /// also echoes the input to stdout and applies the editing keys.
     pub(super) fn read(&mut self, from: impl AsFd) -> Vec<String> {
-        let mut buffer = [0; PIECE];
-        let piece = match rustix::io::read(from, &mut buffer) {
+        let (mut buffer, is_terminal) = ([0; READ_BYTES], rustix::termios::isatty(&from));
+        let bytes = match rustix::io::read(from, &mut buffer) {
             Err(Errno::INTR | Errno::AGAIN) => return Vec::new(),
             Ok(0) | Err(_) => {
                 self.ended = true;
@@ -26,15 +31,23 @@ impl Lines {
             }
             Ok(length) => &buffer[..length],
         };
-        let is_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
-        let mut lines = Vec::new();
-        for part in piece.split_inclusive(is_end) {
-            self.begun.extend_from_slice(part);
-            if part.last().is_some_and(is_end) || self.begun.len() > LINE_MAX {
-                lines.push(
-                    String::from_utf8_lossy(std::mem::take(&mut self.begun).trim_ascii_end()).into_owned(),
-                );
+        let (mut lines, mut echo) = (Vec::new(), Vec::new());
+        for &byte in bytes {
+            if !is_terminal {
+                self.unfinished.push(byte);
+            } else if byte == terminal::END_OF_INPUT && self.unfinished.is_empty() {
+                self.ended = true;
+                break;
+            } else {
+                terminal::edit(&mut self.unfinished, byte, &mut echo);
             }
+            if matches!(byte, b'\n' | b'\r') || self.unfinished.len() > LINE_BYTES_MAX {
+                let line = std::mem::take(&mut self.unfinished);
+                lines.push(String::from_utf8_lossy(line.trim_ascii_end()).into_owned());
+            }
+        }
+        if !echo.is_empty() {
+            io::stdout().write_all(&echo).and_then(|()| io::stdout().flush()).ok();
         }
         lines.retain(|line| !line.is_empty());
         lines

@@ -2,6 +2,7 @@
 
 mod asking;
 mod lines;
+pub(crate) mod terminal;
 
 use std::collections::VecDeque;
 use std::io::{self, Write};

@@ -47,7 +47,8 @@ impl Asker {
 
     /// Returns at a wakeup, or after [`POLL_INTERVAL`].
     pub(crate) fn wait_for_wakeup(&self) {
-        let mut polled = Vec::from_iter(self.wakeup.as_ref().map(|wakeup| PollFd::new(wakeup, PollFlags::IN)));
+        let mut polled =
+            Vec::from_iter(self.wakeup.as_ref().map(|wakeup| PollFd::new(wakeup, PollFlags::IN)));
         poll(&mut polled, Some(&POLL_INTERVAL)).ok();
     }
 

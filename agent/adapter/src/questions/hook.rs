@@ -34,7 +34,9 @@ pub fn hook(arguments: &[OsString]) {
     // A session that an older version started passes no agent program, and has no hook that needs it.
     let [kind, mode, dir, agent_program @ ..] = arguments else { return };
     let (is_claude, dir) = (kind == Kind::Claude.name(), Path::new(dir));
-    let Ok(request) = serde_json::from_reader::<_, Value>(io::stdin().lock().take(REQUEST_BYTES_MAX)) else { return };
+    let Ok(request) = serde_json::from_reader::<_, Value>(io::stdin().lock().take(REQUEST_BYTES_MAX)) else {
+        return;
+    };
     let output = match (request["hook_event_name"].text(), agent_program) {
         ("PreToolUse", _) => codex::questions::ask_and_wait(&request, dir),
         ("PostToolUse", [program]) => codex::questions::ask_in_background(&request, dir, program).and(None),

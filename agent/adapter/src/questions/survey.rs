@@ -68,7 +68,12 @@ pub(crate) fn hidden_wait(dir: &Path) -> Option<String> {
 
 /// Creates a question for a dialog that the program reported to no hook, so that it does not wait unnoticed.
 pub fn note_wait(dir: &Path, what: &str) -> Result<()> {
-    save(dir, &format!("{AT_TERMINAL}-{}", status::now_ms()), "json", &Question::at_terminal(&format!("Waiting: {what}")))
+    save(
+        dir,
+        &format!("{AT_TERMINAL}-{}", status::now_ms()),
+        "json",
+        &Question::at_terminal(&format!("Waiting: {what}")),
+    )
 }
 
 pub fn deliver(dir: &Path, key: &str, answer: &Answer) -> Result<()> {

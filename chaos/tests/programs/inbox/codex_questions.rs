@@ -36,7 +36,8 @@ fn submit_in_terminal(farm: &SessionFarm, text: &str) {
 #[test]
 fn a_question_that_codex_waits_for_is_answered_in_attach_and_with_text() {
     // Codex offers the waiting tool to a model that it does not know, and outside plan mode only with this feature.
-    let arguments = ["-m", "stub", "--enable", "default_mode_request_user_input", "ask: Blue? ;; ask: Which fruit?"];
+    let arguments =
+        ["-m", "stub", "--enable", "default_mode_request_user_input", "ask: Blue? ;; ask: Which fruit?"];
     let farm = farm_with_codex(&[], &arguments);
     let colour = farm.await_question(SESSION, "Blue?");
     assert_eq!(farm.question(&colour)["choices"], json!(["Yes", "No"]));
@@ -77,7 +78,8 @@ fn a_question_that_codex_does_not_wait_for_is_answered_by_a_message_in_a_termina
 fn a_plan_of_codex_is_listed_in_full_until_the_terminal_accepts_it() {
     let farm = farm_with_codex(&[], &["hello"]);
     farm.await_turn(SESSION, 1);
-    farm.stub.set_fault(Some(Fault::Replace("THE-PLAN", r"<proposed_plan>\nPaint it red.\n</proposed_plan>")));
+    farm.stub
+        .set_fault(Some(Fault::Replace("THE-PLAN", r"<proposed_plan>\nPaint it red.\n</proposed_plan>")));
     farm.cli(&["send", SESSION, "\x1b[Z"]).ok();
     await_screen(&farm, "Plan mode");
     submit_in_terminal(&farm, "say: THE-PLAN");

@@ -42,6 +42,23 @@ fn a_missing_program_login_or_directory_is_named_with_the_next_step() {
 }
 
 #[test]
+fn a_long_message_reaches_a_chat_whole_and_one_above_the_limit_is_refused() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    let name = farm.asking_claude();
+    let long: String = (0..6000).map(|number| format!("wörd{number:04} ")).collect::<String>() + "end";
+    // Once as typed, with a correction, and once as programs send it.
+    farm.turn(&name, &format!("typo\x17typed {long}"));
+    assert!(!farm.request_with(&format!("typed {long}")).contains("typo"));
+    farm.turn(&name, &format!("\x10\"quoted\\n{long}\""));
+    farm.request_with(&format!("quoted\\n{long}"));
+
+    farm.cli(&["send", &name, &"x".repeat(65_536), "--key", "enter"]).refused(2, &["at most 65536"]);
+    assert_eq!(farm.turn(&name, "short")["last_sentence"], "Heard: short");
+    farm.cli(&["send", &name, "--key", "ctrl-d"]).ok();
+    farm.await_session(&name, "ended by Ctrl-D", |session| session["closed"] == true);
+}
+
+#[test]
 fn a_tree_that_is_larger_than_the_store_stays_on_its_host_and_says_so() {
     let mut farm = SessionFarm::start(Plan::default().configured("sessions: {bytes_max: 2000000}\n"), 0);
     farm.environment.push(("STRATAVORE_AGENT__RETAIN_DAYS".into(), "0".into()));

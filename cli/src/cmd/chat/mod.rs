@@ -21,8 +21,6 @@ use crate::{client, read, session};
 pub(super) const FIRST_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// Size of one call that sends input.
 const PIECE_BYTES: usize = 64 * 1024;
-/// A terminal drops the rest of a longer line.
-const TERMINAL_LINE_BYTES_MAX: usize = 4095;
 /// For an election, and for the host to find another node.
 const TYPING_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_millis(500);
@@ -106,16 +104,10 @@ pub(super) async fn tell(app: &App, session: &Session, message: &str, no_queue: 
 /// Sends a command to a live chat, once.
 pub(super) async fn order(app: &App, session: &Session, order: &Order) -> Result<()> {
     let line = order.line();
-    let has_terminal = session.spec.as_ref().is_some_and(|spec| spec.tty);
     let is_chat = session::spec(session).chat || session::kind(session) == Kind::Acp;
-    if !is_chat || (has_terminal && line.len() > TERMINAL_LINE_BYTES_MAX) {
-        let cause = if is_chat {
-            "its terminal takes 4,095 bytes a line"
-        } else {
-            "it runs as a task, or on its own screen"
-        };
+    if !is_chat {
         return Err(Failure::new(Exit::Conflict, format!("{} cannot take this message", session.name))
-            .cause(cause)
+            .cause("it runs as a task, or on its own screen")
             .next("stop it and send the message again: it then goes on as a chat"));
     }
     let (mut rest, began) = (line.as_str(), Instant::now());
