@@ -1,10 +1,11 @@
-//! Every command has an example in its help, and every example is a command line that the grammar takes.
+//! Tests that every command has an example in its help text, and that the parser accepts every example.
 
 use std::ffi::OsString;
 
 use clap::Command;
 
-/// The words of the `stratavore` command in a line of help, as a shell would split them; none if it has none.
+/// Extracts the `stratavore` command from a line of help text, and splits it as a shell would. Returns no words if the line has no such
+/// command.
 fn words(line: &str) -> Vec<String> {
     let line = line.strip_prefix("Example: ").or_else(|| line.strip_prefix("  ")).unwrap_or_default();
     let (mut words, mut quote) = (vec![String::new()], None);
@@ -16,39 +17,39 @@ fn words(line: &str) -> Vec<String> {
             _ => words.last_mut().unwrap().push(letter),
         }
     }
-    let is_own = |word: &String| !word.starts_with(['#', '|', '<', '>', '&']);
+    let is_argument = |word: &String| !word.starts_with(['#', '|', '<', '>', '&']);
     let words = words.into_iter().filter(|word| !word.is_empty()).take_while(|word| word != "#");
-    words.skip_while(|word| word != "stratavore").take_while(is_own).collect()
+    words.skip_while(|word| word != "stratavore").take_while(is_argument).collect()
 }
 
-fn check(command: &Command, faults: &mut Vec<String>) {
+fn check(command: &Command, problems: &mut Vec<String>) {
     let name = command.get_bin_name().unwrap_or_else(|| command.get_name());
     let after = command.get_after_help().or_else(|| command.get_after_long_help());
     let after = after.map(ToString::to_string).unwrap_or_default();
     let examples: Vec<_> = after.lines().map(words).filter(|words| !words.is_empty()).collect();
     if examples.is_empty() && !command.has_subcommands() {
-        faults.push(format!("{name} has no example"));
+        problems.push(format!("{name} has no example"));
     }
     for example in examples {
         if let Err(error) = super::parse(example.iter().map(OsString::from)) {
-            faults.push(format!("{}: {error}", example.join(" ")));
+            problems.push(format!("{}: {error}", example.join(" ")));
         } else if command.get_name() != "stratavore" && !example.iter().any(|word| word == command.get_name())
         {
             // Help may show a step that comes before or after, if it also shows the command itself.
-            faults.extend(
+            problems.extend(
                 (!after.contains(name)).then(|| format!("{name} has only examples of other commands")),
             );
         }
     }
-    command.get_subcommands().filter(|inner| !inner.is_hide_set()).for_each(|inner| check(inner, faults));
+    command.get_subcommands().filter(|inner| !inner.is_hide_set()).for_each(|inner| check(inner, problems));
 }
 
 #[test]
 fn every_command_has_an_example_that_parses() {
-    let (mut grammar, mut faults) = (super::grammar(), Vec::new());
+    let (mut grammar, mut problems) = (super::grammar(), Vec::new());
     grammar.build();
-    check(&grammar, &mut faults);
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    check(&grammar, &mut problems);
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
 #[test]

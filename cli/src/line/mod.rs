@@ -1,8 +1,8 @@
-//! The command line as typed. The grammar of each command is in its file in `cmd`.
+//! Parses the command line. The arguments of each command are defined in its own file in `cmd`.
 //!
-//! Bare `stratavore PROJECT …` is an external subcommand for clap, so its rest is parsed a second time with the
-//! arguments of `launch`. The second parser knows the global flags too, because after a project name clap leaves
-//! them in the rest.
+//! `stratavore PROJECT …` without a command is the "smart launch", which attaches to the project's runner or launches one. clap treats it
+//! as an external subcommand, so its words are parsed a second time, with the arguments of `launch`. The second parser also knows the
+//! global flags, because clap does not extract those that follow the project name.
 
 #[cfg(test)]
 mod examples;
@@ -36,7 +36,7 @@ struct Cli {
     command: Command,
 }
 
-/// A whole command line.
+/// A parsed command line.
 #[derive(Debug, Clone)]
 pub(crate) struct Invocation {
     pub(crate) globals: Globals,
@@ -52,16 +52,16 @@ struct SmartCli {
     smart: SmartArgs,
 }
 
-/// The whole grammar, for completion and help.
+/// The clap definition of all commands, for completion and help.
 pub(crate) fn grammar() -> clap::Command {
     Cli::command()
 }
 
-/// The grammar that the shell completes from.
+/// The clap definition with the completers for project names, contexts and paths.
 pub(crate) fn for_completion() -> clap::Command {
     let mut grammar =
         complete::with_projects(grammar().mut_arg("context", |context| context.add(complete::contexts())));
-    // The arguments of commands are not there before.
+    // Subcommands define their arguments lazily, so they exist only after `build`.
     grammar.build();
     complete::with_paths(grammar)
 }
@@ -79,33 +79,35 @@ pub(crate) fn command_names() -> Vec<String> {
 /// Parses a command line, program name first.
 ///
 /// # Errors
-/// clap's own error; `--help` and `--version` come this way too.
+/// clap's error. `--help` and `--version` are also returned as errors.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocation, clap::Error> {
-    let Cli { globals, command } = Cli::try_parse_from(global_first(with_reason(line)))?;
+    let Cli { globals, command } = Cli::try_parse_from(move_global_flag(join_god_reason(line)))?;
     let Command::Smart(rest) = command else {
         return Ok(Invocation { globals, action: Action::Command(command) });
     };
     let typed = SmartCli::command()
         .try_get_matches_from(std::iter::once(OsString::from("stratavore")).chain(rest))?;
-    let later = Globals::from_arg_matches(&typed)?;
+    let trailing_globals = Globals::from_arg_matches(&typed)?;
     let mut smart = SmartArgs::from_arg_matches(&typed)?;
-    smart.new |= !smart.is_bare(&typed) || globals.god.is_some() || later.god.is_some();
-    Ok(Invocation { globals: globals.merged(later, &typed), action: Action::Smart(Box::new(smart)) })
+    smart.new |= !smart.is_bare(&typed) || globals.god.is_some() || trailing_globals.god.is_some();
+    Ok(Invocation { globals: globals.merged(trailing_globals, &typed), action: Action::Smart(Box::new(smart)) })
 }
 
-/// The `--global` of `quotas set` stands in for the project, wherever it is typed.
-fn global_first(mut line: Vec<OsString>) -> Vec<OsString> {
-    let own = &line[..line.iter().position(|word| word == "--").unwrap_or(line.len())];
-    let first = own.windows(2).position(|words| words[0] == "quotas" && words[1] == "set").map(|at| at + 2);
-    let typed = own.iter().position(|word| word == "--global");
+/// Moves `--global` to directly after `quotas set`. It takes the place of the positional project argument, but users may type it
+/// anywhere.
+fn move_global_flag(mut line: Vec<OsString>) -> Vec<OsString> {
+    let options = &line[..line.iter().position(|word| word == "--").unwrap_or(line.len())];
+    let first = options.windows(2).position(|words| words[0] == "quotas" && words[1] == "set").map(|at| at + 2);
+    let typed = options.iter().position(|word| word == "--global");
     if let Some((first, typed)) = first.zip(typed).filter(|(first, typed)| first < typed) {
         line[first..=typed].rotate_right(1);
     }
     line
 }
 
-/// `--god REASON` as one word: clap alone would take the command of `--god kill all` for a reason.
-fn with_reason(line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+/// Rewrites `--god REASON` as `--god=REASON`, unless the next word is an option or a command. The flag lifts quotas and budgets for the
+/// given reason. If clap took the next word itself, it would read `kill` in `--god kill all` as the reason.
+fn join_god_reason(line: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut line = Vec::from_iter(line);
     let is_reason = |word: &str| !word.starts_with('-') && !command_names().iter().any(|name| name == word);
     if let Some(at) = line.iter().take_while(|word| *word != "--").position(|word| word == "--god")
@@ -135,14 +137,15 @@ mod tests {
     }
 
     #[test]
-    fn the_grammar_is_sound() {
+    fn clap_accepts_the_command_definitions() {
         Cli::command().debug_assert();
         SmartCli::command().debug_assert();
     }
 
-    /// A deferred grammar is added last, so a doc comment on a struct of arguments would replace the command's own line.
+    /// A subcommand's arguments are added lazily, after its description, so a doc comment on its argument struct would replace that
+    /// description.
     #[test]
-    fn help_says_of_each_command_what_the_list_says() {
+    fn a_commands_help_has_the_same_description_as_the_command_list() {
         let lines = |grammar: &clap::Command| -> Vec<Option<String>> {
             grammar.get_subcommands().map(|command| command.get_about().map(ToString::to_string)).collect()
         };
@@ -159,7 +162,7 @@ mod tests {
         assert!(new.new);
         let (_, with_command) = smart(&["demo", "--", "claude", "-p", "hi"]);
         assert_eq!(with_command.launch.command, ["claude", "-p", "hi"]);
-        assert!(with_command.new, "a command of its own never attaches to something else");
+        assert!(with_command.new, "an explicit command always launches a new runner");
     }
 
     #[test]
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn every_spelling_of_the_contract_parses() {
+    fn all_command_lines_of_the_first_release_parse() {
         for line in [
             "new demo --path /tmp --max-runners 3 -- bash -l",
             "projects",
@@ -285,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_excludes_each_other_is_refused() {
+    fn conflicting_missing_and_invalid_arguments_are_refused() {
         for line in [
             "attach x --observe --steal",
             "send x",

@@ -1,5 +1,5 @@
-//! Reports a wrong command line in the same three lines as every other error, and has the third fix of the smart launch: a mistyped
-//! command is never taken for a project.
+//! Reports a wrong command line in the same three lines (`error:`, `cause:`, `next:`) as every other error. Since `stratavore PROJECT` is
+//! valid without a command, this file also recognises mistyped commands, so that they are not mistaken for missing projects.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -9,11 +9,11 @@ use clap::error::{ContextKind, ErrorKind};
 use crate::errors::{Exit, Failure};
 use crate::filter;
 
-/// Commands of the surface that arrive with later releases; no project is meant by them.
-const LATER: &[&str] = &["reconcile", "daemon", "chaos"];
+/// Names that are planned as commands of later releases.
+const PLANNED_COMMANDS: &[&str] = &["reconcile", "daemon", "chaos"];
 
-/// Words that people take for commands, and where they are.
-const ELSEWHERE: [(&str, &str); 10] = [
+/// Words that users often try as commands, each with the real command.
+const COMMON_GUESSES: [(&str, &str); 10] = [
     ("ls", "stratavore runners"),
     ("list", "stratavore runners"),
     ("run", "stratavore launch"),
@@ -26,11 +26,11 @@ const ELSEWHERE: [(&str, &str); 10] = [
     ("config", "stratavored config show"),
 ];
 
-/// Never the next step after a guess.
+/// Commands that are never suggested as the next step for a mistyped word, because a wrong guess would do damage.
 const DESTRUCTIVE: [&str; 4] = ["down", "kill", "restart", "rewind"];
 
-/// Commands of the first release, with their aliases: no project has such a name. The list is frozen. A project named like a later
-/// command keeps working, and so does the script that creates it.
+/// The commands and aliases of the first release, which no project may be named after. The list must not grow: existing projects that
+/// share a name with a newer command, and scripts that create them, have to keep working.
 const RESERVED: [&str; 36] = [
     "up",
     "down",
@@ -70,10 +70,11 @@ const RESERVED: [&str; 36] = [
     "help",
 ];
 
-/// A word of so many letters may have two typing errors. Shorter ones would all look alike: `web` and `new`, `docs` and `down`.
+/// From this length on, a word may differ from a command by two edits instead of one. Two edits would make short words match too easily:
+/// `web` and `new`, `docs` and `down`.
 const LONG_WORD: usize = 5;
 
-/// What clap may know of the right line, and how it is introduced.
+/// The kinds of hint that a clap error can carry, each with the label that we print before it.
 const HINTS: [(ContextKind, &str); 6] = [
     (ContextKind::ValidValue, "possible values"),
     (ContextKind::ValidSubcommand, "subcommands"),
@@ -111,7 +112,8 @@ pub(crate) fn failure(error: &clap::Error, line: &[OsString]) -> Option<Failure>
             other.as_str()?.to_owned()
         }
     };
-    // Its tip would hand a mistyped option to the runner.
+    // clap's tip is to pass the unknown option after `--`. If a similar option exists, that would only send a typo to the runner's
+    // command.
     let misleads = |kind| kind == ContextKind::Suggested && error.get(ContextKind::SuggestedArg).is_some();
     let hints =
         HINTS.into_iter().filter(|(kind, _)| !misleads(*kind)).map(|(kind, label)| (label, part(kind)));
@@ -148,7 +150,7 @@ fn first_word(line: &[OsString]) -> Option<String> {
     super::grammar().ignore_errors(true).try_get_matches_from(line).ok()?.subcommand_name().map(str::to_owned)
 }
 
-/// The innermost command that a wrong line names.
+/// The innermost subcommand that an invalid command line names.
 fn command_of(line: &[OsString]) -> clap::Command {
     let matches = super::grammar().ignore_errors(true).try_get_matches_from(line).unwrap_or_default();
     let names = std::iter::successors(matches.subcommand(), |(_, inner)| inner.subcommand());
@@ -157,15 +159,15 @@ fn command_of(line: &[OsString]) -> clap::Command {
     names.fold(&grammar, |command, (name, _)| command.find_subcommand(name).unwrap_or(command)).clone()
 }
 
-/// The failure that a bare `stratavore NAME` deserves when there is no such project but a command that looks
-/// like it, or one that comes later. `None`: it may well be a project that is missing.
+/// The error for `stratavore NAME` when no such project exists and NAME resembles a command or is a planned one. Returns `None` if NAME
+/// is more likely a missing project.
 pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
-    if LATER.contains(&name) {
+    if PLANNED_COMMANDS.contains(&name) {
         let failure = Failure::usage(format!("there is no command \"{name}\" yet"));
         return Some(failure.cause("it arrives with a later release, and there is no project of that name"));
     }
     let failure = Failure::usage(format!("unrecognized command or project \"{}\"", filter::one_line(name)));
-    if let Some((_, command)) = ELSEWHERE.iter().find(|(word, _)| *word == name) {
+    if let Some((_, command)) = COMMON_GUESSES.iter().find(|(word, _)| *word == name) {
         return Some(
             failure.cause(format!("a similar command exists: {command}")).next(format!("{command} --help")),
         );
@@ -191,7 +193,7 @@ pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
     })
 }
 
-/// Refuses a project name that bare `stratavore NAME` could never reach.
+/// Refuses a project name that `stratavore NAME` would interpret as a command.
 ///
 /// # Errors
 /// A usage failure when the name is a command's.
@@ -204,9 +206,11 @@ pub(crate) fn refuse_reserved(name: &str) -> Result<(), Failure> {
         .next(format!("stratavore new {name}-project")))
 }
 
-/// How a project is reached: by its name alone, unless a command has that name or will have it.
+/// The command to suggest for starting a project: `stratavore PROJECT`, or `stratavore launch PROJECT` if the name is a current or
+/// planned command.
+// RENAME: start_command_for
 pub(crate) fn reached_by(project: &str) -> String {
-    let is_command = LATER.contains(&project) || super::command_names().iter().any(|name| name == project);
+    let is_command = PLANNED_COMMANDS.contains(&project) || super::command_names().iter().any(|name| name == project);
     format!("stratavore {}{project}", if is_command { "launch " } else { "" })
 }
 
@@ -221,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_mistake_names_its_words_and_its_command() {
-        for (line, said, command) in [
+    fn each_error_names_the_wrong_argument_and_the_command() {
+        for (line, expected, command) in [
             ("attach x --observe --steal", "'--observe' cannot be used with '--steal'", "attach"),
             ("status --stale --stale", "'--stale' cannot be used multiple times", "status"),
             ("status --stale=yes", "unexpected value 'yes' for '--stale'", "status"),
@@ -231,7 +235,7 @@ mod tests {
             ("--context status hosts label h", "<KEY=VALUE|KEY->", "hosts label"),
         ] {
             let text = rendered(line);
-            assert!(text.contains(said), "{line}: {text}");
+            assert!(text.contains(expected), "{line}: {text}");
             assert!(text.ends_with(&format!("next: stratavore {command} --help\n")), "{line}: {text}");
         }
     }
@@ -282,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_later_releases_are_said_to_be_that() {
+    fn a_planned_command_is_reported_as_not_available_yet() {
         let failure = mistyped_command("daemon").unwrap();
         assert_eq!(failure.exit(), Exit::Usage);
         assert!(failure.render().contains("later release"));
@@ -299,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_that_is_called_like_a_later_command_is_launched_by_its_name() {
+    fn a_project_named_like_a_newer_command_needs_launch() {
         assert!(refuse_reserved("sessions").is_ok());
         assert_eq!(reached_by("sessions"), "stratavore launch sessions");
         assert_eq!(reached_by("web"), "stratavore web");

@@ -1,4 +1,8 @@
-//! A session's content in the store.
+//! Reads a session's conversation and checkpoints from the cluster's session store. A checkpoint is a snapshot of the session's files,
+//! and a turn is one message with all the work that follows from it.
+//!
+//! The store keeps a session as a journal of records, with one part for each start of the session (an epoch). A `Point` is a position in
+//! that journal, and a `Mark` is the record of a checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +18,7 @@ use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// One message, for readers.
+/// One message of a conversation.
 #[derive(Debug, Serialize)]
 pub(crate) struct TranscriptMessage {
     pub(crate) turn: u32,
@@ -22,29 +26,32 @@ pub(crate) struct TranscriptMessage {
     pub(crate) text: String,
 }
 
-/// A stretch of journal.
+/// The content of a range of the journal.
 #[derive(Debug, Default)]
 pub(crate) struct Content {
     pub(crate) end: Point,
+    // RENAME: messages
     pub(crate) said: Vec<TranscriptMessage>,
-    /// Each with the position after it.
+    /// The checkpoints, each with the journal position after its record.
+    // RENAME: checkpoints
     pub(crate) marks: Vec<(Point, Mark)>,
-    /// The program's own transcripts, if they were asked for.
+    /// The agent program's own transcript files by name, if the caller asked for them.
     pub(crate) files: BTreeMap<String, String>,
 }
 
-/// The conversation.
+/// Reads the whole session as it is stored now. `with_files` includes the agent program's transcript files.
 pub(crate) async fn read(app: &App, session: &Session, with_files: bool) -> Result<Content> {
     let store = Store::new(app, "read the session");
     let end = conversation::ends(&store, &session.id).await?.pop();
-    gather(&store, Records::until(&store, &session.id, end).await?, end.unwrap_or_default(), with_files).await
+    collect_records(&store, Records::until(&store, &session.id, end).await?, end.unwrap_or_default(), with_files).await
 }
 
-/// The same, after a host on which it runs has stored its tree as it is now.
+/// Like [`read`], but first asks the session's host to checkpoint the current files. If the host cannot, the user is told how old the
+/// newest checkpoint is.
 pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -> Result<Content> {
-    let is_there =
+    let host_has_files =
         !matches!(session.state.as_str(), "lost" | "pending" | "found") && !super::summary(session).closed;
-    let failed = if is_there && !session.host.is_empty() {
+    let failed = if host_has_files && !session.host.is_empty() {
         tunnel::order(app, session, Purpose::Checkpoint(true)).await.err()
     } else {
         None
@@ -59,27 +66,30 @@ pub(crate) async fn read_fresh(app: &App, session: &Session, with_files: bool) -
     Ok(content)
 }
 
-/// S2: the content that hosts have written after the resume points.
+/// Reads the late content: records that a disconnected host wrote after the session had already been resumed elsewhere. They are kept,
+/// but are not part of the conversation (rule S2 in docs/protocol.md).
+// RENAME: read_late
 pub(crate) async fn late(app: &App, session: &Session) -> Result<Vec<Content>> {
     let store = Store::new(app, "read the session");
     let ends = conversation::ends(&store, &session.id).await?;
     let parts = conversation::parts(&store, &session.id, ends.last().copied()).await?;
     let mut all = Vec::new();
     for end in ends {
-        let joint = parts.iter().find(|part| part.epoch == end.epoch).map_or(0, |part| part.offset);
-        all.push(gather(&store, Records::of(&session.id, vec![end]).skipping(joint), end, false).await?);
+        let resume_offset = parts.iter().find(|part| part.epoch == end.epoch).map_or(0, |part| part.offset);
+        all.push(collect_records(&store, Records::of(&session.id, vec![end]).skipping(resume_offset), end, false).await?);
     }
     all.retain(|content| !content.said.is_empty() || !content.marks.is_empty());
     Ok(all)
 }
 
-/// The conversation as it was at a position, which may be a late one.
+/// Reads the session as it was at a position, which may be within late content.
+// RENAME: read_until
 pub(crate) async fn until(app: &App, session: &Session, end: Point) -> Result<Content> {
     let store = Store::new(app, "read the session");
-    gather(&store, Records::until(&store, &session.id, Some(end)).await?, end, false).await
+    collect_records(&store, Records::until(&store, &session.id, Some(end)).await?, end, false).await
 }
 
-async fn gather(store: &Store<'_>, mut records: Records, end: Point, with_files: bool) -> Result<Content> {
+async fn collect_records(store: &Store<'_>, mut records: Records, end: Point, with_files: bool) -> Result<Content> {
     let (mut content, mut turn) = (Content { end, ..Content::default() }, 1);
     while let Some(record) = records.next(store).await? {
         match record {
@@ -96,7 +106,9 @@ async fn gather(store: &Store<'_>, mut records: Records, end: Point, with_files:
 }
 
 impl Content {
-    /// The checkpoint at the end of a turn, 0 being the beginning; without one the newest.
+    /// Returns the checkpoint at the end of a turn, where turn 0 is the start of the session. Without a turn it returns the newest
+    /// checkpoint.
+    // RENAME: checkpoint_of_turn
     pub(crate) fn mark(&self, session: &Session, turn: Option<u32>) -> Result<&Mark> {
         let mut marks = self.marks.iter().map(|(_, mark)| mark);
         let found = match turn {
@@ -110,14 +122,14 @@ impl Content {
             ));
         }
         found.ok_or_else(|| {
-            let (of, summary) =
+            let (of_turn, summary) =
                 (turn.map(|turn| format!(" of turn {turn}")).unwrap_or_default(), super::summary(session));
             let cause = if summary.problem.is_empty() {
                 format!("it has {} turns and is {}", summary.turns, session.state)
             } else {
                 summary.problem
             };
-            Failure::new(Exit::NotFound, format!("session {} has no checkpoint{of}", session.name))
+            Failure::new(Exit::NotFound, format!("session {} has no checkpoint{of_turn}", session.name))
                 .cause(cause)
                 .next(format!("stratavore sessions show {}", session.name))
         })

@@ -1,4 +1,5 @@
-//! Code shared by the session commands: rows, the store, trees on this machine, and the connection to a session's host.
+//! Code that the session commands share. This file reads sessions from the cluster's state. The submodules read a session's stored
+//! content, transfer its files, and connect to its host.
 
 pub(crate) mod content;
 pub(crate) mod store;
@@ -14,7 +15,7 @@ use crate::app::App;
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 
-/// The session that a person has named.
+/// Looks up a session by name, id or unique id prefix.
 pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
     let call = async |channel| {
         client::sessions(channel).get_session(GetSessionRequest { session: name.into() }).await
@@ -22,7 +23,9 @@ pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
     Ok(Box::pin(app.client()?.read(&format!("find session {name}"), call)).await?.session.unwrap_or_default())
 }
 
-/// The same, with a row if it had none.
+/// Like [`get`], but first registers a session in the state `found`. Such a session exists only as files in the session store, for
+/// example after an import or a restore.
+// RENAME: get_or_adopt
 pub(crate) async fn adopted(app: &App, name: &str) -> Result<Session> {
     let session = get(app, name).await?;
     if session.state != "found" {
@@ -39,7 +42,7 @@ pub(crate) async fn adopted(app: &App, name: &str) -> Result<Session> {
         .unwrap_or_default())
 }
 
-/// All pages, the most recently active session first; and how many found ones are left out.
+/// Returns all matching sessions, the most recently active first. Also returns how many sessions in the state `found` were left out.
 pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<(Vec<Session>, u32)> {
     let mut all: Vec<Session> = Vec::new();
     loop {
@@ -66,12 +69,12 @@ pub(crate) fn kind(session: &Session) -> Kind {
     Kind::parse(&spec(session).agent).unwrap_or(Kind::Command)
 }
 
-/// For what has gone wrong on this machine; the error's own text has the next step.
+/// Returns a function that converts a local error into the failure "cannot WHAT", with the error as its cause.
 pub(crate) fn cannot<E: std::fmt::Display>(what: impl std::fmt::Display) -> impl Fn(E) -> Failure {
     move |error| Failure::new(Exit::Generic, format!("cannot {what}")).cause(error.to_string())
 }
 
-/// A variable of this process, as the adapters ask for them.
+/// Reads an environment variable. An empty value counts as unset.
 pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -1,4 +1,5 @@
-//! The store through any node, with progress on stderr.
+//! The client of the session store, where the nodes keep the conversations and files of sessions. It works through any node, and prints
+//! the progress of long transfers to stderr.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -14,11 +15,11 @@ use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{client, filter, view};
 
-/// See the module.
+/// Access to the store for one operation.
 #[derive(Debug)]
 pub(crate) struct Store<'a> {
     app: &'a App,
-    /// What the calls are for, in words.
+    /// The operation as it appears in progress lines and errors, such as "send the files".
     doing: &'static str,
     meter: RefCell<Meter>,
 }
@@ -32,7 +33,7 @@ impl<'a> Store<'a> {
 impl Remote for Store<'_> {
     type Error = Failure;
 
-    /// Uses the timeout of a change, since every call may be retried: an election must not end a long transfer.
+    /// Every store call is safe to repeat, so this uses the longer retry period of `mutate`. An election must not abort a long transfer.
     async fn call(&self, request: StoreRequest) -> Result<StoreResponse> {
         let call = async |channel, _| client::sessions(channel).use_store(request.clone()).await;
         self.app.client()?.mutate(self.doing, None, call).await
@@ -52,9 +53,10 @@ impl From<RemoteError> for Failure {
     }
 }
 
-/// Sends the person's own settings for this kind of agent, unless the project has them; the name of their object.
+/// Uploads the user's personal settings for this agent program, unless the project already has an identical copy in the store. Returns
+/// the name of the stored object.
 pub(crate) async fn upload_settings(app: &App, project: &str, kind: Kind, dir: &Path) -> Result<String> {
-    // A launch from a runner gets that runner's settings from the node.
+    // A session that is launched from inside a runner inherits that runner's settings, which the node fills in.
     if app.runner_access().is_some() {
         return Ok(String::new());
     }

@@ -1,4 +1,5 @@
-//! Transfers work trees between this machine and the store, through a vault that lasts for one command.
+//! Transfers a session's files (its tree) between this machine and the cluster's session store. The files travel as checkpoints, which
+//! are snapshots of the tree. They pass through a vault, a local store of checkpoint data, in a temporary directory.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -17,8 +18,9 @@ use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{filter, view};
 
-/// See the module.
+/// A temporary vault, which is deleted when this is dropped.
 #[derive(Debug)]
+// RENAME: TempVault
 pub(crate) struct Scratch {
     dir: TempDir,
     pub(crate) vault: Vault,
@@ -36,7 +38,9 @@ impl Scratch {
         trees.fetch(&Store::new(app, "fetch the files"), &self.vault, &self.vault.missing(checkpoint)).await
     }
 
-    /// On another thread, so that Ctrl-C and the connection are attended to.
+    /// Runs `work` on the vault in a blocking thread, so that Ctrl-C and the connection are still handled. `doing` names the operation in
+    /// errors.
+    // RENAME: run_blocking
     pub(crate) async fn work<T: Send + 'static>(
         &self,
         doing: &str,
@@ -56,7 +60,8 @@ impl Scratch {
     }
 }
 
-/// The real path of a directory that may be sent.
+/// Checks that a directory may be uploaded, and returns its canonical path.
+// RENAME: uploadable_directory
 pub(crate) fn source(typed: &Path) -> Result<PathBuf> {
     let refused = |why: String| {
         Failure::usage(format!("{} cannot be sent", typed.display()))
@@ -76,7 +81,8 @@ pub(crate) fn source(typed: &Path) -> Result<PathBuf> {
     Ok(real)
 }
 
-/// Stores a tree of this machine, uncommitted work included, as the beginning of a session.
+/// Uploads a local directory, including uncommitted work, as the first checkpoint of a session. Returns the record for the session's
+/// journal.
 pub(crate) async fn send(app: &App, trees: Trees<'_>, tree: PathBuf, turn: u32) -> Result<Mark> {
     let (store, scratch) = (Store::new(app, "send the files"), Scratch::new()?);
     let histories = trees.histories(&store).await?;
@@ -110,6 +116,8 @@ pub(crate) async fn restore(app: &App, session: &Session, checkpoint: Checkpoint
     scratch.work(&doing, move |vault, progress| vault.restore(&checkpoint, &dir, progress)).await
 }
 
+/// Tells the user which files the checkpoint does not contain.
+// RENAME: warn_about_omitted_files
 pub(crate) fn tell_left_out(checkpoint: &Checkpoint) {
     if !checkpoint.left_out.is_empty() {
         view::tell(&filter::one_line(&format!("left out: {}", checkpoint.left_out.join(", "))));

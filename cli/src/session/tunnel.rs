@@ -1,6 +1,8 @@
-//! A stream to the host of a session. It is not reopened when it breaks: its operation may already have happened.
+//! A stream through a node to the host of a session. Commands use it to run a program in the session's directory, to connect to a port,
+//! or to have the host store or rewind the session's files. A broken stream is not reopened, because the operation may already have
+//! happened.
 
-use stratavore_proto::v1::attach_request::Message as Typed;
+use stratavore_proto::v1::attach_request::Message as InputMessage;
 use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{
     self, AttachOutput, AttachRequest, AttachResponse, Session, TunnelOpen, TunnelRequest, attach_response,
@@ -15,19 +17,20 @@ use crate::app::App;
 use crate::client;
 use crate::errors::{Failure, Result};
 
-const QUEUED: usize = 8;
+const QUEUE_CAPACITY: usize = 8;
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The sending half. Dropping it tells the host that the user has disconnected.
 #[derive(Debug)]
 pub(crate) struct TunnelSender(mpsc::Sender<TunnelRequest>);
 
-/// From the host.
+/// The receiving half.
 #[derive(Debug)]
 pub(crate) struct TunnelReceiver {
     stream: Box<Streaming<AttachResponse>>,
+    /// The operation as it appears in errors.
     doing: String,
-    /// Known once [`Self::next`] has returned none.
+    /// The exit status. It is valid once [`Self::next`] has returned `None`.
     pub(crate) exit: v1::Exit,
 }
 
@@ -46,32 +49,33 @@ pub(crate) async fn open(
     let open =
         tunnel_request::Message::Open(TunnelOpen { session_id: session.id.clone(), purpose: Some(purpose) });
     let call = async |channel| {
-        let (up, requests) = mpsc::channel(QUEUED);
-        up.try_send(TunnelRequest { message: Some(open.clone()) }).ok();
+        let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
+        sender.try_send(TunnelRequest { message: Some(open.clone()) }).ok();
         Ok(client::sessions(channel)
             .tunnel(ReceiverStream::new(requests))
             .await?
-            .map(|stream| (up, Box::new(stream))))
+            .map(|stream| (sender, Box::new(stream))))
     };
-    let (up, stream) = Box::pin(app.client()?.read(&doing, call)).await?;
-    Ok((TunnelSender(up), TunnelReceiver { stream, doing, exit: v1::Exit::default() }))
+    let (sender, stream) = Box::pin(app.client()?.read(&doing, call)).await?;
+    Ok((TunnelSender(sender), TunnelReceiver { stream, doing, exit: v1::Exit::default() }))
 }
 
-/// Has the host do something, and waits for that.
+/// Asks the host for an operation without input or output, and waits until it is done.
+// RENAME: run_on_host
 pub(crate) async fn order(app: &App, session: &Session, purpose: Purpose) -> Result<()> {
-    let (_up, mut down) = open(app, session, purpose).await?;
-    while down.next().await?.is_some() {}
+    let (_sender, mut receiver) = open(app, session, purpose).await?;
+    while receiver.next().await?.is_some() {}
     Ok(())
 }
 
 impl TunnelSender {
-    /// A broken stream shows in [`TunnelReceiver::next`].
-    pub(crate) async fn send(&self, message: Typed) {
+    /// Sends a message. If the stream is broken, [`TunnelReceiver::next`] reports that.
+    pub(crate) async fn send(&self, message: InputMessage) {
         let message = Some(tunnel_request::Message::Input(AttachRequest { message: Some(message) }));
         self.0.send(TunnelRequest { message }).await.ok();
     }
 
-    /// Sends all that `from` has, and then its end.
+    /// Sends everything that `from` yields, followed by the end of input. It calls `sent` with the size of each chunk.
     pub(crate) async fn send_all(
         &self,
         mut from: impl AsyncRead + Unpin,
@@ -80,17 +84,17 @@ impl TunnelSender {
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
             if from.read_buf(&mut chunk).await? == 0 || self.0.is_closed() {
-                self.send(Typed::CloseInput(true)).await;
+                self.send(InputMessage::CloseInput(true)).await;
                 return Ok(());
             }
             sent(chunk.len());
-            self.send(Typed::Input(chunk.into())).await;
+            self.send(InputMessage::Input(chunk.into())).await;
         }
     }
 }
 
 impl TunnelReceiver {
-    /// None at its end.
+    /// Returns the next output, or `None` when the operation has ended.
     pub(crate) async fn next(&mut self) -> Result<Option<AttachOutput>> {
         loop {
             let message = self.stream.message().await.and_then(|message| {

@@ -1,55 +1,57 @@
-//! Finds the detach keys in what is typed. Pure: bytes in, bytes to send and perhaps "detach" out.
+//! Finds the detach keys in the input of `stratavore attach`, and separates them from the bytes to forward to the runner. The first
+//! detach key is called the prefix. The prefix followed by a digit answers an agent's question, if one is shown.
 //!
-//! Programs may switch the outer terminal to a keyboard protocol that reports Ctrl-] as an escape sequence
-//! (kitty's `CSI 93;5u`, xterm's `CSI 27;5;93~`); those spellings count as the same key.
+//! A program may switch the user's terminal to a keyboard protocol that reports Ctrl-] as an escape sequence (kitty's `CSI 93;5u`,
+//! xterm's `CSI 27;5;93~`). These sequences count as the same key.
 
 use crate::keys;
 
 /// Ctrl-] then d.
 pub(crate) const DEFAULT_KEYS: &str = "ctrl-],d";
 
-/// Longest escape sequence that is looked at as one key.
+/// The longest escape sequence that is parsed as one key.
 const SEQUENCE_BYTES_MAX: usize = 24;
 
-/// Modifier bits of the keyboard protocols: control, and the two locks, which mean nothing here.
+/// Modifier bits in the keyboard protocols. Caps Lock and Num Lock are ignored.
 const MODIFIER_CONTROL: u32 = 4;
 const MODIFIER_LOCKS: u32 = 64 | 128;
 
-/// What a terminal puts around pasted text, if the program has asked for it.
+/// The markers of a bracketed paste. A terminal sends them only if the program has enabled that mode.
 const PASTE_START: [u8; 6] = *b"\x1b[200~";
 const PASTE_END: [u8; 6] = *b"\x1b[201~";
 
-/// The parser of one attached keyboard.
+/// Parses the input of one attached terminal.
 #[derive(Debug)]
 pub(crate) struct DetachParser {
-    /// One control or printable character per key.
+    /// The detach keys, each as one ASCII byte.
     keys: Vec<u8>,
-    /// How many of them have been typed.
+    /// How many of the detach keys have been typed so far.
     matched: usize,
-    /// The bytes typed for those keys, in case they do not end in a detach.
+    /// The bytes of the matched keys. They are forwarded if the remaining detach keys do not follow.
     held: Vec<u8>,
-    /// The last bytes, since a read may end inside a paste marker.
+    /// The last six bytes, kept because a paste marker may be split between two reads.
     recent: [u8; 6],
     pasting: bool,
-    /// How many digits, from 1 up, have a meaning after the first key.
+    /// The digits from 1 to this number select an answer when they follow the prefix.
     digits: u8,
+    /// The index of the answer that the user has selected.
     digit: Option<u8>,
 }
 
 /// The result of parsing typed bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Typed {
-    /// To send to the runner.
+    /// The bytes to send to the runner.
     pub(crate) forward: Vec<u8>,
     /// The detach keys were typed; what came after them is dropped.
     pub(crate) detach: bool,
 }
 
 impl DetachParser {
-    /// `keys` as `--detach-keys` takes them: key names with commas between.
+    /// Parses the value of `--detach-keys`, a comma-separated list of key names.
     ///
     /// # Errors
-    /// What is wrong with them, for a person.
+    /// A message for the user if a name is not a usable key.
     pub(crate) fn new(keys: &str) -> Result<Self, String> {
         let mut parsed = Vec::new();
         for name in keys.split(',') {
@@ -69,7 +71,7 @@ impl DetachParser {
         })
     }
 
-    /// Takes typed bytes.
+    /// Parses the next chunk of input.
     pub(crate) fn push(&mut self, typed: &[u8]) -> Typed {
         let mut forward = Vec::with_capacity(typed.len());
         let mut rest = typed;
@@ -78,9 +80,10 @@ impl DetachParser {
             rest = &rest[bytes.len()..];
             if self.pasting {
                 forward.extend_from_slice(bytes);
-            } else if self.key(bytes, key, &mut forward) {
-                let held = self.pause();
-                // A human cannot type text into the same read after the keys: that is a paste without markers.
+            } else if self.handle_key(bytes, key, &mut forward) {
+                let held = self.on_timeout();
+                // If text follows the detach keys within the same read, no human typed that: it is a paste without markers. A single
+                // extra byte is tolerated as a slip of the finger.
                 let text_follows = rest.first().is_some_and(|next| ![0x1b, self.keys[0]].contains(next));
                 if !text_follows || forward.len() + rest.len() == 1 {
                     return Typed { forward, detach: true };
@@ -94,32 +97,32 @@ impl DetachParser {
         Typed { forward, detach: false }
     }
 
-    /// A first key that was typed before is not meant for this offer.
+    /// Sets how many digits select an answer. A prefix that is already typed is discarded, because it was not meant for this question.
     pub(crate) fn offer_digits(&mut self, digits: u8) {
         (self.digits, self.matched) = (digits, 0);
         self.held.clear();
     }
 
-    /// The one that was typed, counted from 0.
+    /// Takes the index of the selected answer, which is 0 for the digit 1.
     pub(crate) fn take_digit(&mut self) -> Option<u8> {
         self.digit.take()
     }
 
-    /// Whether [`Self::pause`] would change something.
+    /// Whether [`Self::on_timeout`] would change something.
     pub(crate) fn is_waiting(&self) -> bool {
         self.matched > 0 || self.pasting
     }
 
-    /// No input for a moment: the held bytes are meant for the runner, and a paste is over.
-    pub(crate) fn pause(&mut self) -> Vec<u8> {
+    /// Call this when no input has arrived for a while. It ends a paste, and returns the held bytes for the caller to forward.
+    pub(crate) fn on_timeout(&mut self) -> Vec<u8> {
         (self.matched, self.pasting) = (0, false);
         std::mem::take(&mut self.held)
     }
 
-    /// Takes one key; true when it completes the detach keys.
-    fn key(&mut self, bytes: &[u8], key: Key, forward: &mut Vec<u8>) -> bool {
+    /// Handles one key, and returns true if it completes the detach keys.
+    fn handle_key(&mut self, bytes: &[u8], key: Key, forward: &mut Vec<u8>) -> bool {
         let Key::Pressed(key) = key else {
-            // A key's release says nothing new; it goes where its press went.
+            // A key release is held back or forwarded together with the key press before it.
             if self.matched == 0 {
                 forward.extend_from_slice(bytes)
             } else {
@@ -145,7 +148,7 @@ impl DetachParser {
         forward.append(&mut self.held);
         self.matched = 0;
         if prefix_typed_twice {
-            // The prefix twice sends it once, so that programs that use it stay reachable.
+            // Typing the prefix twice sends it once, so that the user can still send this key to the program.
             return false;
         }
         if key == Some(self.keys[0]) && self.keys.len() > 1 {
@@ -160,12 +163,12 @@ impl DetachParser {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Key {
-    /// The character a plain terminal would have sent, when it is a single one.
+    /// Holds the byte that a terminal without a keyboard protocol would have sent, if that is a single byte.
     Pressed(Option<u8>),
     Released,
 }
 
-/// Cuts the first key off `typed`: a byte, or a whole escape sequence of a keyboard protocol.
+/// Returns the first key in `typed` and its bytes: one byte, or a whole escape sequence of a keyboard protocol.
 fn next_key(typed: &[u8]) -> (&[u8], Key) {
     if let Some(length) = sequence_length(typed)
         && let Some(key) = protocol_key(&typed[2..length])
@@ -182,7 +185,7 @@ fn sequence_length(typed: &[u8]) -> Option<usize> {
     matches!(body[end], b'u' | b'~').then_some(end + 3)
 }
 
-/// Reads `<code>[:…][;<modifiers>[:<event>]][;…]u` or `27;<modifiers>;<code>~`.
+/// Parses the body of a key sequence: `<code>[:…][;<modifiers>[:<event>]][;…]u` or `27;<modifiers>;<code>~`. Event 3 is a release.
 fn protocol_key(body: &[u8]) -> Option<Key> {
     let (last, parameters) = body.split_last()?;
     let text = std::str::from_utf8(parameters).ok()?;
@@ -238,7 +241,7 @@ mod tests {
         let mut parser = parser();
         parser.push(b"\x1d");
         assert!(parser.is_waiting());
-        assert_eq!(parser.pause(), b"\x1d");
+        assert_eq!(parser.on_timeout(), b"\x1d");
         assert_eq!(parser.push(b"d"), typed(b"d", false));
     }
 
@@ -253,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keyboard_is_still_read_while_the_rest_of_the_input_leaves() {
+    fn the_detach_keys_are_recognised_a_second_time() {
         let mut parser = parser();
         assert!(parser.push(b"\x1dd").detach);
         assert!(!parser.push(b"x").detach);

@@ -1,7 +1,7 @@
-//! Stdin as a stream of chunks, without a thread where the kernel can wait for us.
+//! Reads stdin asynchronously, in chunks. Terminals, pipes and sockets are polled; only a regular file needs a thread.
 //!
-//! Stdin stays in blocking mode: the flag would be shared with the shell that started us. Reads still never block, since we read only
-//! when poll reports readiness.
+//! Stdin stays in blocking mode, because the non-blocking flag would be shared with the shell that started us. Reads still never block,
+//! since we read only when poll reports readiness.
 
 use std::io::{self, IsTerminal, Read};
 
@@ -11,24 +11,24 @@ use tokio::sync::mpsc;
 
 use crate::readable::Readable;
 
-/// One read: a screenful of pasted text, and small enough to be one message.
+/// The size of one read. It holds a screenful of pasted text, and fits into one message to the runner.
 const CHUNK_BYTES: usize = 32 * 1024;
 
 /// Chunks read ahead from a file by the reading thread.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Where typed bytes come from.
+/// A reader of stdin.
 #[derive(Debug)]
 pub(crate) enum Input {
     /// A terminal, pipe or socket.
     Pollable(Readable),
     /// A regular file, which epoll refuses.
     Threaded(mpsc::Receiver<io::Result<Vec<u8>>>),
-    /// Nothing will ever come.
+    /// Stdin is not read at all.
     Absent,
 }
 
-/// What stdin is.
+/// The kind of file that stdin is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Terminal,
@@ -38,7 +38,7 @@ pub(crate) enum Kind {
     Nothing,
 }
 
-/// Looks at stdin without reading from it.
+/// Determines the kind of stdin without reading from it.
 pub(crate) fn kind() -> Kind {
     let stdin = rustix::stdio::stdin();
     if stdin.is_terminal() {
@@ -54,7 +54,7 @@ impl Input {
     /// Begins to read stdin.
     ///
     /// # Errors
-    /// When stdin cannot be waited for.
+    /// When stdin is closed or cannot be polled.
     pub(crate) fn open() -> io::Result<Self> {
         let fd = rustix::stdio::stdin().try_clone_to_owned()?;
         match Readable::new(fd) {
@@ -82,7 +82,7 @@ impl Input {
         Ok(Self::Threaded(receiver))
     }
 
-    /// The next bytes; empty at the end of the input. Never returns when there is no input. Cancel-safe.
+    /// Returns the next chunk, or an empty one at the end of the input. For [`Self::Absent`] it never returns. Cancel-safe.
     ///
     /// # Errors
     /// When reading fails.

@@ -1,14 +1,15 @@
-//! What a launched program is told about the terminal that it is launched from.
+//! Chooses the `TERM` and `COLORTERM` variables for a runner that is launched from a terminal, so that its program uses only features
+//! that the user's terminal has.
 
 use stratavore_proto::v1::EnvVar;
 
-/// A runner's by default, with 24-bit colours.
-const DEFAULT: &str = "xterm-256color";
+/// The `TERM` that a runner gets by default, together with a `COLORTERM` that announces 24-bit colours.
+const DEFAULT_TERM: &str = "xterm-256color";
 
-/// Terminals that can do less than that or send other keys, and whose descriptions every host has (ncurses-base). Newer
-/// ones understand the default, and a host would not know their names.
-const KNOWN: [&str; 11] = [
-    DEFAULT,
+/// The values of `TERM` that are passed on. These terminals have fewer features than the default or send other keys, and every host has
+/// their terminfo entries (package ncurses-base). Newer terminals understand the default, and a host may not know their names.
+const KNOWN_TERMS: [&str; 11] = [
+    DEFAULT_TERM,
     "xterm",
     "screen",
     "screen-256color",
@@ -21,11 +22,12 @@ const KNOWN: [&str; 11] = [
     "dumb",
 ];
 
-/// TERM and COLORTERM, where the default would be wrong.
-pub(crate) fn variables(own: impl Fn(&str) -> Option<String>) -> Vec<EnvVar> {
-    let differs = own("TERM").is_some_and(|term| {
-        KNOWN.contains(&term.as_str()) && (term != DEFAULT || own("COLORTERM").is_none())
+/// Returns the user's `TERM` and `COLORTERM`, or nothing if the default suits the terminal. `read_variable` reads this process's
+/// environment.
+pub(crate) fn variables(read_variable: impl Fn(&str) -> Option<String>) -> Vec<EnvVar> {
+    let differs = read_variable("TERM").is_some_and(|term| {
+        KNOWN_TERMS.contains(&term.as_str()) && (term != DEFAULT_TERM || read_variable("COLORTERM").is_none())
     });
     let names = ["TERM", "COLORTERM"].into_iter().filter(|_| differs);
-    names.filter_map(|name| Some(EnvVar { name: name.into(), value: own(name)? })).collect()
+    names.filter_map(|name| Some(EnvVar { name: name.into(), value: read_variable(name)? })).collect()
 }

@@ -1,4 +1,4 @@
-//! The terminal this program runs in.
+//! Access to the user's terminal: raw mode, input, prompts, and the display of a runner's screen.
 
 pub(crate) mod answers;
 pub(crate) mod detach;
@@ -12,7 +12,7 @@ pub(crate) mod visible;
 
 use std::io::IsTerminal;
 
-/// Whether a person sits at both ends: only then may a question be asked.
+/// Whether stdin and stderr are both terminals. Commands may prompt the user only then.
 pub(crate) fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }

@@ -1,10 +1,10 @@
-//! Questions to the person at the terminal.
+//! Prompts the user on stderr and reads the reply from stdin.
 
 use std::io::{BufRead, Write};
 
 use crate::errors::{Failure, Result};
 
-/// Asks for yes or no; no by default.
+/// Asks a yes-or-no question. Any reply other than "y" or "yes" means no.
 ///
 /// # Errors
 /// When the terminal is gone.

@@ -1,7 +1,8 @@
-//! Takes queries to the terminal out of a runner's output. The shim answers them, or relays them to the driver alone; if every
-//! viewer's terminal answered too, its answer would arrive as typed text. A pure state machine over bytes.
+//! Removes terminal queries, such as a request for the cursor position, from a runner's output before `stratavore attach` writes it to
+//! the user's terminal. The runner's host answers these queries itself, or relays them to the one user who has the keyboard. If every
+//! attached terminal answered too, the program would receive the extra replies as typed text.
 
-/// A sequence longer than this is passed on as it is: no question is that long.
+/// A longer sequence is passed on unchanged, because no query is that long.
 const SEQUENCE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,18 +10,21 @@ enum State {
     Ground,
     Escape,
     Csi,
-    /// OSC, DCS or APC, the byte says which; held until it ends or is too long to be a question.
-    Text(u8),
-    TextEscape(u8),
-    /// The rest of a control string too long to be held.
-    Passing,
-    PassingEscape,
+    /// Inside an OSC, DCS or APC string; the byte is the one that followed ESC. The string is held back until it ends or is too long to
+    /// be a query.
+    ControlString(u8),
+    /// After an ESC inside such a string, which may begin its terminator.
+    ControlStringEscape(u8),
+    /// Inside a control string that is too long to be a query. Its bytes are passed on immediately.
+    LongString,
+    LongStringEscape,
 }
 
-/// The filter of one attached terminal.
+/// A state machine that filters the output for one terminal.
 #[derive(Debug)]
 pub(crate) struct QueryFilter {
     state: State,
+    /// The bytes of the current sequence, held back until it is known whether the sequence is a query.
     held: Vec<u8>,
 }
 
@@ -36,7 +40,7 @@ impl QueryFilter {
         let mut rest = chunk;
         while let Some((&byte, tail)) = rest.split_first() {
             if self.state == State::Ground {
-                // Text is by far the most: it passes in whole runs.
+                // Most output is plain text, so copy it in whole runs.
                 let run = rest.iter().position(|b| matches!(b, 0x1b | 0x05)).unwrap_or(rest.len());
                 out.extend_from_slice(&rest[..run]);
                 rest = &rest[run..];
@@ -45,11 +49,11 @@ impl QueryFilter {
                 }
             }
             rest = tail;
-            self.byte(byte, out);
+            self.push_byte(byte, out);
         }
     }
 
-    fn byte(&mut self, byte: u8, out: &mut Vec<u8>) {
+    fn push_byte(&mut self, byte: u8, out: &mut Vec<u8>) {
         match self.state {
             State::Ground => match byte {
                 0x1b => self.hold(byte, State::Escape, out),
@@ -59,8 +63,8 @@ impl QueryFilter {
             },
             State::Escape => match byte {
                 b'[' => self.hold(byte, State::Csi, out),
-                b']' | b'P' | b'_' => self.hold(byte, State::Text(byte), out),
-                // DECID asks who the terminal is.
+                b']' | b'P' | b'_' => self.hold(byte, State::ControlString(byte), out),
+                // DECID asks for the terminal's identity.
                 b'Z' => self.drop_held(),
                 0x1b => {
                     out.append(&mut self.held);
@@ -80,34 +84,34 @@ impl QueryFilter {
                 0x18 | 0x1a => self.pass(byte, out),
                 _ => self.hold(byte, State::Csi, out),
             },
-            State::Text(kind) => match byte {
-                0x07 if kind == b']' => self.end_of_text(byte, kind, out),
-                0x1b => self.hold(byte, State::TextEscape(kind), out),
+            State::ControlString(kind) => match byte {
+                0x07 if kind == b']' => self.end_string(byte, kind, out),
+                0x1b => self.hold(byte, State::ControlStringEscape(kind), out),
                 0x18 | 0x1a => self.pass(byte, out),
-                _ => self.hold(byte, State::Text(kind), out),
+                _ => self.hold(byte, State::ControlString(kind), out),
             },
-            State::TextEscape(kind) => match byte {
-                b'\\' => self.end_of_text(byte, kind, out),
+            State::ControlStringEscape(kind) => match byte {
+                b'\\' => self.end_string(byte, kind, out),
                 _ => {
                     // ESC ended the string and begins something new.
                     self.held.pop();
                     out.append(&mut self.held);
                     self.held.push(0x1b);
                     self.state = State::Escape;
-                    self.byte(byte, out);
+                    self.push_byte(byte, out);
                 }
             },
-            State::Passing => {
+            State::LongString => {
                 out.push(byte);
                 match byte {
                     0x07 | 0x18 | 0x1a => self.state = State::Ground,
-                    0x1b => self.state = State::PassingEscape,
+                    0x1b => self.state = State::LongStringEscape,
                     _ => {}
                 }
             }
-            State::PassingEscape => {
+            State::LongStringEscape => {
                 out.push(byte);
-                self.state = if byte == b'\\' { State::Ground } else { State::Passing };
+                self.state = if byte == b'\\' { State::Ground } else { State::LongString };
             }
         }
     }
@@ -116,10 +120,10 @@ impl QueryFilter {
         self.held.push(byte);
         self.state = state;
         if self.held.len() > SEQUENCE_BYTES_MAX {
-            let text = matches!(state, State::Text(_) | State::TextEscape(_));
+            let is_string = matches!(state, State::ControlString(_) | State::ControlStringEscape(_));
             self.release(out);
-            if text {
-                self.state = if byte == 0x1b { State::PassingEscape } else { State::Passing };
+            if is_string {
+                self.state = if byte == 0x1b { State::LongStringEscape } else { State::LongString };
             }
         }
     }
@@ -139,15 +143,15 @@ impl QueryFilter {
         self.state = State::Ground;
     }
 
-    fn end_of_text(&mut self, byte: u8, kind: u8, out: &mut Vec<u8>) {
+    fn end_string(&mut self, byte: u8, kind: u8, out: &mut Vec<u8>) {
         self.held.push(byte);
         let body_end = if byte == 0x07 { 1 } else { 2 };
         let body = &self.held[2..self.held.len() - body_end];
-        if is_text_query(kind, body) { self.drop_held() } else { self.release(out) }
+        if is_string_query(kind, body) { self.drop_held() } else { self.release(out) }
     }
 }
 
-/// `body` is what stands between `ESC [` and the end, final byte included.
+/// Whether a CSI sequence is a query. `body` is everything after `ESC [`, including the final byte.
 fn is_csi_query(body: &[u8]) -> bool {
     let Some((last, parameters)) = body.split_last() else { return false };
     match last {
@@ -155,15 +159,15 @@ fn is_csi_query(body: &[u8]) -> bool {
         b'c' => true,
         // DSR: cursor position, device status, colour scheme.
         b'n' => !parameters.starts_with(b">"),
-        // XTVERSION; without the mark it sets the LEDs or the cursor's shape.
+        // XTVERSION. Without `>` the sequence sets the LEDs or the cursor's shape.
         b'q' => parameters.starts_with(b">"),
         // DECRQM: the state of a mode.
         b'p' => parameters.ends_with(b"$"),
-        // Kitty keyboard: which flags; without the question mark it restores the cursor or sets flags.
+        // Asks for the kitty keyboard flags. Without `?` the sequence restores the cursor or sets the flags.
         b'u' => parameters == b"?",
-        // XTQMODKEYS.
+        // XTQMODKEYS asks how modified keys are reported.
         b'm' => parameters.starts_with(b"?"),
-        // DECREQTPARM and DECRQCRA's kin.
+        // DECREQTPARM, DECRQCRA and DECRQPSR ask for terminal parameters, a checksum of an area, and the presentation state.
         b'x' => !parameters.ends_with(b"$") && !parameters.ends_with(b"*"),
         b'y' => parameters.ends_with(b"*"),
         b'w' => parameters.ends_with(b"$"),
@@ -178,8 +182,8 @@ fn is_csi_query(body: &[u8]) -> bool {
     }
 }
 
-/// OSC with a question mark for a value, DECRQSS and XTGETTCAP, kitty's graphics queries.
-fn is_text_query(kind: u8, body: &[u8]) -> bool {
+/// Whether a control string is a query: an OSC with `?` as a value, DECRQSS, XTGETTCAP, or a kitty graphics query.
+fn is_string_query(kind: u8, body: &[u8]) -> bool {
     match kind {
         b']' => body.split(|b| *b == b';').skip(1).any(|field| field == b"?"),
         b'P' => body.starts_with(b"$q") || body.starts_with(b"+q"),
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_dropped() {
+    fn queries_are_dropped() {
         for query in [
             "\x1b[c",
             "\x1b[0c",

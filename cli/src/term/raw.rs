@@ -1,4 +1,6 @@
-//! The outer terminal while it is lent to a runner: raw mode, its size, and restoring it.
+//! Switches the user's terminal to raw mode and restores it afterwards. Commands such as `attach` "lend" the terminal to a remote
+//! program, which may change any of its modes, so restoring also resets those modes. The file also provides the window size and
+//! unbuffered output.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -8,69 +10,70 @@ use std::sync::OnceLock;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use stratavore_proto::v1;
 
-/// Puts every mode a program may have switched on back to what a shell expects: mouse, focus reports, bracketed
-/// paste, synchronised output, cursor keys, keypad, insert mode, wrap, reverse video, kitty keyboard and
-/// modifyOtherKeys, cursor shape, scroll region. Nothing in it moves the cursor but the last, which homes it.
+/// Resets every mode that a program may have changed to what a shell expects: mouse, focus reports, bracketed paste, synchronised output,
+/// cursor keys, keypad, insert mode, wrap, reverse video, kitty keyboard and modifyOtherKeys, cursor shape, scroll region. Only the last
+/// sequence moves the cursor, to the top left corner.
 const RESET: &[u8] = b"\x1b[?9l\x1b[?1000l\x1b[?1001l\x1b[?1002l\x1b[?1003l\x1b[?1005l\x1b[?1006l\x1b[?1015l\
     \x1b[?1016l\x1b[?1004l\x1b[?2004l\x1b[?2026l\x1b[?2031l\x1b[?2048l\x1b[?1l\x1b>\x1b[4l\x1b[?7h\x1b[?5l\
     \x1b[<99u\x1b[=0u\x1b[>4m\x1b[0 q\x1b[r";
 
-/// Saves and brings back the cursor, and with it colours and character sets.
+/// Save and restore the cursor position, together with the colours and character sets.
 const SAVE_CURSOR: &[u8] = b"\x1b7";
 const RESTORE_CURSOR: &[u8] = b"\x1b8";
 
-/// Colours off, ASCII, cursor shown: after everything that could bring others back.
-const PLAIN: &[u8] = b"\x1b[0m\x1b(B\x0f\x1b[?25h";
+/// Turns colours off, selects ASCII and shows the cursor. It must come after `RESTORE_CURSOR`, which would restore the program's colours
+/// and character sets.
+const RESET_ATTRIBUTES: &[u8] = b"\x1b[0m\x1b(B\x0f\x1b[?25h";
 
-/// Keeps and brings back the title that the program of the runner may change.
+/// Save and restore the window title, which the remote program may change.
 const TITLE_PUSH: &[u8] = b"\x1b[22;0t";
 const TITLE_POP: &[u8] = b"\x1b[23;0t";
 
-/// Each of the two screens has a stack of kitty keyboard flags of its own.
+/// Resets the kitty keyboard flags. It is needed again after leaving the alternate screen, because each screen has its own flags.
 const KEYBOARD_RESET: &[u8] = b"\x1b[<99u\x1b[=0u";
 
 /// The modes of stdin before it was first lent.
-static FOUND: OnceLock<Termios> = OnceLock::new();
+static ORIGINAL_TERMIOS: OnceLock<Termios> = OnceLock::new();
 
-/// For an exit without destructors, when nothing can be written any more.
+/// Restores the original termios settings, and writes nothing. It is for exits that run no destructors.
 pub(crate) fn restore_line_mode() {
-    if let Some(cooked) = FOUND.get() {
+    if let Some(cooked) = ORIGINAL_TERMIOS.get() {
         tcsetattr(rustix::stdio::stdin(), OptionalActions::Now, cooked).ok();
     }
 }
 
-/// How a runner's program has left the terminal.
+/// The modes that the remote program has left the terminal in, as far as they affect how to restore it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TerminalState {
     /// The alternate screen is on.
     pub(crate) alternate: bool,
-    /// The cursor is counted from the scroll region's top.
+    /// Origin mode is on: cursor positions are relative to the scroll region.
     pub(crate) origin: bool,
-    /// Undoes settings that must not be reset blindly, such as colours.
+    /// Sequences that undo settings which must be reset only if the program changed them, such as the colour palette.
     pub(crate) undo: Vec<u8>,
 }
 
-/// The outer terminal, lent to a runner until this is dropped, also by a panic or a signal.
+/// Keeps the terminal in raw mode. Dropping it restores the terminal, also during a panic or after a signal.
 #[derive(Debug)]
 pub(crate) struct LentTerminal {
     input: OwnedFd,
-    /// How stdin was found; `None` when it is no terminal and has no modes.
+    /// The original termios settings of stdin; `None` if stdin is not a terminal.
     cooked: Option<Termios>,
-    returned: bool,
+    is_restored: bool,
 }
 
 impl LentTerminal {
     /// Switches the terminal of stdin, if it is one, to raw mode.
     ///
     /// # Errors
-    /// When it refuses.
+    /// When the mode cannot be set.
     pub(crate) fn lend() -> io::Result<Self> {
         let input = rustix::stdio::stdin().try_clone_to_owned()?;
         let cooked = if input.is_terminal() { Some(tcgetattr(&input)?) } else { None };
         if let Some(cooked) = &cooked {
-            FOUND.get_or_init(|| cooked.clone());
+            ORIGINAL_TERMIOS.get_or_init(|| cooked.clone());
         }
-        let terminal = Self { input, cooked, returned: false };
+        let terminal = Self { input, cooked, is_restored: false };
         terminal.raw()?;
         stdout()?.write_all(TITLE_PUSH)?;
         Ok(terminal)
@@ -79,7 +82,7 @@ impl LentTerminal {
     /// Sets raw mode, also again after the program was stopped and resumed.
     ///
     /// # Errors
-    /// When the terminal refuses.
+    /// When the mode cannot be set.
     pub(crate) fn raw(&self) -> io::Result<()> {
         let Some(cooked) = &self.cooked else { return Ok(()) };
         let mut raw = cooked.clone();
@@ -87,14 +90,14 @@ impl LentTerminal {
         Ok(tcsetattr(&self.input, OptionalActions::Drain, &raw)?)
     }
 
-    /// Resets what the runner's program switched on, then line mode as it was found. Further calls do nothing.
-    pub(crate) fn give_back(&mut self, left: &TerminalState) {
-        if std::mem::replace(&mut self.returned, true) {
+    /// Resets the modes that the remote program changed, and then restores the termios settings. Further calls do nothing.
+    pub(crate) fn give_back(&mut self, state: &TerminalState) {
+        if std::mem::replace(&mut self.is_restored, true) {
             return;
         }
         // A terminal that is gone needs no reset.
         if let Ok(mut output) = stdout() {
-            drop(output.write_all(&reset_trailer(left)));
+            drop(output.write_all(&reset_trailer(state)));
         }
         if let Some(cooked) = &self.cooked {
             tcsetattr(&self.input, OptionalActions::Drain, cooked).ok();
@@ -108,19 +111,20 @@ impl Drop for LentTerminal {
     }
 }
 
-/// The bytes that make the outer terminal sane again. With the alternate screen on, leaving it restores the previous content and the
-/// cursor; without, later output begins on the line below the cursor, and anything a full-screen program drew below that is erased.
-fn reset_trailer(left: &TerminalState) -> Vec<u8> {
+/// The bytes that restore the terminal. If the alternate screen is on, leaving it brings back the previous content and cursor. Otherwise
+/// everything below the cursor is erased, and later output begins on the next line.
+fn reset_trailer(state: &TerminalState) -> Vec<u8> {
     let mut trailer = Vec::new();
     let mut write = |bytes: &[u8]| trailer.extend_from_slice(bytes);
-    if left.origin {
-        // Leaving it homes the cursor; then the bottom is the only place that is surely free.
+    if state.origin {
+        // Leaving origin mode moves the cursor to the top. Move it to the bottom row, the only place where later output overwrites
+        // nothing.
         write(b"\x1b[?6l\x1b[999;1H");
     }
     write(SAVE_CURSOR);
-    write(&left.undo);
+    write(&state.undo);
     write(RESET);
-    if left.alternate {
+    if state.alternate {
         write(b"\x1b[?1049l");
     } else {
         write(RESTORE_CURSOR);
@@ -130,25 +134,25 @@ fn reset_trailer(left: &TerminalState) -> Vec<u8> {
         write(RESTORE_CURSOR);
     }
     write(KEYBOARD_RESET);
-    write(PLAIN);
+    write(RESET_ATTRIBUTES);
     write(TITLE_POP);
-    write(if left.alternate { b"\r\n" } else { b"\x1b[J\r\n" });
+    write(if state.alternate { b"\r\n" } else { b"\x1b[J\r\n" });
     trailer
 }
 
 /// The bytes that reset every mode a program may have switched on, while the terminal stays lent.
 pub(crate) fn reset_modes() -> Vec<u8> {
-    [b"\x1b[?6l".as_slice(), RESET, b"\x1b[?1049l", KEYBOARD_RESET, PLAIN].concat()
+    [b"\x1b[?6l".as_slice(), RESET, b"\x1b[?1049l", KEYBOARD_RESET, RESET_ATTRIBUTES].concat()
 }
 
-/// The size of the terminal at stdout, `None` when it is none or does not know.
+/// The size of the terminal on stdout. `None` if stdout is not a terminal or reports no size.
 pub(crate) fn window_size() -> Option<v1::WindowSize> {
     let size = tcgetwinsize(rustix::stdio::stdout()).ok()?;
     (size.ws_row > 0 && size.ws_col > 0)
         .then(|| v1::WindowSize { rows: u32::from(size.ws_row), cols: u32::from(size.ws_col) })
 }
 
-/// Stdout without a buffer in between: what a runner writes is shown at once.
+/// Returns an unbuffered handle of stdout, so that a runner's output appears immediately.
 ///
 /// # Errors
 /// When stdout is closed.
@@ -156,7 +160,7 @@ pub(crate) fn stdout() -> io::Result<File> {
     Ok(File::from(rustix::stdio::stdout().as_fd().try_clone_to_owned()?))
 }
 
-/// Stdout or stderr, for a runner's output.
+/// Unbuffered stdout or stderr, which remembers whether the output ends in the middle of a line.
 #[derive(Debug)]
 pub(crate) struct Sink {
     file: File,
@@ -183,7 +187,7 @@ impl Sink {
         self.file.write_all(bytes)
     }
 
-    /// On a terminal, what comes next gets a line of its own. A file keeps the exact bytes.
+    /// Ends an unfinished line on a terminal. Nothing is added to a file or pipe, which must get the exact bytes.
     ///
     /// # Errors
     /// When it is closed.
@@ -197,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_trailer_ends_what_programs_switch_on() {
+    fn the_reset_turns_off_every_mode_that_programs_enable() {
         for (alternate, origin) in [(false, false), (true, false), (false, true)] {
             let trailer =
                 String::from_utf8(reset_trailer(&TerminalState { alternate, origin, undo: Vec::new() }))

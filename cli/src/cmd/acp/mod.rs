@@ -1,4 +1,5 @@
-//! `acp`: the Agent Client Protocol on stdin and stdout. To an editor this is an agent, whose sessions run on the farm.
+//! `stratavore acp`: speaks the Agent Client Protocol on stdin and stdout. An editor starts this command as if it were a local coding
+//! agent, but the sessions run on the cluster. This file dispatches the editor's requests and tracks the sessions that it has open.
 
 mod prompt;
 mod questions;
@@ -38,7 +39,9 @@ use crate::args::value;
 use crate::errors::{Exit, Failure, Result};
 use crate::{complete, filter, session};
 
+/// At most this many requests of the editor are handled concurrently. Further ones are refused.
 const REQUESTS_MAX: usize = 64;
+/// The maximum number of sessions in a reply to `session/list`.
 const LISTED_MAX: usize = 200;
 
 #[derive(Debug, Clone, Args)]
@@ -69,30 +72,30 @@ pub(crate) struct AcpArgs {
 }
 
 /// A session that the editor has open.
-struct Thread {
+struct OpenSession {
     session: String,
-    /// Locked by the prompt that runs.
+    /// A running prompt holds this lock, so a session handles one prompt at a time.
     view: Mutex<View>,
-    /// The number of the editor's message that last cancelled.
+    /// The sequence number of the editor's latest cancellation. It cancels the prompts with a lower number.
     cancelled_by: Cell<u64>,
-    /// It lives because of this editor.
-    is_ours: Cell<bool>,
+    /// This editor started or resumed the session, so closing it in the editor may stop it.
+    started_here: Cell<bool>,
 }
 
 struct Server<'a> {
     app: &'a App,
     args: AcpArgs,
     editor: Editor,
-    threads: RefCell<BTreeMap<String, Rc<Thread>>>,
+    open_sessions: RefCell<BTreeMap<String, Rc<OpenSession>>>,
 }
 
 /// Serves until stdin ends.
 pub(crate) async fn run(app: &App, args: AcpArgs) -> Result<ExitCode> {
     chat::refuse_god(app)?;
     args.tuning.check()?;
-    let server = Server { app, args, editor: Editor::default(), threads: RefCell::default() };
+    let server = Server { app, args, editor: Editor::default(), open_sessions: RefCell::default() };
     let (mut input, mut requests) = (Input::new(), FuturesUnordered::new());
-    for number in 1.. {
+    for sequence in 1.. {
         let message = tokio::select! {
             biased;
             Some(()) = requests.next() => continue,
@@ -104,21 +107,21 @@ pub(crate) async fn run(app: &App, args: AcpArgs) -> Result<ExitCode> {
                 wire::reply(&id, Err(Error::internal_error().data(json!("too many requests at a time"))));
             }
             Some(Message::Request { id, method, params }) => {
-                requests.push(server.serve(number, id, method, params))
+                requests.push(server.serve(sequence, id, method, params))
             }
             Some(Message::Notification { method, params }) if method == "session/cancel" => {
-                server.cancel(params["sessionId"].as_str().unwrap_or_default(), number);
+                server.cancel(params["sessionId"].as_str().unwrap_or_default(), sequence);
             }
             Some(Message::Notification { .. }) => {}
-            Some(Message::Response { id, result }) => server.editor.hear(&id, result),
+            Some(Message::Response { id, result }) => server.editor.receive_response(&id, result),
             Some(Message::Invalid(error)) => wire::reply(&Value::Null, Err(error)),
         }
     }
-    let unused: Vec<_> =
-        server.threads.borrow().values().filter(|it| it.view.try_lock().is_ok()).cloned().collect();
+    let idle: Vec<_> =
+        server.open_sessions.borrow().values().filter(|open| open.view.try_lock().is_ok()).cloned().collect();
     drop(requests);
-    for thread in unused {
-        Box::pin(server.release(&thread)).await?;
+    for open in idle {
+        Box::pin(server.release(&open)).await?;
     }
     OK
 }
@@ -153,18 +156,18 @@ fn check_cwd(cwd: &Path) -> Result<()> {
 }
 
 impl Server<'_> {
-    async fn serve(&self, number: u64, id: Value, method: String, params: Value) {
-        let named = params["sessionId"].clone();
-        let Some(outcome) = Box::pin(self.answer(number, &method, params)).await.transpose() else {
+    async fn serve(&self, sequence: u64, id: Value, method: String, params: Value) {
+        let requested_id = params["sessionId"].clone();
+        let Some(outcome) = Box::pin(self.dispatch(sequence, &method, params)).await.transpose() else {
             return wire::reply(&id, Err(Error::method_not_found()));
         };
         let opened = match (method.as_str(), &outcome) {
             ("session/new", Ok(result)) => result["sessionId"].clone(),
-            ("session/load", Ok(_)) => named,
+            ("session/load", Ok(_)) => requested_id,
             _ => Value::Null,
         };
         wire::reply(&id, outcome.map_err(|failure| wire::error(&failure)));
-        // After the reply, from which the editor learns of the session.
+        // Announce the slash commands after the reply, because the editor learns the session's id from the reply.
         if let Value::String(session) = opened {
             let update =
                 SessionUpdate::AvailableCommandsUpdate(AvailableCommandsUpdate::new(prompt::commands()));
@@ -172,20 +175,20 @@ impl Server<'_> {
         }
     }
 
-    /// None for a method that it does not have.
-    async fn answer(&self, number: u64, method: &str, params: Value) -> Result<Option<Value>> {
+    /// Handles a request. Returns `None` for an unknown method.
+    async fn dispatch(&self, sequence: u64, method: &str, params: Value) -> Result<Option<Value>> {
         Ok(Some(match method {
             "initialize" => initialize(&parse(params)?),
-            "session/new" => Box::pin(self.begin(parse(params)?)).await?,
+            "session/new" => Box::pin(self.new_session(parse(params)?)).await?,
             "session/load" => Box::pin(self.load(parse(params)?)).await?,
             "session/list" => Box::pin(self.list(params["cwd"].as_str())).await?,
-            "session/prompt" => Box::pin(self.prompt(number, parse(params)?)).await?,
-            "session/close" => Box::pin(self.close(number, parse(params)?)).await?,
+            "session/prompt" => Box::pin(self.prompt(sequence, parse(params)?)).await?,
+            "session/close" => Box::pin(self.close(sequence, parse(params)?)).await?,
             _ => return Ok(None),
         }))
     }
 
-    async fn begin(&self, request: NewSessionRequest) -> Result<Value> {
+    async fn new_session(&self, request: NewSessionRequest) -> Result<Value> {
         check_cwd(&request.cwd)?;
         if !request.mcp_servers.is_empty() {
             crate::view::tell(
@@ -198,11 +201,11 @@ impl Server<'_> {
         (args.env, args.host, args.labels, args.isolation, args.command) =
             (env, host, labels, isolation, command);
         let session = Box::pin(chat::start(self.app, args, "")).await?;
-        self.keep(&session, View::new(session.id.clone(), request.cwd), true);
+        self.remember(&session, View::new(session.id.clone(), request.cwd), true);
         Ok(json!(NewSessionResponse::new(session.id)))
     }
 
-    /// Replays the conversation. A session that rests is resumed by the next prompt.
+    /// Replays a session's conversation to the editor. A session without a runner is resumed only by the next prompt.
     async fn load(&self, request: LoadSessionRequest) -> Result<Value> {
         check_cwd(&request.cwd)?;
         let id = request.session_id.to_string();
@@ -212,31 +215,32 @@ impl Server<'_> {
                 .cause(format!("it is of project {}", session.project))
                 .next(format!("let the editor start stratavore acp {}", session.project)));
         }
-        let before = self.thread(&id).ok();
-        if before.as_ref().is_some_and(|thread| thread.view.try_lock().is_err()) {
-            return Err(occupied());
+        let before = self.find_open(&id).ok();
+        if before.as_ref().is_some_and(|open| open.view.try_lock().is_err()) {
+            return Err(prompt_in_progress());
         }
         let mut view = View::new(id, request.cwd);
-        Box::pin(view.follow(self.app, &session)).await?;
-        if let Err(failure) = Box::pin(view.changes(self.app, &session, true)).await {
+        Box::pin(view.show_new_records(self.app, &session)).await?;
+        if let Err(failure) = Box::pin(view.show_changes(self.app, &session, true)).await {
             view.note(&failure.render());
         }
-        self.keep(&session, view, before.is_some_and(|thread| thread.is_ours.get()));
+        self.remember(&session, view, before.is_some_and(|open| open.started_here.get()));
         Ok(json!({}))
     }
 
-    fn keep(&self, session: &Session, view: View, is_ours: bool) {
+    fn remember(&self, session: &Session, view: View, started_here: bool) {
         let id = view.id.clone();
-        let thread = Thread {
+        let open = OpenSession {
             session: session.id.clone(),
             view: view.into(),
             cancelled_by: 0.into(),
-            is_ours: is_ours.into(),
+            started_here: started_here.into(),
         };
-        self.threads.borrow_mut().insert(id, Rc::new(thread));
+        self.open_sessions.borrow_mut().insert(id, Rc::new(open));
     }
 
-    /// The sessions of the project belong to any directory in which the editor has it open.
+    /// Lists the project's sessions. They have no directory on this machine, so each is reported with the directory that the editor asks
+    /// about.
     async fn list(&self, cwd: Option<&str>) -> Result<Value> {
         let cwd = cwd.map_or_else(|| std::env::current_dir().unwrap_or_default(), PathBuf::from);
         let request = ListSessionsRequest { project: self.args.project.clone(), ..Default::default() };
@@ -246,59 +250,61 @@ impl Server<'_> {
             let at = crate::view::time::rfc3339(session.active_at_unix_ms);
             SessionInfo::new(session.id.clone(), cwd.clone()).title(title).updated_at(at)
         };
-        let of_agents = all.iter().filter(|session| session::kind(session) != Kind::Command);
-        Ok(json!(ListSessionsResponse::new(of_agents.take(LISTED_MAX).map(info).collect())))
+        let agent_sessions = all.iter().filter(|session| session::kind(session) != Kind::Command);
+        Ok(json!(ListSessionsResponse::new(agent_sessions.take(LISTED_MAX).map(info).collect())))
     }
 
-    fn thread(&self, id: &str) -> Result<Rc<Thread>> {
-        self.threads.borrow().get(id).cloned().ok_or_else(|| {
+    fn find_open(&self, id: &str) -> Result<Rc<OpenSession>> {
+        self.open_sessions.borrow().get(id).cloned().ok_or_else(|| {
             Failure::new(Exit::NotFound, "this session is not open")
                 .cause("the editor has neither begun nor loaded it")
                 .next("call session/new or session/load first")
         })
     }
 
-    async fn prompt(&self, number: u64, request: PromptRequest) -> Result<Value> {
-        let thread = self.thread(&request.session_id.to_string())?;
-        let mut view = thread.view.try_lock().map_err(|_| occupied())?;
+    async fn prompt(&self, sequence: u64, request: PromptRequest) -> Result<Value> {
+        let open = self.find_open(&request.session_id.to_string())?;
+        let mut view = open.view.try_lock().map_err(|_| prompt_in_progress())?;
         let message = text::message(&request.prompt, &view.cwd)?;
-        let is_cancelled = || thread.cancelled_by.get() > number;
+        let is_cancelled = || open.cancelled_by.get() > sequence;
         let prompt = Prompt {
             app: self.app,
             editor: &self.editor,
             view: &mut view,
-            session: &thread.session,
+            session: &open.session,
             message: &message,
             is_cancelled: &is_cancelled,
-            has_started: &thread.is_ours,
+            has_started: &open.started_here,
         };
         let reason = Box::pin(prompt.run()).await?;
         Ok(json!(PromptResponse::new(reason)))
     }
 
-    fn cancel(&self, id: &str, number: u64) {
-        self.thread(id).iter().for_each(|thread| thread.cancelled_by.set(number));
-        self.editor.news.notify_waiters();
+    fn cancel(&self, id: &str, sequence: u64) {
+        self.find_open(id).iter().for_each(|open| open.cancelled_by.set(sequence));
+        self.editor.wakeup.notify_waiters();
     }
 
-    async fn close(&self, number: u64, request: CloseSessionRequest) -> Result<Value> {
+    async fn close(&self, sequence: u64, request: CloseSessionRequest) -> Result<Value> {
         let id = request.session_id.to_string();
-        let thread = self.thread(&id)?;
-        self.cancel(&id, number);
-        let _prompt_is_over = thread.view.lock().await;
-        self.threads.borrow_mut().remove(&id);
-        Box::pin(self.release(&thread)).await.map(|()| json!({}))
+        let open = self.find_open(&id)?;
+        self.cancel(&id, sequence);
+        let _prompt_is_over = open.view.lock().await;
+        self.open_sessions.borrow_mut().remove(&id);
+        Box::pin(self.release(&open)).await.map(|()| json!({}))
     }
 
-    /// Frees the place of a session that nobody needs any more. One that is at work goes on.
-    async fn release(&self, thread: &Thread) -> Result<()> {
-        if !thread.is_ours.get() {
+    /// Stops a session that this editor started, to free its quota. A session keeps running if somebody is attached to it, or if it is
+    /// busy with a message.
+    async fn release(&self, open: &OpenSession) -> Result<()> {
+        if !open.started_here.get() {
             return Ok(());
         }
-        let session = session::get(self.app, &thread.session).await?;
-        let told = session::summary(&session);
-        let is_unused = told.own_id.is_empty() && session::spec(&session).message.is_empty();
-        if !told.attached && (is_unused || !chat::is_busy(&session)) {
+        let session = session::get(self.app, &open.session).await?;
+        let summary = session::summary(&session);
+        // The agent program assigns `own_id`, its own id for the conversation, when the conversation begins.
+        let is_unused = summary.own_id.is_empty() && session::spec(&session).message.is_empty();
+        if !summary.attached && (is_unused || !chat::is_busy(&session)) {
             chat::stop(self.app, &session).await
         } else {
             Ok(())
@@ -306,7 +312,7 @@ impl Server<'_> {
     }
 }
 
-fn occupied() -> Failure {
+fn prompt_in_progress() -> Failure {
     Failure::new(Exit::Conflict, "the session has a prompt already")
         .cause("it takes one at a time")
         .next("wait for its end, or cancel it")

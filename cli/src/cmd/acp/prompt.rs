@@ -1,5 +1,8 @@
-//! One prompt: wait until the session is free, send the message, and show what happens until its turn is over. Everything is read from
-//! the store and the state, so it continues through any node and on any host.
+//! Handles one prompt from an editor, for `stratavore acp`. It waits until the session is idle, sends the message, and shows the agent's
+//! work until the turn (the work on this one message) is over.
+//!
+//! All progress is polled from the cluster and not streamed from the session's host, so a prompt survives the failure of a node and a
+//! move to another host.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -18,16 +21,17 @@ use crate::cmd::{describe, pull, resume};
 use crate::errors::{Exit, Failure, Result};
 use crate::session::{self, tunnel};
 
-/// The poll interval, which grows the longer nothing has happened.
-const LOOK_MIN: Duration = Duration::from_millis(100);
-const LOOK_MAX: Duration = Duration::from_secs(1);
-/// Every start is pending for a moment, and every election is over in a few.
-const WORTH_A_NOTE: Duration = Duration::from_secs(3);
-/// A program that has only just got the message may miss the first cancellation.
-const CANCEL_AGAIN: Duration = Duration::from_secs(2);
-/// After this the editor gets its reply although the session has not stopped.
+/// The bounds of the poll interval, which grows while nothing happens.
+const POLL_MIN: Duration = Duration::from_millis(100);
+const POLL_MAX: Duration = Duration::from_secs(1);
+/// The editor is told why the session is blocked only after this long, because every start and every election blocks it briefly.
+const REPORT_BLOCKED_AFTER: Duration = Duration::from_secs(3);
+/// A cancellation is repeated at this interval, because an agent that has only just received the message may miss the first one.
+const CANCEL_INTERVAL: Duration = Duration::from_secs(2);
+/// This long after a cancellation, the editor gets its reply even if the session has not stopped working.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The slash commands that this program handles itself.
 pub(super) fn commands() -> Vec<AvailableCommand> {
     vec![
         AvailableCommand::new("pull", "Bring the session's work here as a branch: /pull [BRANCH]"),
@@ -46,16 +50,17 @@ pub(super) struct Prompt<'a> {
     pub(super) has_started: &'a Cell<bool>,
 }
 
-/// How far a prompt has come.
+/// The progress of a prompt.
 #[derive(Default)]
 struct Progress {
     /// None until the message is sent.
     turn: Option<Turn>,
-    was_woken: bool,
+    /// This prompt has resumed the session without the message, which was too long to be part of the resume request.
+    was_resumed: bool,
     cancelled_at: Option<Instant>,
-    /// Why it waits, as the editor was last told.
-    noted: String,
-    hindered_since: Option<Instant>,
+    /// The last reason for waiting that the editor was shown.
+    reported_reason: String,
+    blocked_since: Option<Instant>,
 }
 
 impl Prompt<'_> {
@@ -69,18 +74,18 @@ impl Prompt<'_> {
         let is_cancelled = self.is_cancelled;
         let overdue = async {
             while !is_cancelled() {
-                tokio::time::sleep(LOOK_MAX).await;
+                tokio::time::sleep(POLL_MAX).await;
             }
             tokio::time::sleep(CANCEL_TIMEOUT).await;
         };
         let outcome = tokio::select! {
-            outcome = Box::pin(self.converse()) => outcome,
+            outcome = Box::pin(self.run_turn()) => outcome,
             () = overdue => Err(Failure::new(Exit::Timeout, "the session has not stopped, and may go on")
                 .cause("it is not running, or cannot be reached")
                 .next(format!("stratavore kill {}", self.session))),
         };
         self.view.expects_echo = false;
-        // The protocol wants no error for a prompt that was cancelled.
+        // ACP requires a cancelled prompt to end with `Cancelled`, and not with an error.
         if is_cancelled() {
             outcome.err().inspect(|failure| self.view.note(&failure.render()));
             return Ok(StopReason::Cancelled);
@@ -88,52 +93,57 @@ impl Prompt<'_> {
         outcome.map(|()| StopReason::EndTurn)
     }
 
-    async fn converse(&mut self) -> Result<()> {
+    async fn run_turn(&mut self) -> Result<()> {
         let (mut progress, mut questions) = (Progress::default(), Questions::new(self.editor));
         let mut active_at = Instant::now();
         loop {
-            match Box::pin(self.look(&mut questions)).await {
-                Ok((session, has_news)) => {
-                    if has_news {
+            match Box::pin(self.poll(&mut questions)).await {
+                Ok((session, has_new_entries)) => {
+                    if has_new_entries {
                         active_at = Instant::now();
                     }
-                    self.tell_why(&mut progress, hindrance(&session));
+                    self.report_blocked(&mut progress, why_blocked(&session));
                     if Box::pin(self.step(&mut progress, &session)).await? {
                         return Ok(());
                     }
                 }
-                Err(failure) if chat::is_passing(&failure) => {
-                    self.tell_why(&mut progress, "the cluster does not answer; still trying".into());
+                Err(failure) if chat::is_transient(&failure) => {
+                    self.report_blocked(&mut progress, "the cluster does not answer; still trying".into());
                 }
                 Err(failure) => return Err(failure),
             }
-            let pause = (active_at.elapsed() / 20).clamp(LOOK_MIN, LOOK_MAX);
-            tokio::time::timeout(pause, self.editor.news.notified()).await.ok();
+            let pause = (active_at.elapsed() / 20).clamp(POLL_MIN, POLL_MAX);
+            tokio::time::timeout(pause, self.editor.wakeup.notified()).await.ok();
         }
     }
 
-    /// The row first: a host stores the journal before it updates the row.
-    async fn look(&mut self, questions: &mut Questions<'_>) -> Result<(Session, bool)> {
+    /// Reads the session's record, shows new conversation entries, and updates the questions. Returns the record, and whether there were
+    /// new entries.
+    ///
+    /// The record is read first. A host stores the conversation before it updates the record, so all entries of a turn that the record
+    /// reports as ended are shown.
+    async fn poll(&mut self, questions: &mut Questions<'_>) -> Result<(Session, bool)> {
         let session = session::get(self.app, self.session).await?;
-        let has_news = Box::pin(self.view.follow(self.app, &session)).await?;
+        let has_new_entries = Box::pin(self.view.show_new_records(self.app, &session)).await?;
         if !(self.is_cancelled)() {
-            Box::pin(questions.tend(self.app, &session, self.view)).await?;
+            Box::pin(questions.sync(self.app, &session, self.view)).await?;
         }
-        Ok((session, has_news))
+        Ok((session, has_new_entries))
     }
 
-    fn tell_why(&self, progress: &mut Progress, why: String) {
+    /// Tells the editor why the session is blocked, once that has lasted a while. An empty `why` means that it is not blocked.
+    fn report_blocked(&self, progress: &mut Progress, why: String) {
         if why.is_empty() {
-            progress.hindered_since = None;
-        } else if progress.hindered_since.get_or_insert_with(Instant::now).elapsed() >= WORTH_A_NOTE
-            && why != progress.noted
+            progress.blocked_since = None;
+        } else if progress.blocked_since.get_or_insert_with(Instant::now).elapsed() >= REPORT_BLOCKED_AFTER
+            && why != progress.reported_reason
         {
             self.view.note(&why);
-            progress.noted = why;
+            progress.reported_reason = why;
         }
     }
 
-    /// True when the prompt is over.
+    /// Sends the message or a cancellation if one is due. Returns true when the prompt is over.
     async fn step(&mut self, progress: &mut Progress, session: &Session) -> Result<bool> {
         let (app, is_cancelled) = (self.app, (self.is_cancelled)());
         let Some(turn) = &mut progress.turn else {
@@ -142,31 +152,31 @@ impl Prompt<'_> {
             }
             return Ok(is_cancelled);
         };
-        if turn.is_over(session, Instant::now()) && !Box::pin(is_leaving(app, session)).await {
-            if let Err(failure) = Box::pin(self.view.changes(app, session, false)).await {
+        if turn.is_over(session, Instant::now()) && !Box::pin(is_runner_stopping(app, session)).await {
+            if let Err(failure) = Box::pin(self.view.show_changes(app, session, false)).await {
                 self.view.note(&failure.render());
             }
-            return if is_cancelled { Ok(true) } else { verdict(turn, session).map(|()| true) };
+            return if is_cancelled { Ok(true) } else { check_finished(turn, session).map(|()| true) };
         }
-        if is_cancelled && progress.cancelled_at.is_none_or(|at| at.elapsed() > CANCEL_AGAIN) {
-            (turn.may_go_uncounted, progress.cancelled_at) = (true, Some(Instant::now()));
+        if is_cancelled && progress.cancelled_at.is_none_or(|at| at.elapsed() > CANCEL_INTERVAL) {
+            (turn.may_be_uncounted, progress.cancelled_at) = (true, Some(Instant::now()));
             // A session that is not running yet gets the cancellation at the next attempt.
-            Box::pin(chat::order(app, session, &Order::Cancel)).await.ok();
+            Box::pin(chat::send_order(app, session, &Order::Cancel)).await.ok();
         }
         Ok(false)
     }
 
     async fn send(&mut self, progress: &mut Progress, session: &Session) -> Result<()> {
-        // A session that has ended before its first message would be started again and again.
-        if !session.live && progress.was_woken {
-            return Err(ended(session));
+        // If the session has ended again before it got the message, give up. Otherwise it would be resumed endlessly.
+        if !session.live && progress.was_resumed {
+            return Err(unfinished_turn(session));
         }
         if session.live || self.message.len() <= FIRST_MESSAGE_BYTES_MAX {
-            progress.turn = Some(Box::pin(chat::tell(self.app, session, self.message, false)).await?);
+            progress.turn = Some(Box::pin(chat::send_message(self.app, session, self.message, false)).await?);
             self.view.expects_echo = true;
         } else {
             Box::pin(resume::as_chat(self.app, &session.id, None, false)).await?;
-            progress.was_woken = true;
+            progress.was_resumed = true;
         }
         self.has_started.set(self.has_started.get() || !session.live);
         Ok(())
@@ -185,23 +195,24 @@ impl Prompt<'_> {
         {
             self.view.note("its host cannot store the present files, so these are from its last checkpoint");
         }
-        Box::pin(self.view.follow(self.app, &session)).await?;
-        if !Box::pin(self.view.changes(self.app, &session, true)).await? {
+        Box::pin(self.view.show_new_records(self.app, &session)).await?;
+        if !Box::pin(self.view.show_changes(self.app, &session, true)).await? {
             self.view.note("no file is changed");
         }
         Ok(StopReason::EndTurn)
     }
 }
 
-/// A program that is stopped for a move ends its turn, too, and resumes it on the next host.
-async fn is_leaving(app: &App, session: &Session) -> bool {
+/// Whether the session's runner may be stopping, as it does for a move to another host. The session then looks idle, but continues its
+/// turn on the new host.
+async fn is_runner_stopping(app: &App, session: &Session) -> bool {
     let is_running =
-        |found: GetRunnerResponse| found.runner.is_some_and(|it| it.state() == RunnerState::Running);
+        |found: GetRunnerResponse| found.runner.is_some_and(|runner| runner.state() == RunnerState::Running);
     session.live && !describe::get(app, &session.runner).await.is_ok_and(is_running)
 }
 
 /// Why the session is blocked; empty while it makes progress.
-fn hindrance(session: &Session) -> String {
+fn why_blocked(session: &Session) -> String {
     let name = &session.name;
     match session.state.as_str() {
         "pending" => {
@@ -214,11 +225,11 @@ fn hindrance(session: &Session) -> String {
     }
 }
 
-fn verdict(turn: &Turn, session: &Session) -> Result<()> {
-    if session.state == "failed" || !turn.has_happened(session) { Err(ended(session)) } else { Ok(()) }
+fn check_finished(turn: &Turn, session: &Session) -> Result<()> {
+    if session.state == "failed" || !turn.has_happened(session) { Err(unfinished_turn(session)) } else { Ok(()) }
 }
 
-fn ended(session: &Session) -> Failure {
+fn unfinished_turn(session: &Session) -> Failure {
     let cause = match session.state.as_str() {
         "failed" => session::summary(session).detail,
         "idle" => "the message has not reached it, or was lost with its host".into(),

@@ -1,4 +1,6 @@
-//! A session's open questions in the inbox, as permission requests. The editor is one of the places that can answer.
+//! Shows an agent's open questions in the editor as ACP permission requests, and sends the user's choices to the cluster. The questions
+//! come from the inbox, the cluster's list of everything that agents ask. A user may also answer them elsewhere, such as on the web page,
+//! and the editor's request is then withdrawn.
 
 use std::collections::BTreeMap;
 
@@ -21,16 +23,19 @@ use crate::filter::one_line;
 
 const TITLE_CHARS_MAX: usize = 120;
 
-struct Shown {
+/// A question that the editor is showing.
+struct ShownQuestion {
+    /// The JSON-RPC id of the permission request.
     request: u64,
     choices: Vec<String>,
 }
 
-/// The questions that one prompt has sent to the editor. When it ends, their requests are withdrawn; the inbox keeps them.
+/// The questions that were sent to the editor during one prompt. Dropping this withdraws the requests, but the questions stay open in the
+/// inbox.
 pub(super) struct Questions<'a> {
     editor: &'a Editor,
-    /// By the id of the question, which is that of its tool call, too.
-    shown: BTreeMap<String, Shown>,
+    /// Keyed by question id. The editor shows each question as a tool call with the same id.
+    shown: BTreeMap<String, ShownQuestion>,
 }
 
 impl Drop for Questions<'_> {
@@ -44,8 +49,8 @@ impl<'a> Questions<'a> {
         Self { editor, shown: BTreeMap::new() }
     }
 
-    /// Passes on what the person has chosen, and brings the editor up to date with the inbox.
-    pub(super) async fn tend(&mut self, app: &App, session: &Session, view: &View) -> Result<()> {
+    /// Sends the user's choices to the cluster, withdraws the requests for closed questions, and shows new questions.
+    pub(super) async fn sync(&mut self, app: &App, session: &Session, view: &View) -> Result<()> {
         for (id, shown) in &self.shown {
             let Some(response) = self.editor.response(shown.request) else { continue };
             let Some(choice) = chosen(response, &shown.choices) else {
@@ -62,16 +67,16 @@ impl<'a> Questions<'a> {
             ..Default::default()
         };
         let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
-        let (open, over): (Vec<_>, Vec<_>) = app
+        let (open, closed): (Vec<_>, Vec<_>) = app
             .client()?
             .read("read the inbox", call)
             .await?
             .questions
             .into_iter()
-            .partition(|it| it.state == "open");
+            .partition(|question| question.state == "open");
         for (id, shown) in self.shown.extract_if(.., |id, _| open.iter().all(|question| question.id != *id)) {
             self.editor.withdraw(shown.request);
-            let question = over.iter().find(|question| question.id == id).cloned().unwrap_or_default();
+            let question = closed.iter().find(|question| question.id == id).cloned().unwrap_or_default();
             let is_refused = question.choice == "deny"
                 || (question.answered_through.is_empty() && question.choice.is_empty());
             let status = if is_refused { ToolCallStatus::Failed } else { ToolCallStatus::Completed };
@@ -85,42 +90,42 @@ impl<'a> Questions<'a> {
         }
         for question in open {
             if !self.shown.contains_key(&question.id) {
-                Box::pin(self.put(app, question, view)).await?;
+                Box::pin(self.show_question(app, question, view)).await?;
             }
         }
         Ok(())
     }
 
-    async fn put(&mut self, app: &App, question: Question, view: &View) -> Result<()> {
-        let mut full = question.text.clone();
+    async fn show_question(&mut self, app: &App, question: Question, view: &View) -> Result<()> {
+        let mut full_text = question.text.clone();
         if question.truncated {
             let request = GetQuestionRequest { question: question.id.clone() };
             let call = async |channel| client::inbox(channel).get_question(request.clone()).await;
-            let got = app.client()?.read("read the question", call).await?;
-            full = match got.problem.is_empty() {
-                true => got.full_text,
-                false => format!("{full}\n[The rest cannot be shown: {}]", got.problem),
+            let response = app.client()?.read("read the question", call).await?;
+            full_text = match response.problem.is_empty() {
+                true => response.full_text,
+                false => format!("{full_text}\n[The rest cannot be shown: {}]", response.problem),
             };
         }
         let mut title: String =
-            one_line(&format!("{}: {full}", question.tool)).chars().take(TITLE_CHARS_MAX + 1).collect();
+            one_line(&format!("{}: {full_text}", question.tool)).chars().take(TITLE_CHARS_MAX + 1).collect();
         if title.chars().count() > TITLE_CHARS_MAX {
             title.pop();
             title.push('…');
         }
-        let (kind, content) = (kind_of(&question.tool), vec![ToolCallContent::from(text::fenced(&full))]);
+        let (kind, content) = (kind_of(&question.tool), vec![ToolCallContent::from(text::fenced(&full_text))]);
         let call = ToolCall::new(question.id.clone(), title.clone()).kind(kind).content(content.clone());
         view.send(SessionUpdate::ToolCall(call));
         let fields = ToolCallUpdateFields::new().title(title).kind(kind).content(content);
         let options =
             question.choices.iter().enumerate().map(|(at, choice)| option(&question, at, choice)).collect();
-        let asked = RequestPermissionRequest::new(
+        let permission_request = RequestPermissionRequest::new(
             view.id.clone(),
             ToolCallUpdate::new(question.id.clone(), fields),
             options,
         );
-        let request = self.editor.ask("session/request_permission", asked);
-        self.shown.insert(question.id, Shown { request, choices: question.choices });
+        let request = self.editor.send_request("session/request_permission", permission_request);
+        self.shown.insert(question.id, ShownQuestion { request, choices: question.choices });
         Ok(())
     }
 }
@@ -135,7 +140,7 @@ fn option(question: &Question, at: usize, choice: &str) -> PermissionOption {
     PermissionOption::new(at.to_string(), one_line(name), kind)
 }
 
-/// None for anything but a clear choice among those that were offered.
+/// The choice that the user selected. `None` if the request was cancelled, or if the response names no offered option.
 fn chosen(response: serde_json::Value, choices: &[String]) -> Option<&String> {
     match serde_json::from_value::<RequestPermissionResponse>(response).ok()?.outcome {
         RequestPermissionOutcome::Selected(selected) => {

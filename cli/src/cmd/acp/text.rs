@@ -1,4 +1,5 @@
-//! Converts text between editor and session. Editors render Markdown, so everything but the agent's own prose is escaped or fenced.
+//! Converts text between an editor and a session, for `stratavore acp`. Editors render Markdown, so all text except the agent's own prose
+//! is escaped or put into a code block.
 
 use std::path::Path;
 
@@ -9,14 +10,14 @@ use crate::filter::one_line;
 
 const PROMPT_BYTES_MAX: usize = 1 << 20;
 
-/// As a block of code, which nothing in the text can end.
+/// Wraps text in a Markdown code block. The fence is longer than any run of backticks in the text, so the text cannot close the block.
 pub(super) fn fenced(text: &str) -> String {
     let longest = text.split(|c| c != '`').map(str::len).max().unwrap_or(0);
     let fence = "`".repeat(longest.max(2) + 1);
     format!("{fence}\n{text}\n{fence}")
 }
 
-/// As one line without markup.
+/// Returns the text as one line, with Markdown's special characters escaped.
 pub(super) fn plain(text: &str) -> String {
     let mut escaped = String::new();
     for c in one_line(text).chars() {
@@ -26,20 +27,21 @@ pub(super) fn plain(text: &str) -> String {
     escaped
 }
 
-/// The blocks of a prompt as one message. Files below `cwd` get the names that they have in the session's tree.
+/// Joins the blocks of an editor's prompt into one message. Files below `cwd` get relative paths, because the session works on a copy of
+/// that directory.
 pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
     let refused = |cause: &str, next: &str| Failure::usage("cannot send this prompt").cause(cause).next(next);
     let (mut message, mut attached) = (String::new(), String::new());
     for block in blocks {
         let part = match block {
             ContentBlock::Text(text) => text.text.clone(),
-            ContentBlock::ResourceLink(link) => name(&link.uri, cwd),
+            ContentBlock::ResourceLink(link) => relative_path(&link.uri, cwd),
             ContentBlock::Resource(embedded) => {
                 let EmbeddedResourceResource::TextResourceContents(file) = &embedded.resource else {
                     return Err(refused("it holds a file that is no text", "leave that out"));
                 };
-                attached += &format!("\n\n{} in the editor:\n{}", name(&file.uri, cwd), fenced(&file.text));
-                name(&file.uri, cwd)
+                attached += &format!("\n\n{} in the editor:\n{}", relative_path(&file.uri, cwd), fenced(&file.text));
+                relative_path(&file.uri, cwd)
             }
             _ => return Err(refused("images and sounds are not passed on", "leave them out")),
         };
@@ -55,11 +57,12 @@ pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
     Ok(message)
 }
 
-fn name(uri: &str, cwd: &Path) -> String {
-    let within = |url: url::Url| {
+/// Converts a `file:` URI below `cwd` to a relative path. Any other URI is returned unchanged.
+fn relative_path(uri: &str, cwd: &Path) -> String {
+    let below_cwd = |url: url::Url| {
         let path = url.to_file_path().ok().filter(|_| url.scheme() == "file")?;
         let lines = url.fragment().map(|lines| format!("#{lines}")).unwrap_or_default();
         Some(format!("./{}{lines}", path.strip_prefix(cwd).ok()?.display()))
     };
-    uri.parse().ok().and_then(within).unwrap_or_else(|| uri.into())
+    uri.parse().ok().and_then(below_cwd).unwrap_or_else(|| uri.into())
 }

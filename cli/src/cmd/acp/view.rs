@@ -1,4 +1,6 @@
-//! What the editor is shown of a session: its journal as messages and tool calls, and its checkpoints as diffs.
+//! Shows a session in an editor, for `stratavore acp`. The cluster stores a session as a journal: a log of its messages, tool calls and
+//! checkpoints, where a checkpoint is a snapshot of its files. Each start of the session (an epoch) adds one part to the journal. This
+//! file sends new journal records to the editor, and turns checkpoints into diffs.
 
 use std::collections::VecDeque;
 use std::path::{Component, Path, PathBuf};
@@ -20,28 +22,29 @@ use crate::filter::one_line;
 use crate::session::store::Store;
 use crate::session::tree::Scratch;
 
-/// Limit on files that are listed without a diff.
-const NAMED_MAX: usize = 100;
+/// At most this many changed files are listed by name because their diff cannot be shown.
+const NAMES_ONLY_MAX: usize = 100;
 
 pub(super) struct View {
     /// The editor's id for the session.
     pub(super) id: String,
     pub(super) cwd: PathBuf,
-    /// The journal is shown up to here.
-    place: Point,
-    /// Tool calls without a result, the oldest first.
+    /// The position in the journal up to which records have been sent to the editor.
+    position: Point,
+    /// The ids of the tool calls that have no result yet, oldest first.
     calls: VecDeque<String>,
-    /// The editor already has the next user message, since it sent it.
+    /// The next user message in the journal came from this editor, so it is not sent back.
     pub(super) expects_echo: bool,
+    /// The session's first checkpoint.
     first: Option<Checkpoint>,
-    /// Changes are shown up to this one.
+    /// The checkpoint up to which the editor has been sent diffs.
     shown: Option<Checkpoint>,
     newest: Option<Checkpoint>,
-    /// Kept, so that each turn fetches only what is new.
+    /// The local copy of the checkpoints. It is kept so that each turn fetches only new data.
     scratch: Option<Scratch>,
 }
 
-/// By the name with which its title begins.
+/// The ACP kind of a tool call, derived from the tool name at the start of its title.
 pub(super) fn kind_of(tool: &str) -> ToolKind {
     match tool.split(':').next().unwrap_or_default() {
         "Bash" | "Shell" => ToolKind::Execute,
@@ -59,11 +62,11 @@ fn paragraph(text: &str) -> ContentChunk {
 
 impl View {
     pub(super) fn new(id: String, cwd: PathBuf) -> Self {
-        let (place, calls) = Default::default();
+        let (position, calls) = Default::default();
         Self {
             id,
             cwd,
-            place,
+            position,
             calls,
             expects_echo: false,
             first: None,
@@ -77,14 +80,14 @@ impl View {
         wire::notify("session/update", SessionNotification::new(self.id.clone(), update));
     }
 
-    /// A remark of ours, or of the session's host.
+    /// Shows a remark from Stratavore itself, marked so that it is not mistaken for the agent's text.
     pub(super) fn note(&self, note: &str) {
         self.send(SessionUpdate::AgentMessageChunk(paragraph(&format!("Stratavore: {}", text::plain(note)))));
     }
 
-    /// Shows the store's new entries; returns whether there were any.
-    pub(super) async fn follow(&mut self, app: &App, session: &Session) -> Result<bool> {
-        let (store, before) = (Store::new(app, "read the session"), self.place);
+    /// Sends the new journal records to the editor, and returns whether there were any.
+    pub(super) async fn show_new_records(&mut self, app: &App, session: &Session) -> Result<bool> {
+        let (store, before) = (Store::new(app, "read the session"), self.position);
         let Some(end) = conversation::ends(&store, &session.id).await?.pop() else { return Ok(false) };
         let mut parts = if end.epoch == before.epoch {
             vec![end]
@@ -96,15 +99,15 @@ impl View {
             if parts.first().is_some_and(|part| part.epoch == before.epoch) { before.offset } else { 0 };
         let mut records = Records::of(&session.id, parts).skipping(skipped);
         while let Some(record) = records.next(&store).await? {
-            self.place = records.place();
+            self.position = records.place();
             self.show(record);
         }
-        Ok(self.place != before)
+        Ok(self.position != before)
     }
 
     fn show(&mut self, record: Record) {
         match record {
-            Record::Said { role, text } => self.show_said(&role, text),
+            Record::Said { role, text } => self.show_message(&role, text),
             Record::Turn(_) | Record::Begin(_) | Record::End { .. } => self.end_calls(),
             Record::Checkpoint(mark) => {
                 self.first.get_or_insert_with(|| mark.checkpoint.clone());
@@ -114,29 +117,29 @@ impl View {
         }
     }
 
-    fn show_said(&mut self, role: &str, said: String) {
+    fn show_message(&mut self, role: &str, content: String) {
         match role {
             "person" if std::mem::take(&mut self.expects_echo) => {}
-            "person" => self.send(SessionUpdate::UserMessageChunk(ContentChunk::new(said.into()))),
-            "agent" => self.send(SessionUpdate::AgentMessageChunk(paragraph(&said))),
+            "person" => self.send(SessionUpdate::UserMessageChunk(ContentChunk::new(content.into()))),
+            "agent" => self.send(SessionUpdate::AgentMessageChunk(paragraph(&content))),
             "tool" => {
                 let id = Uuid::new_v4().to_string();
-                let call = ToolCall::new(id.clone(), one_line(&said)).kind(kind_of(&said));
+                let call = ToolCall::new(id.clone(), one_line(&content)).kind(kind_of(&content));
                 self.send(SessionUpdate::ToolCall(call.status(ToolCallStatus::InProgress)));
                 self.calls.push_back(id);
             }
             // The journal does not say which call a result belongs to, and programs return results in order.
             "result" => match self.calls.pop_front() {
                 Some(id) => {
-                    let content = vec![ToolCallContent::from(text::fenced(&said))];
+                    let result = vec![ToolCallContent::from(text::fenced(&content))];
                     self.update(
                         id,
-                        ToolCallUpdateFields::new().status(ToolCallStatus::Completed).content(content),
+                        ToolCallUpdateFields::new().status(ToolCallStatus::Completed).content(result),
                     );
                 }
-                None => self.send(SessionUpdate::AgentMessageChunk(paragraph(&text::fenced(&said)))),
+                None => self.send(SessionUpdate::AgentMessageChunk(paragraph(&text::fenced(&content)))),
             },
-            _ => self.send(SessionUpdate::AgentThoughtChunk(paragraph(&text::plain(&said)))),
+            _ => self.send(SessionUpdate::AgentThoughtChunk(paragraph(&text::plain(&content)))),
         }
     }
 
@@ -144,22 +147,22 @@ impl View {
         self.send(SessionUpdate::ToolCallUpdate(ToolCallUpdate::new(id, fields)));
     }
 
-    /// A result without text is not in the journal.
+    /// Marks all pending tool calls as completed. The journal has no record for a result without text.
     fn end_calls(&mut self) {
         while let Some(id) = self.calls.pop_front() {
             self.update(id, ToolCallUpdateFields::new().status(ToolCallStatus::Completed));
         }
     }
 
-    /// Shows what has changed since the last time, or `all` of it; whether anything has.
-    pub(super) async fn changes(&mut self, app: &App, session: &Session, all: bool) -> Result<bool> {
+    /// Shows the file changes since the last call, or with `all` since the session began. Returns whether there were any.
+    pub(super) async fn show_changes(&mut self, app: &App, session: &Session, all: bool) -> Result<bool> {
         let from = self.shown.clone().filter(|_| !all).or_else(|| self.first.clone());
         let Some((from, to)) = from.zip(self.newest.clone()).filter(|(from, to)| from.tree != to.tree) else {
             return Ok(false);
         };
         let scratch = match self.scratch.take() {
             Some(scratch) => scratch,
-            // In a clone of its repository the history need not be fetched.
+            // If the editor's directory is a clone of the same repository, reuse its git objects instead of fetching them.
             None => Scratch::new().inspect(|new| drop(new.vault.borrow_from(&self.cwd)))?,
         };
         scratch.fetch(app, session, &from).await?;
@@ -175,23 +178,23 @@ impl View {
 fn diffs(cwd: &Path, files: Vec<ChangedText>) -> ToolCall {
     let title =
         format!("{} changed file{} on the farm", files.len(), if files.len() == 1 { "" } else { "s" });
-    let (mut content, mut locations, mut named) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut content, mut locations, mut names_only) = (Vec::new(), Vec::new(), Vec::new());
     for ChangedText { change, old, new } in files {
-        // The name comes from another machine.
+        // The path comes from another machine, so it must not point outside the editor's directory.
         let is_inside = Path::new(&change.path).components().all(|part| matches!(part, Component::Normal(_)));
-        let is_whole =
+        let has_both_texts =
             (old.is_some() || change.kind == "added") && (new.is_some() || change.kind == "deleted");
-        if is_inside && is_whole {
+        if is_inside && has_both_texts {
             let path = cwd.join(&change.path);
             content
                 .push(ToolCallContent::Diff(Diff::new(path.clone(), new.unwrap_or_default()).old_text(old)));
             locations.push(ToolCallLocation::new(path));
-        } else if named.len() < NAMED_MAX {
-            named.push(format!("{} {}", change.kind, one_line(&change.path)));
+        } else if names_only.len() < NAMES_ONLY_MAX {
+            names_only.push(format!("{} {}", change.kind, one_line(&change.path)));
         }
     }
-    if !named.is_empty() {
-        content.push(format!("No text, or too much to show:\n\n{}", text::fenced(&named.join("\n"))).into());
+    if !names_only.is_empty() {
+        content.push(format!("No text, or too much to show:\n\n{}", text::fenced(&names_only.join("\n"))).into());
     }
     content.push("Your own files are unchanged. `/pull` brings this work here as a branch.".into());
     let call = ToolCall::new(Uuid::new_v4().to_string(), title).kind(ToolKind::Edit);

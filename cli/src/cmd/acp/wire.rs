@@ -1,4 +1,4 @@
-//! JSON-RPC with the editor, one message a line.
+//! The JSON-RPC transport between `stratavore acp` and the editor: one message per line, on stdin and stdout.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::errors::{Exit, Failure};
 
 const LINE_BYTES_MAX: usize = 4 << 20;
 
-/// What a line of the editor means.
+/// A parsed line from the editor.
 #[derive(Debug)]
 pub(super) enum Message {
     Request {
@@ -26,7 +26,7 @@ pub(super) enum Message {
         method: String,
         params: Value,
     },
-    /// To a request of ours; null if it is an error.
+    /// The editor's response to one of our requests. `result` is null for an error response.
     Response {
         id: Value,
         result: Value,
@@ -55,7 +55,7 @@ impl Message {
 pub(super) struct Input {
     stdin: BufReader<Stdin>,
     line: Vec<u8>,
-    /// The line was too long, and its rest is dropped.
+    /// The current line is too long, so input is discarded up to the next newline.
     skipping: bool,
 }
 
@@ -64,7 +64,7 @@ impl Input {
         Self { stdin: BufReader::new(tokio::io::stdin()), line: Vec::new(), skipping: false }
     }
 
-    /// None at the end. Cancel-safe.
+    /// Returns the next message, or `None` at the end of stdin. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<Message> {
         loop {
             let available = self.stdin.fill_buf().await.ok()?;
@@ -91,17 +91,17 @@ impl Input {
     }
 }
 
-/// The connection to the editor, and its responses.
+/// Sends requests to the editor and collects its responses.
 #[derive(Default)]
 pub(super) struct Editor {
-    asked: Cell<u64>,
-    /// Of the requests that are open.
+    next_request_id: Cell<u64>,
+    /// Our pending requests by id, each with its response once that has arrived.
     responses: RefCell<BTreeMap<u64, Option<Value>>>,
-    /// A response or a cancellation has come.
-    pub(super) news: Notify,
+    /// Notified when the editor sends a response or cancels a prompt.
+    pub(super) wakeup: Notify,
 }
 
-/// An editor that has gone shows as the end of stdin.
+/// Write errors are ignored: if the editor has exited, stdin ends too, and that stops the server.
 fn write(mut message: Value) {
     message["jsonrpc"] = "2.0".into();
     let mut stdout = std::io::stdout().lock();
@@ -119,7 +119,8 @@ pub(super) fn reply(id: &Value, outcome: Result<Value, Error>) {
     });
 }
 
-/// Never `auth_required`: the editor would offer a login that this program does not have.
+/// Converts a failure to a JSON-RPC error: invalid parameters, resource not found, or internal error. The code is never `auth_required`,
+/// because the editor would then offer a login that this program does not have.
 pub(super) fn error(failure: &Failure) -> Error {
     let code = match failure.exit() {
         Exit::Usage => -32602,
@@ -131,32 +132,33 @@ pub(super) fn error(failure: &Failure) -> Error {
 }
 
 impl Editor {
-    /// Gives the id of the request.
-    pub(super) fn ask(&self, method: &str, params: impl Serialize) -> u64 {
-        let id = self.asked.replace(self.asked.get() + 1);
+    /// Sends a request to the editor, and returns its id.
+    pub(super) fn send_request(&self, method: &str, params: impl Serialize) -> u64 {
+        let id = self.next_request_id.replace(self.next_request_id.get() + 1);
         self.responses.borrow_mut().insert(id, None);
         write(json!({"id": id, "method": method, "params": params}));
         id
     }
 
-    /// Only the first response to an open request counts.
-    pub(super) fn hear(&self, id: &Value, result: Value) {
+    /// Stores a response. It is ignored unless the request is pending and has no response yet.
+    pub(super) fn receive_response(&self, id: &Value, result: Value) {
         if let Some(open) = id
             .as_u64()
             .and_then(|id| self.responses.borrow().get(&id).is_some_and(Option::is_none).then_some(id))
         {
             self.responses.borrow_mut().insert(open, Some(result));
-            self.news.notify_waiters();
+            self.wakeup.notify_waiters();
         }
     }
 
-    /// Returns the response and closes the request, if there is a response.
+    /// If the response has arrived, returns it and forgets the request.
     pub(super) fn response(&self, id: u64) -> Option<Value> {
         let mut responses = self.responses.borrow_mut();
         responses.get(&id)?.as_ref()?;
         responses.remove(&id).flatten()
     }
 
+    /// Forgets a request, and tells the editor to cancel it unless the editor has already responded.
     pub(super) fn withdraw(&self, id: u64) {
         if self.responses.borrow_mut().remove(&id) == Some(None) {
             notify("$/cancel_request", json!({"requestId": id}));

@@ -1,8 +1,12 @@
-//! One attachment: keyboard, terminal, wire and signals in one loop.
+//! The event loop of `stratavore attach` for one start of a runner. It forwards typed input to the runner, shows the runner's output,
+//! handles the detach keys and window changes, and shows notices over the last line.
+//!
+//! Only one attached user, the driver, can type. While the user's terminal is in raw mode and shows the runner's screen, it is said to be
+//! "lent" to the runner.
 
 use std::time::Duration;
 
-use rustix::process::Signal as Number;
+use rustix::process::Signal as SignalNumber;
 use stratavore_proto::v1::{
     AttachReady, AttachRequest, AttachResponse, AttachSnapshot, Epoch, Exit, WindowSize, attach_request,
 };
@@ -10,11 +14,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::notice::{Notice, Unread};
-use super::progress::{AttachAction, AttachOptions, Missing, Progress};
+use super::notice::{Notice, StalledInput};
+use super::progress::{AttachAction, AttachOptions, LostInput, Progress};
 use super::questions::Questions;
-use super::screen::{Screen, cells};
-use super::wire::{Event, Wire, room};
+use super::screen::{Screen, screen_size};
+use super::wire::{Event, Wire, wait_for_capacity};
 use crate::errors::Result;
 use crate::term::answers::Answers;
 use crate::term::detach::DetachParser;
@@ -22,31 +26,32 @@ use crate::term::input::{self, Input, Kind};
 use crate::term::raw;
 use crate::view;
 
-/// Input is no longer read once this much of it is undelivered: the user who types or pastes then has to wait, as with a program that
-/// does not read. Large, since the detach keys are queued after it.
-const KEPT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Stdin is no longer read while this much input is undelivered, so a user who types or pastes has to wait. The limit is large because
+/// the detach keys cannot be seen while stdin is not read.
+const PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// An outage is reported after this long: an agent's or a node's restart takes less.
+/// A lost connection is reported after this long. The restart of a node or of a host's agent takes less.
 const LOST_AFTER: Duration = Duration::from_secs(5);
 
 /// Undelivered input is reported after this long without progress: the program does not read, or its host is unreachable.
-const UNREAD_AFTER: Duration = Duration::from_secs(3);
+const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a notice and the greeting cover the last line.
-const NOTICE: Duration = Duration::from_secs(4);
-const GREETING: Duration = Duration::from_secs(2);
+const NOTICE_DURATION: Duration = Duration::from_secs(4);
+const GREETING_DURATION: Duration = Duration::from_secs(2);
 
-/// The greeting outlasts a prompt or a banner, and makes way for this much output at once.
+/// The greeting, which names the detach keys, stays during small output such as a prompt. A piece of output of this size removes it.
 const GREETING_BYTES_MAX: usize = 2048;
 
-/// The first detach key goes to the runner when no other follows for so long.
-const KEY_PAUSE: Duration = Duration::from_secs(1);
+/// The first detach key is forwarded to the runner if no other key follows within this time.
+const DETACH_KEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// On detach, how long to wait for earlier input to be delivered. Typing the detach keys again ends the wait.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Input typed this shortly before a connection ends may not have been delivered. A dead connection is noticed late.
-const DOUBT: Duration = Duration::from_secs(15);
+/// Unacknowledged input that was sent within this time before a connection loss may be lost. The time is long because a dead connection
+/// is noticed late.
+const INPUT_LOSS_WINDOW: Duration = Duration::from_secs(15);
 
 /// How an attachment ends.
 #[derive(Debug)]
@@ -57,40 +62,43 @@ pub(crate) enum End {
     Refused(Status),
 }
 
-/// See the module.
+/// The state of the event loop.
 #[derive(Debug)]
 pub(crate) struct Attachment<'a> {
     options: AttachOptions,
     wire: Wire<'a>,
     progress: Progress,
+    /// `None` if stdin is not a terminal.
     keyboard: Option<DetachParser>,
-    /// When the keyboard will have paused.
-    pause_at: Option<Instant>,
+    /// When the parser stops waiting for the next detach key or for the end of a paste.
+    key_timeout_at: Option<Instant>,
+    /// Tracks the terminal's replies to queries from the runner's program, such as for the cursor position.
     answers: Answers,
     input: Input,
-    input_over: bool,
-    /// The runner has a terminal; otherwise pipes.
+    is_input_closed: bool,
+    /// Whether the runner has a terminal. Otherwise it has pipes.
     tty: bool,
+    /// A new window size that still has to be sent.
     resize: Option<WindowSize>,
     screen: Screen,
     /// The lost connection was reported to the user.
-    noticed: bool,
-    /// The initial notice for the user, kept until the first screen is there.
+    is_loss_reported: bool,
+    /// The notice that names the detach keys. It waits here until the first screen has been drawn.
     greeting: Option<String>,
     notice: Option<Notice>,
     questions: Questions,
-    /// Since when none of the pending input has been delivered, until that is reported.
-    unread: Option<Unread>,
-    /// When input was last sent over a connection that does not acknowledge it.
-    uncounted: Option<Instant>,
-    /// Some of that may be lost.
-    doubtful: bool,
-    /// The detach keys were typed: the deadline for delivering the remaining input.
-    leaving: Option<Instant>,
+    /// Set while there is pending input and none of it is being delivered.
+    stalled_input: Option<StalledInput>,
+    /// When input was last sent to a host or node of an older release, which does not acknowledge input.
+    unacknowledged_at: Option<Instant>,
+    /// Some unacknowledged input may have been lost. The user is warned after the reconnect.
+    may_have_lost_input: bool,
+    /// Set once the user has typed the detach keys. It is the deadline for delivering the remaining input.
+    detach_deadline: Option<Instant>,
 }
 
 impl<'a> Attachment<'a> {
-    /// An attachment over an open wire.
+    /// Creates the event loop for a stream that is already open.
     ///
     /// # Errors
     /// When stdin or stdout cannot be used.
@@ -111,93 +119,93 @@ impl<'a> Attachment<'a> {
         let screen = Screen::open()?;
         let keyboard = (kind == Kind::Terminal).then_some(keyboard);
         Ok(Self {
-            input_over: matches!(input, Input::Absent),
+            is_input_closed: matches!(input, Input::Absent),
             options,
             wire,
             progress,
             keyboard,
-            pause_at: None,
+            key_timeout_at: None,
             answers: Answers::default(),
             input,
             tty: true,
             resize: None,
             screen,
-            noticed: false,
+            is_loss_reported: false,
             greeting,
             notice: None,
             questions,
-            unread: None,
-            uncounted: None,
-            doubtful: false,
-            leaving: None,
+            stalled_input: None,
+            unacknowledged_at: None,
+            may_have_lost_input: false,
+            detach_deadline: None,
         })
     }
 
-    /// The start that is shown, once it is known.
+    /// The id of the runner's start that is shown, once it is known.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.progress.epoch()
     }
 
-    /// Bytes of the input that the runner has not got.
+    /// The number of input bytes that the runner has not received yet.
     pub(crate) fn unsent(&self) -> usize {
         self.progress.typing.waiting()
     }
 
-    /// Runs until it ends; the terminal is restored when the attachment is dropped.
+    /// Runs until the user detaches or the start ends. The terminal is restored when the attachment is dropped.
     ///
     /// # Errors
     /// When the output is closed, or no attempt to reconnect can ever succeed.
     pub(crate) async fn run(&mut self, first: AttachResponse) -> Result<End> {
         let mut resized = signal(SignalKind::window_change())?;
-        let mut continued = signal(SignalKind::from_raw(Number::CONT.as_raw()))?;
-        if let Some(end) = self.message(first)? {
+        let mut continued = signal(SignalKind::from_raw(SignalNumber::CONT.as_raw()))?;
+        if let Some(end) = self.on_message(first)? {
             return Ok(end);
         }
         loop {
-            if let Some(end) = self.turn(&mut resized, &mut continued).await? {
+            if let Some(end) = self.handle_next_event(&mut resized, &mut continued).await? {
                 return Ok(end);
             }
         }
     }
 
-    async fn turn(&mut self, resized: &mut Signal, continued: &mut Signal) -> Result<Option<End>> {
-        self.flush();
+    async fn handle_next_event(&mut self, resized: &mut Signal, continued: &mut Signal) -> Result<Option<End>> {
+        self.send_pending();
         self.screen.flush()?;
-        if self.leaving.is_some() && self.unsent() == 0 {
+        if self.detach_deadline.is_some() && self.unsent() == 0 {
             return Ok(Some(End::Detached));
         }
-        let open = self.progress.open(self.size());
+        let open = self.progress.open_request(self.size());
         let requests = self.wire.requests().cloned();
         let blocked = requests.is_some()
-            && (self.resize.is_some() || self.answers.done.is_some() || self.progress.has_input());
-        let reading = !self.input_over && self.unsent() < KEPT_BYTES_MAX;
-        // A keyboard that is not read has not paused.
-        self.pause_at.take_if(|_| !reading);
+            && (self.resize.is_some() || self.answers.last_answered.is_some() || self.progress.has_input());
+        let reading = !self.is_input_closed && self.unsent() < PENDING_BYTES_MAX;
+        // While stdin is not read, the next detach key may already be waiting there, so the timeout must not run.
+        self.key_timeout_at.take_if(|_| !reading);
         let due = self.next_due();
         tokio::select! {
-            event = self.wire.next(&open) => self.event(event),
-            typed = self.input.next(), if reading => Ok(self.typed(&typed?)),
-            () = room(requests.as_ref()), if blocked => Ok(None),
+            event = self.wire.next(&open) => self.on_event(event),
+            typed = self.input.next(), if reading => Ok(self.on_input(&typed?)),
+            () = wait_for_capacity(requests.as_ref()), if blocked => Ok(None),
             _ = resized.recv() => {
-                self.resize = self.size().filter(|_| self.progress.drives());
+                self.resize = self.size().filter(|_| self.progress.is_driver());
                 self.fit();
                 Ok(None)
             }
             refusal = self.questions.next() => {
-                self.asked(refusal);
+                self.on_question_update(refusal);
                 Ok(None)
             }
-            _ = continued.recv() => self.went_on(),
-            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => Ok(self.due()),
+            _ = continued.recv() => self.on_resume(),
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => Ok(self.on_timer()),
         }
     }
 
     fn lost_due(&self) -> Option<Instant> {
-        self.wire.lost_at().filter(|_| !self.noticed).map(|at| at + LOST_AFTER)
+        self.wire.lost_at().filter(|_| !self.is_loss_reported).map(|at| at + LOST_AFTER)
     }
 
-    fn unread_due(&self) -> Option<Instant> {
-        self.unread.filter(|unread| !unread.said).map(|unread| unread.since + UNREAD_AFTER)
+    fn stall_due(&self) -> Option<Instant> {
+        self.stalled_input.filter(|stall| !stall.is_reported).map(|stall| stall.since + STALLED_AFTER)
     }
 
     fn notice_due(&self) -> Option<Instant> {
@@ -207,52 +215,53 @@ impl<'a> Attachment<'a> {
     fn next_due(&self) -> Option<Instant> {
         let all = [
             self.lost_due(),
-            self.unread_due(),
+            self.stall_due(),
             self.notice_due(),
             self.screen.next_due(),
-            self.pause_at,
-            self.leaving,
+            self.key_timeout_at,
+            self.detach_deadline,
         ];
         all.into_iter().flatten().min()
     }
 
-    fn due(&mut self) -> Option<End> {
+    /// Handles all timers that have expired.
+    fn on_timer(&mut self) -> Option<End> {
         let now = Instant::now();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         if is_due(self.notice_due()) {
             self.end_notice();
         }
         if is_due(self.lost_due()) {
-            self.noticed = true;
+            self.is_loss_reported = true;
             let fork = self
                 .options
                 .may_fork
                 .then(|| format!("; or go on now: stratavore fork {}", self.options.runner));
-            self.say_as(
+            self.show_notice_as(
                 Notice::Lost,
                 &format!("the connection is lost; reconnecting{}", fork.unwrap_or_default()),
             );
         }
-        if is_due(self.unread_due()) {
-            self.unread = self.unread.map(|unread| Unread { said: true, ..unread });
-            self.say(&format!(
+        if is_due(self.stall_due()) {
+            self.stalled_input = self.stalled_input.map(|stall| StalledInput { is_reported: true, ..stall });
+            self.show_notice(&format!(
                 "what you typed has not reached the program yet: {} bytes wait",
                 self.unsent()
             ));
         }
-        if self.pause_at.take_if(|at| *at <= now).is_some() {
-            let held = self.keyboard.as_mut().map(DetachParser::pause).unwrap_or_default();
+        if self.key_timeout_at.take_if(|at| *at <= now).is_some() {
+            let held = self.keyboard.as_mut().map(DetachParser::on_timeout).unwrap_or_default();
             self.forward(&held);
         }
-        is_due(self.leaving).then_some(End::Detached)
+        is_due(self.detach_deadline).then_some(End::Detached)
     }
 
-    /// Says something to the person, over the last line of a lent terminal.
-    fn say(&mut self, text: &str) {
-        self.say_as(Notice::Passing { until: Instant::now() + NOTICE }, text);
+    /// Shows a message to the user: over the last line of a lent terminal, and otherwise on stderr.
+    fn show_notice(&mut self, text: &str) {
+        self.show_notice_as(Notice::Timed { until: Instant::now() + NOTICE_DURATION }, text);
     }
 
-    fn say_as(&mut self, notice: Notice, text: &str) {
+    fn show_notice_as(&mut self, notice: Notice, text: &str) {
         if self.screen.is_lent() {
             self.notice = Some(notice);
             self.screen.display.set_notice(text);
@@ -272,23 +281,25 @@ impl<'a> Attachment<'a> {
         }
     }
 
+    /// Adapts the display and the question overlay to the current window size.
     fn fit(&mut self) {
-        self.screen.display.fit(self.size().map(cells), self.progress.drives());
-        self.screen.display.set_question(&self.questions.picture(self.size(), self.has_answer_keys()));
+        self.screen.display.fit(self.size().map(screen_size), self.progress.is_driver());
+        self.screen.display.set_question(&self.questions.overlay(self.size(), self.has_answer_keys()));
     }
 
     fn has_answer_keys(&self) -> bool {
         self.keyboard.is_some() && !self.options.observe && self.screen.is_lent()
     }
 
-    fn asked(&mut self, refusal: Option<String>) {
-        let keys = if self.has_answer_keys() { self.questions.keys() } else { 0 };
+    /// Shows that the agent's open question has changed, or that the cluster has refused the user's answer.
+    fn on_question_update(&mut self, refusal: Option<String>) {
+        let keys = if self.has_answer_keys() { self.questions.digit_count() } else { 0 };
         self.keyboard.iter_mut().for_each(|keyboard| keyboard.offer_digits(keys));
-        let picture = self.questions.picture(self.size(), self.has_answer_keys());
+        let overlay = self.questions.overlay(self.size(), self.has_answer_keys());
         match refusal {
-            Some(refusal) => self.say(&refusal),
-            None if self.screen.is_lent() => self.screen.display.set_question(&picture),
-            None => picture.lines().for_each(|line| view::tell(line.trim_end())),
+            Some(refusal) => self.show_notice(&refusal),
+            None if self.screen.is_lent() => self.screen.display.set_question(&overlay),
+            None => overlay.lines().for_each(|line| view::tell(line.trim_end())),
         }
     }
 
@@ -296,9 +307,9 @@ impl<'a> Attachment<'a> {
         if self.options.raw { None } else { raw::window_size() }
     }
 
-    fn event(&mut self, event: Event) -> Result<Option<End>> {
+    fn on_event(&mut self, event: Event) -> Result<Option<End>> {
         match event {
-            Event::Message(message) => self.message(message),
+            Event::Message(message) => self.on_message(message),
             Event::Lost => Ok(None),
             Event::Refused(status) => Ok(Some(End::Refused(status))),
             Event::End => Ok(Some(End::Refused(Status::unavailable("the node ended the stream")))),
@@ -306,19 +317,19 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    fn message(&mut self, message: AttachResponse) -> Result<Option<End>> {
+    fn on_message(&mut self, message: AttachResponse) -> Result<Option<End>> {
         let unsent = self.unsent();
-        let step = self.progress.on(message);
+        let step = self.progress.on_message(message);
         if self.unsent() < unsent {
-            self.unread = None;
+            self.stalled_input = None;
         }
-        if let Some(missing) = self.progress.take_missing() {
-            self.missing(missing);
+        if let Some(lost_input) = self.progress.take_lost_input() {
+            self.report_lost_input(lost_input);
         }
         match step {
-            AttachAction::Ready(ready) => self.ready(&ready)?,
+            AttachAction::Ready(ready) => self.on_ready(&ready)?,
             AttachAction::Draw { snapshot, skipped } => self.draw(&snapshot, skipped),
-            AttachAction::Ask(query) => self.screen.display.ask(&self.answers.ask(query.id, &query.data)),
+            AttachAction::Ask(query) => self.screen.display.queue_query(&self.answers.register_query(query.id, &query.data)),
             AttachAction::Show { data, stderr, lost } => {
                 if lost > 0 && self.options.raw {
                     view::tell(&format!(
@@ -343,37 +354,37 @@ impl<'a> Attachment<'a> {
             self.screen.display.mark_gap(&text);
         }
         self.fit();
-        let size = snapshot.size.map_or(stratavore_screen::DEFAULT_SIZE, cells);
+        let size = snapshot.size.map_or(stratavore_screen::DEFAULT_SIZE, screen_size);
         // The window may have changed before we listened for changes.
         self.resize =
-            self.size().filter(|window| self.progress.drives() && cells(*window) != size).or(self.resize);
+            self.size().filter(|window| self.progress.is_driver() && screen_size(*window) != size).or(self.resize);
         self.screen.display.snapshot(&snapshot.data, size, &snapshot.scrollback);
         if let Some(greeting) = self.greeting.take() {
-            self.say_as(Notice::Greeting { until: Instant::now() + GREETING }, &greeting);
+            self.show_notice_as(Notice::Greeting { until: Instant::now() + GREETING_DURATION }, &greeting);
         }
     }
 
-    fn missing(&mut self, missing: Missing) {
-        let text = match missing {
-            Missing::Perhaps => {
+    fn report_lost_input(&mut self, lost_input: LostInput) {
+        let text = match lost_input {
+            LostInput::Unknown => {
                 "what you typed last may be missing: an older version here cannot confirm it".to_owned()
             }
-            Missing::Replaced { by, .. } if self.keyboard.is_none() && !self.input_over => {
-                self.input_over = true;
+            LostInput::Replaced { by, .. } if self.keyboard.is_none() && !self.is_input_closed => {
+                self.is_input_closed = true;
                 format!("{by} drives now; the rest of the input is not sent")
             }
-            Missing::Replaced { by, bytes: 0 } => format!("{by} drives now; you watch"),
-            Missing::Replaced { by, bytes } => {
+            LostInput::Replaced { by, bytes: 0 } => format!("{by} drives now; you watch"),
+            LostInput::Replaced { by, bytes } => {
                 format!("{by} drives now; the last {bytes} bytes that you typed did not arrive")
             }
         };
-        self.say(&text);
+        self.show_notice(&text);
     }
 
-    /// The stream is established, for the first time or again.
-    fn ready(&mut self, ready: &AttachReady) -> Result<()> {
+    /// Handles the host's first message on a new or reopened stream.
+    fn on_ready(&mut self, ready: &AttachReady) -> Result<()> {
         self.tty = ready.tty;
-        if std::mem::take(&mut self.noticed) {
+        if std::mem::take(&mut self.is_loss_reported) {
             if !self.screen.is_lent() {
                 view::tell("connected again");
             }
@@ -381,13 +392,13 @@ impl<'a> Attachment<'a> {
                 self.end_notice();
             }
         }
-        // Another viewer has resized it meanwhile.
-        let sizes = ready.size.map(cells).zip(self.screen.display.size());
-        if !ready.driver && sizes.is_some_and(|(now, drawn)| now != drawn) && self.progress.redraw() {
+        // If the driver has resized the runner's terminal meanwhile, reopen the stream to get a full screen of the new size.
+        let sizes = ready.size.map(screen_size).zip(self.screen.display.size());
+        if !ready.driver && sizes.is_some_and(|(now, drawn)| now != drawn) && self.progress.request_snapshot() {
             self.wire.reopen();
         }
-        if std::mem::take(&mut self.doubtful) {
-            self.missing(Missing::Perhaps);
+        if std::mem::take(&mut self.may_have_lost_input) {
+            self.report_lost_input(LostInput::Unknown);
         }
         if self.options.raw || !ready.tty || self.screen.is_lent() {
             return Ok(());
@@ -398,7 +409,7 @@ impl<'a> Attachment<'a> {
         self.screen.lend()
     }
 
-    fn typed(&mut self, bytes: &[u8]) -> Option<End> {
+    fn on_input(&mut self, bytes: &[u8]) -> Option<End> {
         if bytes.is_empty() {
             self.end_of_input();
             return None;
@@ -409,76 +420,77 @@ impl<'a> Attachment<'a> {
         };
         let typed = keyboard.push(&self.answers.filter(bytes));
         keyboard.take_digit().into_iter().for_each(|at| self.questions.answer(at));
-        self.pause_at = keyboard.is_waiting().then(|| Instant::now() + KEY_PAUSE);
+        self.key_timeout_at = keyboard.is_waiting().then(|| Instant::now() + DETACH_KEY_TIMEOUT);
         // An observer has no other use for Ctrl-C.
-        if (self.options.observe && typed.forward.contains(&0x03)) || (typed.detach && self.leaving.is_some())
+        if (self.options.observe && typed.forward.contains(&0x03)) || (typed.detach && self.detach_deadline.is_some())
         {
             return Some(End::Detached);
         }
         // Input that begins with Escape may be the terminal's own focus or mouse report, or an answer to a query.
         if typed.forward.first().is_some_and(|first| *first != 0x1b) {
             self.end_greeting();
-            if !self.progress.drives() && self.screen.is_lent() && self.notice.is_none() {
-                self.say(&format!("you watch; to type: stratavore attach {} --steal", self.options.runner));
+            if !self.progress.is_driver() && self.screen.is_lent() && self.notice.is_none() {
+                self.show_notice(&format!("you watch; to type: stratavore attach {} --steal", self.options.runner));
             }
         }
         self.forward(&typed.forward);
         if typed.detach {
-            self.leaving = Some(Instant::now() + LEAVE_TIMEOUT);
+            self.detach_deadline = Some(Instant::now() + DETACH_TIMEOUT);
         }
         None
     }
 
     fn forward(&mut self, bytes: &[u8]) {
-        if self.progress.drives() && self.leaving.is_none() {
+        if self.progress.is_driver() && self.detach_deadline.is_none() {
             self.progress.typing.push(bytes);
         }
     }
 
     fn end_of_input(&mut self) {
-        self.input_over = true;
+        self.is_input_closed = true;
         if self.keyboard.is_some() && self.tty {
             // The terminal is gone.
-            self.leaving = Some(Instant::now() + LEAVE_TIMEOUT);
-        } else if !self.tty && self.progress.drives() {
+            self.detach_deadline = Some(Instant::now() + DETACH_TIMEOUT);
+        } else if !self.tty && self.progress.is_driver() {
             self.progress.typing.finish();
         }
     }
 
     /// Sends pending input, as far as there is capacity.
-    fn flush(&mut self) {
-        if let (Some(lost_at), Some(sent_at)) = (self.wire.lost_at(), self.uncounted) {
-            self.uncounted = None;
-            self.doubtful |= lost_at.saturating_duration_since(sent_at) < DOUBT;
+    fn send_pending(&mut self) {
+        if let (Some(lost_at), Some(sent_at)) = (self.wire.lost_at(), self.unacknowledged_at) {
+            self.unacknowledged_at = None;
+            self.may_have_lost_input |= lost_at.saturating_duration_since(sent_at) < INPUT_LOSS_WINDOW;
         }
         let Some(requests) = self.wire.requests() else {
-            self.unread = None;
+            self.stalled_input = None;
             return;
         };
-        while let Ok(place) = requests.try_reserve() {
+        while let Ok(permit) = requests.try_reserve() {
             let resize = self.resize.take().map(attach_request::Message::Resize);
-            // After the input, which holds the answers.
-            let answered = || self.answers.done.take().map(attach_request::Message::Answered);
+            // The terminal's replies are part of the input, so "answered" is sent only after the input.
+            let answered = || self.answers.last_answered.take().map(attach_request::Message::Answered);
             let Some(message) = resize.or_else(|| self.progress.next_input()).or_else(answered) else {
                 break;
             };
             if matches!(message, attach_request::Message::Input(_)) {
-                self.uncounted = Some(Instant::now());
+                self.unacknowledged_at = Some(Instant::now());
             }
-            place.send(AttachRequest { message: Some(message) });
+            permit.send(AttachRequest { message: Some(message) });
         }
         if self.unsent() == 0 || self.keyboard.is_none() {
-            self.unread = None;
+            self.stalled_input = None;
         } else {
-            self.unread.get_or_insert_with(|| Unread { since: Instant::now(), said: false });
+            self.stalled_input.get_or_insert_with(|| StalledInput { since: Instant::now(), is_reported: false });
         }
     }
 
-    /// After a stop (`kill -STOP`, a laptop's sleep) others may have used the terminal.
-    fn went_on(&mut self) -> Result<Option<End>> {
+    /// Handles SIGCONT. Another program may have used the terminal while this one was suspended, so set raw mode again and request a full
+    /// screen.
+    fn on_resume(&mut self) -> Result<Option<End>> {
         if self.screen.is_lent() {
-            self.screen.raw_again()?;
-            self.progress.redraw();
+            self.screen.restore_raw_mode()?;
+            self.progress.request_snapshot();
             self.wire.reopen();
         }
         Ok(None)

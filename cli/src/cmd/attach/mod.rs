@@ -1,4 +1,8 @@
-//! `attach`: the caller's terminal becomes the runner's; without a terminal, its bytes.
+//! `stratavore attach`: connects the user's terminal to a runner's terminal. If stdout is not a terminal, it copies the runner's raw
+//! output instead.
+//!
+//! One attached user, the driver, can type; all others only observe. A runner can be started several times, by a restart or a move to
+//! another host, and each start has an id called its epoch. This file attaches to one start after the other.
 
 mod attachment;
 mod notice;
@@ -30,8 +34,8 @@ use crate::term::input::{self, Kind};
 use crate::term::raw;
 use crate::{client, view};
 
-/// For a look at the runner that an attach can do without.
-const GLANCE: std::time::Duration = std::time::Duration::from_secs(1);
+/// The timeout of the optional lookup of the runner before attaching.
+const LOOKUP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AttachArgs {
@@ -52,17 +56,17 @@ pub(crate) struct AttachArgs {
     pub(crate) from_start: bool,
 }
 
-/// Attaches to the runner that was named, or the only or newest one.
+/// Attaches to the named runner, or without a name to the newest live one.
 ///
 /// # Errors
-/// An unknown or ended runner, somebody else driving, or the cluster's refusal.
+/// Fails if the runner is unknown or has ended, if another user is the driver, or if the cluster refuses.
 pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
     let runner = match args.runner {
         Some(runner) => runner,
         None => only_or_newest(app).await?,
     };
     let raw = !std::io::stdout().is_terminal();
-    // Without a terminal nobody types; bytes that are piped in are meant for the runner.
+    // Without a terminal, attach as the driver only if input is piped in for the runner.
     let observe = args.observe || (raw && input::kind() != Kind::Stream);
     let options = AttachOptions {
         runner,
@@ -77,16 +81,16 @@ pub(crate) async fn run(app: &App, args: AttachArgs) -> Result<ExitCode> {
             .cause("a terminal gets the present screen; the bytes since the start would garble it")
             .next("stratavore logs, or redirect the output"));
     }
-    Box::pin(attachment(app, options, args.detach_keys.as_deref())).await
+    Box::pin(attach_across_restarts(app, options, args.detach_keys.as_deref())).await
 }
 
-/// Attaches to a runner by name or id, driving.
+/// Attaches as the driver to a runner, given by name or id.
 ///
 /// # Errors
 /// As [`run`].
 pub(crate) async fn to(app: &App, runner: &str) -> Result<ExitCode> {
     let keys = crate::session::variable("STRATAVORE_DETACH_KEYS");
-    Box::pin(attachment(
+    Box::pin(attach_across_restarts(
         app,
         AttachOptions { runner: runner.to_owned(), ..Default::default() },
         keys.as_deref(),
@@ -94,27 +98,29 @@ pub(crate) async fn to(app: &App, runner: &str) -> Result<ExitCode> {
     .await
 }
 
-/// Attaches to a runner just launched. The node waits for its start; while it is queued for a reason, we do.
+/// Attaches to a runner that was just launched. The node waits for a normal start itself, but if the runner is `queued`, this function
+/// waits until it leaves the queue.
 ///
 /// # Errors
 /// As [`run`].
 pub(crate) async fn to_launched(app: &App, launched: &Runner, queued: bool) -> Result<ExitCode> {
-    let started = if queued { started(app, launched).await? } else { launched.clone() };
+    let started = if queued { wait_until_started(app, launched).await? } else { launched.clone() };
     if !view::runner::is_ended(&started) {
         match Box::pin(to(app, &launched.name)).await {
             Err(failure) if failure.reason() == "runner_ended" => {}
             other => return other,
         }
     }
-    // The runner was quicker than we were: its output is in its log.
+    // The command ended before we could attach, so print its output from the log.
     let ended = describe::get(app, &launched.id).await?.runner.unwrap_or(started);
     if ended.started_at_unix_ms != 0 {
         logs::print_all(app, &launched.id).await?;
     }
-    conclude(&ended.name, &ended, &ended.exit.clone().unwrap_or_default())
+    report_exit(&ended.name, &ended, &ended.exit.clone().unwrap_or_default())
 }
 
-async fn started(app: &App, launched: &Runner) -> Result<Runner> {
+/// Waits until the runner has left the queue, and returns it.
+async fn wait_until_started(app: &App, launched: &Runner) -> Result<Runner> {
     let mut runner = launched.clone();
     let filter = RunnerFilter { runners: vec![runner.id.clone()], include_ended: true, ..Default::default() };
     let mut changes = Changes::new(app, filter);
@@ -127,7 +133,7 @@ async fn started(app: &App, launched: &Runner) -> Result<Runner> {
 
 async fn only_or_newest(app: &App) -> Result<String> {
     let live = runners::live_of(app, "").await?;
-    // One that waits in the queue has no terminal yet.
+    // Prefer a runner that has left the queue, because a queued one has no terminal yet.
     let Some(newest) =
         live.iter().find(|runner| runner.state() != RunnerState::Pending).or_else(|| live.first())
     else {
@@ -141,17 +147,17 @@ async fn only_or_newest(app: &App) -> Result<String> {
     Ok(newest.name.clone())
 }
 
-/// One start after the other: whoever looks at a terminal follows a restart, a pipe ends with the start it was opened
-/// for.
-async fn attachment(app: &App, mut options: AttachOptions, detach_keys: Option<&str>) -> Result<ExitCode> {
+/// Attaches until the runner ends or the user detaches. On a terminal this follows the runner through restarts. Raw output ends with the
+/// start that it was opened for.
+async fn attach_across_restarts(app: &App, mut options: AttachOptions, detach_keys: Option<&str>) -> Result<ExitCode> {
     let name = options.runner.clone();
     if !options.raw {
-        // The attach itself says what is wrong.
+        // Errors are ignored here, because the attach call reports them.
         let request = || GetRunnerRequest { runner: name.clone(), read: Some(ReadOptions { stale: true }) };
-        let asked = app.client()?.once(async |channel| client::runners(channel).get_runner(request()).await);
+        let lookup = app.client()?.once(async |channel| client::runners(channel).get_runner(request()).await);
         let runner =
-            Box::pin(tokio::time::timeout(GLANCE, asked)).await.ok().and_then(|answer| answer.ok()?.runner);
-        options.asks_as = match &runner {
+            Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, lookup)).await.ok().and_then(|answer| answer.ok()?.runner);
+        options.questions_of = match &runner {
             Some(runner) => next_start::has_session(runner).then(|| runner.id.clone()),
             None => Some(name.clone()),
         };
@@ -159,13 +165,13 @@ async fn attachment(app: &App, mut options: AttachOptions, detach_keys: Option<&
     }
     let mut greet = true;
     loop {
-        let (end, epoch) = match one_start(app, &options, detach_keys, greet).await {
+        let (end, epoch) = match attach_to_start(app, &options, detach_keys, greet).await {
             Err(failure) if failure.reason() == "no_terminal" && !options.raw => {
                 let waiting = describe::get(app, &name).await?.runner.unwrap_or_default();
                 if !next_start::waits(&waiting) {
                     return Err(failure);
                 }
-                // The runner was quicker than we were: its output is in its log.
+                // The command ended before we could attach, so print its output from the log.
                 if waiting.last_start.is_some() {
                     logs::print_all(app, &waiting.id).await?;
                 }
@@ -183,7 +189,7 @@ async fn attachment(app: &App, mut options: AttachOptions, detach_keys: Option<&
                 (EndedStart { exit, runner: runner.unwrap_or_default() }, epoch)
             }
             Ok((End::Refused(status), epoch)) => {
-                // The epoch we watched is over; its record says how it ended.
+                // The node refuses to reopen the stream, probably because this start is over. The runner's record says how it ended.
                 let runner = describe::get(app, &name).await?.runner.unwrap_or_default();
                 match runner.exit.clone() {
                     Some(exit) if view::runner::is_ended(&runner) => (EndedStart { exit, runner }, epoch),
@@ -198,7 +204,7 @@ async fn attachment(app: &App, mut options: AttachOptions, detach_keys: Option<&
         };
         if options.raw || !(next_start::waits(&end.runner) || next_start::may_follow(&end.runner, &end.exit))
         {
-            return conclude(&name, &end.runner, &end.exit);
+            return report_exit(&name, &end.runner, &end.exit);
         }
         match next_start::after(app, &end.runner.id, epoch).await? {
             NextStart::Over(runner) => {
@@ -206,7 +212,7 @@ async fn attachment(app: &App, mut options: AttachOptions, detach_keys: Option<&
                     logs::print_all(app, &runner.id).await?;
                 }
                 let gave_up = view::runner::gave_up(&runner);
-                let code = conclude(&name, &runner, runner.exit.as_ref().unwrap_or(&end.exit))?;
+                let code = report_exit(&name, &runner, runner.exit.as_ref().unwrap_or(&end.exit))?;
                 if gave_up {
                     view::tell(&format!("its restart policy has given up; next: stratavore restart {name}"));
                 }
@@ -217,14 +223,14 @@ async fn attachment(app: &App, mut options: AttachOptions, detach_keys: Option<&
     }
 }
 
-/// A start that is over, and the runner as it is then.
+/// How one start ended, and the runner's record after that.
 struct EndedStart {
     exit: Exit,
     runner: Runner,
 }
 
-/// Attaches until that start is over, or the person leaves. With which epoch it was, where known.
-async fn one_start(
+/// Attaches until the current start ends or the user detaches. Also returns the epoch of that start, if it is known.
+async fn attach_to_start(
     app: &App,
     options: &AttachOptions,
     detach_keys: Option<&str>,
@@ -242,18 +248,18 @@ async fn one_start(
         ..options.clone()
     });
     let size = raw::window_size();
-    let (wire, first) = Wire::open(app.client()?, &format!("attach to {name}"), progress.open(size)).await?;
+    let (wire, first) = Wire::open(app.client()?, &format!("attach to {name}"), progress.open_request(size)).await?;
     let greeting = (!options.raw && greet)
-        .then(|| format!("attached to {name}; detach: {}", keys_for_people(detach_keys)));
+        .then(|| format!("attached to {name}; detach: {}", describe_keys(detach_keys)));
     if let Some(greeting) = &greeting {
         view::tell(greeting);
     }
-    let prefix = detach_keys.split_once(',').map(|(first, _)| keys_for_people(first));
-    let (questions, asking) = questions::open(app.client()?, options.asks_as.clone(), prefix);
+    let prefix = detach_keys.split_once(',').map(|(first, _)| describe_keys(first));
+    let (questions, question_task) = questions::open(app.client()?, options.questions_of.clone(), prefix);
     let mut attachment = Attachment::new(options.clone(), wire, progress, parser, greeting, questions)?;
     let end = tokio::select! {
         end = Box::pin(attachment.run(first)) => end,
-        never = Box::pin(asking) => match never {},
+        never = Box::pin(question_task) => match never {},
     };
     let (epoch, unsent) = (attachment.epoch(), attachment.unsent());
     // Restores the terminal.
@@ -264,8 +270,8 @@ async fn one_start(
     Ok((end?, epoch))
 }
 
-/// Says how it ended. A command that ended is no failure of ours, however it ended; one that never ran is.
-fn conclude(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
+/// Reports how the runner ended. `attach` succeeds if the command ran, whatever its exit status, and fails if it could not be started.
+fn report_exit(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
     if exit.code.is_none() && exit.signal.is_none() {
         let host = if runner.host.is_empty() { String::new() } else { format!(" on host {}", runner.host) };
         let next = match exit.reason.as_str() {
@@ -276,9 +282,9 @@ fn conclude(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
             ),
             _ => format!("stratavore describe {name}"),
         };
-        // If no shim could be started, the agent's message is in the runner's reason.
-        let says_more = exit.detail.is_empty() && runner.reason.starts_with(&exit.reason);
-        let cause = if says_more { runner.reason.clone() } else { view::runner::exit_detail(exit) };
+        // If the host could not even start the helper process that runs the command, the details are in the runner's `reason`.
+        let reason_has_details = exit.detail.is_empty() && runner.reason.starts_with(&exit.reason);
+        let cause = if reason_has_details { runner.reason.clone() } else { view::runner::exit_detail(exit) };
         return Err(Failure::new(ExitWith::Generic, format!("{name} has failed{host}"))
             .cause(cause)
             .next(next));
@@ -287,22 +293,22 @@ fn conclude(name: &str, runner: &Runner, exit: &Exit) -> Result<ExitCode> {
     OK
 }
 
-/// `ctrl-],d` as one would say it.
-fn keys_for_people(keys: &str) -> String {
-    let say = |key: &str| match key.trim().to_ascii_lowercase().strip_prefix("ctrl-") {
+/// Formats keys for a message: `ctrl-],d` becomes "Ctrl-] then d".
+fn describe_keys(keys: &str) -> String {
+    let describe = |key: &str| match key.trim().to_ascii_lowercase().strip_prefix("ctrl-") {
         Some(letter) => format!("Ctrl-{letter}"),
         None => key.trim().to_owned(),
     };
-    keys.split(',').map(say).collect::<Vec<_>>().join(" then ")
+    keys.split(',').map(describe).collect::<Vec<_>>().join(" then ")
 }
 
 #[cfg(test)]
-mod words {
+mod key_name_tests {
     use super::*;
 
     #[test]
-    fn keys_are_said_as_they_are_pressed() {
-        assert_eq!(keys_for_people(DEFAULT_KEYS), "Ctrl-] then d");
-        assert_eq!(keys_for_people("ctrl-p,ctrl-q"), "Ctrl-p then Ctrl-q");
+    fn detach_keys_are_described_in_words() {
+        assert_eq!(describe_keys(DEFAULT_KEYS), "Ctrl-] then d");
+        assert_eq!(describe_keys("ctrl-p,ctrl-q"), "Ctrl-p then Ctrl-q");
     }
 }

@@ -1,32 +1,35 @@
-//! The notices that an attachment shows the user over the last line.
+//! The state of the short notices that `stratavore attach` draws over the last line of the terminal.
 
 use tokio::time::Instant;
 
-/// What covers the last line.
+/// The kind of notice that is shown, which determines when it disappears.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Notice {
+    /// Says how to detach. It also disappears when the user types or the runner writes much output.
     Greeting {
         until: Instant,
     },
-    Passing {
+    /// Any other notice.
+    Timed {
         until: Instant,
     },
-    /// Until the connection is back.
+    /// Says that the connection is lost. It stays until the connection is back.
     Lost,
 }
 
 impl Notice {
     pub(super) fn until(self) -> Option<Instant> {
         match self {
-            Self::Greeting { until } | Self::Passing { until } => Some(until),
+            Self::Greeting { until } | Self::Timed { until } => Some(until),
             Self::Lost => None,
         }
     }
 }
 
-/// Typed input that is not being delivered.
+/// Tracks typed input that has not reached the runner, so that the user is warned if it stays undelivered.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Unread {
+pub(super) struct StalledInput {
     pub(super) since: Instant,
-    pub(super) said: bool,
+    /// The warning has been shown.
+    pub(super) is_reported: bool,
 }

@@ -1,5 +1,9 @@
-//! Tracks an attached stream's progress in both directions. Pure: messages in, actions out. It also builds the next open request, so
-//! that a lost connection resumes without a lost or duplicated byte.
+//! Tracks how much output `stratavore attach` has shown and how much input the runner has received, so that a broken stream can be
+//! reopened without losing or repeating a byte. This file does no I/O: it turns the stream's messages into actions, and builds the
+//! request that opens the stream.
+//!
+//! An epoch identifies one start of the runner. A snapshot is a full picture of its screen. The driver is the one attached user who can
+//! type.
 
 use bytes::Bytes;
 use stratavore_proto::typed::Typing;
@@ -9,23 +13,23 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-/// What was asked for on the command line.
+/// The options of an attachment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AttachOptions {
-    /// Id of the runner.
+    /// The name or id of the runner.
     pub(crate) runner: String,
     pub(crate) observe: bool,
     pub(crate) steal: bool,
-    /// Bytes only, never a screen.
+    /// Copy the raw output bytes, and never request a snapshot.
     pub(crate) raw: bool,
-    /// With `raw`: from the epoch's first byte instead of from now.
+    /// With `raw`, begin at the first byte of this start instead of at the current position.
     pub(crate) from_start: bool,
-    /// Input and output are a terminal, which answers queries.
+    /// Stdin and stdout are a terminal, so queries from the runner's program, such as for the cursor position, can be passed to it.
     pub(crate) answers: bool,
-    /// It has a session.
+    /// The runner has a session, so `stratavore fork` can be suggested while it is unreachable.
     pub(crate) may_fork: bool,
-    /// The name of its session in the inbox; none if it has no session.
-    pub(crate) asks_as: Option<String>,
+    /// The runner whose questions are shown, by id or name. `None` if the runner has no session.
+    pub(crate) questions_of: Option<String>,
 }
 
 /// The state of one attachment, over all its connections.
@@ -34,39 +38,39 @@ pub(crate) struct Progress {
     options: AttachOptions,
     epoch: Option<Epoch>,
     /// Offset of the first byte that has not been shown.
-    next: Option<u64>,
+    next_offset: Option<u64>,
     /// The last message was a snapshot at this offset; the next may be its continuation.
-    drawing: Option<u64>,
-    /// The next open asks for a snapshot.
-    damaged: bool,
+    snapshot_offset: Option<u64>,
+    /// The user's screen is out of date, so the next open request asks for a snapshot.
+    needs_snapshot: bool,
     driver: bool,
-    /// What was typed here.
+    /// The input that the runner has not acknowledged yet.
     pub(crate) typing: Typing,
-    missing: Option<Missing>,
+    lost_input: Option<LostInput>,
 }
 
-/// Typed text that the runner has not got.
+/// Why typed input has not reached the runner.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Missing {
-    /// Unknown: some of it was sent over a connection that does not count input.
-    Perhaps,
-    /// Another viewer drives now, and these bytes had not arrived.
+pub(crate) enum LostInput {
+    /// Input may be lost: it was sent to a host or node of an older release, which does not acknowledge input.
+    Unknown,
+    /// The user `by` has become the driver before the last `bytes` bytes had arrived.
     Replaced { by: String, bytes: usize },
 }
 
-/// What a message asks for.
+/// What the caller must do for a message.
 #[derive(Debug, PartialEq)]
 pub(crate) enum AttachAction {
-    /// The stream stands.
+    /// The stream is established.
     Ready(AttachReady),
     /// Draw a whole screen, in place of `skipped` bytes of output. Further pieces of a large one are shown like output.
     Draw {
         snapshot: AttachSnapshot,
         skipped: u64,
     },
-    /// Ask the terminal.
+    /// Pass a query to the user's terminal.
     Ask(AttachQuery),
-    /// Show bytes; `lost` ones before them can no longer be had.
+    /// Show output. The `lost` bytes before it are no longer in the runner's log.
     Show {
         data: Bytes,
         stderr: bool,
@@ -77,23 +81,23 @@ pub(crate) enum AttachAction {
 }
 
 impl Progress {
-    /// Nothing has been shown.
+    /// Creates the state of an attachment that has shown nothing yet.
     pub(crate) fn new(options: AttachOptions) -> Self {
         let typing = Typing::new(Uuid::new_v4().to_string());
         Self {
             options,
             epoch: None,
-            next: None,
-            drawing: None,
-            damaged: false,
+            next_offset: None,
+            snapshot_offset: None,
+            needs_snapshot: false,
             driver: false,
             typing,
-            missing: None,
+            lost_input: None,
         }
     }
 
-    /// Whether what is typed reaches the runner.
-    pub(crate) fn drives(&self) -> bool {
+    /// Whether this user is the driver.
+    pub(crate) fn is_driver(&self) -> bool {
         self.driver
     }
 
@@ -113,13 +117,13 @@ impl Progress {
     }
 
     /// The typed input that was lost since the last call.
-    pub(crate) fn take_missing(&mut self) -> Option<Missing> {
-        self.missing.take()
+    pub(crate) fn take_lost_input(&mut self) -> Option<LostInput> {
+        self.lost_input.take()
     }
 
     /// The request that opens the stream, the first time or again. A viewer that was the driver takes that role back from its own lost
     /// connection. A driver that was replaced continues as an observer.
-    pub(crate) fn open(&self, size: Option<WindowSize>) -> AttachOpen {
+    pub(crate) fn open_request(&self, size: Option<WindowSize>) -> AttachOpen {
         let from_start = (self.options.raw && self.options.from_start).then_some(0);
         let again = self.epoch.is_some();
         AttachOpen {
@@ -128,37 +132,37 @@ impl Progress {
             observe: self.options.observe || (again && !self.driver),
             steal: if again { self.driver } else { self.options.steal },
             size: if self.options.raw { None } else { size },
-            from_offset: self.next.or(from_start).filter(|_| !self.damaged),
+            from_offset: self.next_offset.or(from_start).filter(|_| !self.needs_snapshot),
             raw: self.options.raw,
             input_id: self.typing.id().to_owned(),
-            scrollback: self.next.is_none(),
+            scrollback: self.next_offset.is_none(),
             answers: self.options.answers,
         }
     }
 
-    /// The screen was damaged on our side; the next open asks for a full one. Byte streams continue unchanged. False when that changes
-    /// nothing.
-    pub(crate) fn redraw(&mut self) -> bool {
-        !self.options.raw && !std::mem::replace(&mut self.damaged, true)
+    /// Makes the next open request ask for a snapshot. Returns false if that was already requested, or if the output is raw and has no
+    /// snapshots.
+    pub(crate) fn request_snapshot(&mut self) -> bool {
+        !self.options.raw && !std::mem::replace(&mut self.needs_snapshot, true)
     }
 
-    /// Takes a message.
-    pub(crate) fn on(&mut self, response: AttachResponse) -> AttachAction {
+    /// Updates the progress with a message, and returns the action that it requires.
+    pub(crate) fn on_message(&mut self, response: AttachResponse) -> AttachAction {
         use attach_response::Message;
-        let drawing = self.drawing.take();
+        let snapshot_offset = self.snapshot_offset.take();
         match response.message {
             Some(Message::Ready(ready)) => {
                 self.epoch = ready.epoch.or(self.epoch);
                 if ready.driver && self.typing.opened(ready.taken) > 0 {
-                    self.missing = Some(Missing::Perhaps);
+                    self.lost_input = Some(LostInput::Unknown);
                 }
-                self.drives_now(ready.driver, &ready.driver_name);
+                self.set_driver(ready.driver, &ready.driver_name);
                 AttachAction::Ready(ready)
             }
             Some(Message::Snapshot(snapshot)) => {
-                let shown = self.next.replace(snapshot.offset).unwrap_or(snapshot.offset);
-                (self.drawing, self.damaged) = (Some(snapshot.offset), false);
-                if drawing == self.drawing {
+                let shown = self.next_offset.replace(snapshot.offset).unwrap_or(snapshot.offset);
+                (self.snapshot_offset, self.needs_snapshot) = (Some(snapshot.offset), false);
+                if snapshot_offset == self.snapshot_offset {
                     return AttachAction::Show { data: snapshot.data, stderr: false, lost: 0 };
                 }
                 AttachAction::Draw { skipped: snapshot.offset.saturating_sub(shown), snapshot }
@@ -166,7 +170,7 @@ impl Progress {
             Some(Message::Query(query)) => AttachAction::Ask(query),
             Some(Message::Output(output)) => self.output(output),
             Some(Message::Driver(driver)) => {
-                self.drives_now(driver.driver, &driver.driver_name);
+                self.set_driver(driver.driver, &driver.driver_name);
                 AttachAction::Nothing
             }
             Some(Message::Taken(taken)) => {
@@ -178,22 +182,23 @@ impl Progress {
         }
     }
 
-    /// Without a name there is no other driver: the runner has ended, and reports that next.
-    fn drives_now(&mut self, we: bool, name: &str) {
-        let replaced = std::mem::replace(&mut self.driver, we) && !we && !name.is_empty();
+    /// Records whether this user is the driver. If the role is lost and `name` is empty, nobody has taken over: the runner has ended, and
+    /// the exit message follows.
+    fn set_driver(&mut self, is_driver: bool, name: &str) {
+        let replaced = std::mem::replace(&mut self.driver, is_driver) && !is_driver && !name.is_empty();
         if replaced {
-            self.missing = Some(Missing::Replaced { by: name.to_owned(), bytes: self.typing.give_up() });
+            self.lost_input = Some(LostInput::Replaced { by: name.to_owned(), bytes: self.typing.give_up() });
         }
     }
 
     fn output(&mut self, output: AttachOutput) -> AttachAction {
         let AttachOutput { mut data, offset, stderr } = output;
         let end = offset.saturating_add(data.len() as u64);
-        let next = self.next.unwrap_or(offset);
+        let next = self.next_offset.unwrap_or(offset);
         let shown = next.saturating_sub(offset).min(data.len() as u64);
         // Bounded by the data's length, so it fits.
         drop(data.split_to(usize::try_from(shown).unwrap_or(0)));
-        self.next = Some(next.max(end));
+        self.next_offset = Some(next.max(end));
         if data.is_empty() {
             return AttachAction::Nothing;
         }
@@ -229,91 +234,91 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_begins_with_a_snapshot_and_goes_on_from_its_offset() {
+    fn a_terminal_begins_with_a_snapshot_and_resumes_from_its_offset() {
         let mut progress = progress(false, false);
         let size = Some(WindowSize { rows: 24, cols: 80 });
-        let open = progress.open(size);
+        let open = progress.open_request(size);
         assert_eq!((open.from_offset, open.epoch, open.size, open.raw), (None, None, size, false));
-        progress.on(ready(true));
-        progress.on(message(Message::Snapshot(AttachSnapshot { offset: 100, ..Default::default() })));
-        assert_eq!(progress.on(output(100, "abc")), show("abc", 0));
-        let again = progress.open(size);
+        progress.on_message(ready(true));
+        progress.on_message(message(Message::Snapshot(AttachSnapshot { offset: 100, ..Default::default() })));
+        assert_eq!(progress.on_message(output(100, "abc")), show("abc", 0));
+        let again = progress.open_request(size);
         assert_eq!((again.from_offset, again.epoch.unwrap().index, again.steal), (Some(103), 7, true));
-        progress.redraw();
-        assert_eq!(progress.open(size).from_offset, None);
+        progress.request_snapshot();
+        assert_eq!(progress.open_request(size).from_offset, None);
     }
 
     #[test]
     fn a_large_snapshot_comes_in_pieces_and_a_later_one_says_what_it_skips() {
         let at = |offset| AttachSnapshot { data: "a".into(), offset, ..Default::default() };
         let mut progress = progress(false, false);
-        assert!(progress.open(None).scrollback);
-        let mut piece = |offset| progress.on(message(Message::Snapshot(at(offset))));
+        assert!(progress.open_request(None).scrollback);
+        let mut piece = |offset| progress.on_message(message(Message::Snapshot(at(offset))));
         assert_eq!(piece(5), AttachAction::Draw { snapshot: at(5), skipped: 0 });
         assert_eq!(piece(5), show("a", 0));
         assert_eq!(piece(9), AttachAction::Draw { snapshot: at(9), skipped: 4 });
-        assert!(!progress.open(None).scrollback);
+        assert!(!progress.open_request(None).scrollback);
     }
 
     #[test]
     fn raw_bytes_begin_now_or_at_the_start_and_never_redraw() {
-        assert_eq!(progress(true, false).open(None).from_offset, None);
+        assert_eq!(progress(true, false).open_request(None).from_offset, None);
         let mut progress = progress(true, true);
-        assert_eq!(progress.open(None).from_offset, Some(0));
-        progress.on(output(0, "ab"));
-        progress.redraw();
-        assert_eq!(progress.open(None).from_offset, Some(2));
+        assert_eq!(progress.open_request(None).from_offset, Some(0));
+        progress.on_message(output(0, "ab"));
+        progress.request_snapshot();
+        assert_eq!(progress.open_request(None).from_offset, Some(2));
     }
 
     #[test]
-    fn an_empty_output_pins_where_now_is() {
+    fn an_empty_output_sets_the_resume_offset() {
         let mut progress = progress(true, false);
-        assert_eq!(progress.on(output(50, "")), AttachAction::Nothing);
-        assert_eq!(progress.open(None).from_offset, Some(50));
+        assert_eq!(progress.on_message(output(50, "")), AttachAction::Nothing);
+        assert_eq!(progress.open_request(None).from_offset, Some(50));
     }
 
     #[test]
-    fn overlap_is_cut_and_a_gap_is_said() {
+    fn repeated_output_is_skipped_and_a_gap_is_reported() {
         let mut progress = progress(true, false);
-        assert_eq!(progress.on(output(10, "abcd")), show("abcd", 0));
-        assert_eq!(progress.on(output(12, "cdef")), show("ef", 0));
-        assert_eq!(progress.on(output(8, "xxab")), AttachAction::Nothing);
-        assert_eq!(progress.on(output(20, "z")), show("z", 4));
+        assert_eq!(progress.on_message(output(10, "abcd")), show("abcd", 0));
+        assert_eq!(progress.on_message(output(12, "cdef")), show("ef", 0));
+        assert_eq!(progress.on_message(output(8, "xxab")), AttachAction::Nothing);
+        assert_eq!(progress.on_message(output(20, "z")), show("z", 4));
     }
 
     #[test]
-    fn whoever_is_replaced_learns_what_is_missing_and_goes_on_watching() {
+    fn a_replaced_driver_learns_of_lost_input_and_becomes_an_observer() {
         let options = AttachOptions { runner: "r".to_owned(), steal: true, ..Default::default() };
         let mut progress = Progress::new(options);
-        assert!(progress.open(None).steal);
-        progress.on(ready(true));
+        assert!(progress.open_request(None).steal);
+        progress.on_message(ready(true));
         progress.typing.push(b"abc");
-        progress.on(message(Message::Driver(AttachDriver { driver: false, driver_name: "bob".to_owned() })));
-        let missing = Missing::Replaced { by: "bob".to_owned(), bytes: 3 };
-        assert_eq!((progress.take_missing(), progress.take_missing()), (Some(missing), None));
-        let again = progress.open(None);
-        assert!(!progress.drives() && !again.steal && again.observe, "bob is not replaced in turn");
+        progress.on_message(message(Message::Driver(AttachDriver { driver: false, driver_name: "bob".to_owned() })));
+        let lost_input = LostInput::Replaced { by: "bob".to_owned(), bytes: 3 };
+        assert_eq!((progress.take_lost_input(), progress.take_lost_input()), (Some(lost_input), None));
+        let again = progress.open_request(None);
+        assert!(!progress.is_driver() && !again.steal && again.observe, "bob is not replaced in turn");
     }
 
     #[test]
-    fn what_went_where_nobody_counts_may_be_missing() {
+    fn unacknowledged_input_is_reported_as_possibly_lost() {
         let mut progress = progress(false, false);
         let counting = AttachReady { driver: true, taken: Some(0), ..Default::default() };
-        progress.on(message(Message::Ready(counting)));
+        progress.on_message(message(Message::Ready(counting)));
         progress.typing.push(b"abc");
         progress.next_input();
-        progress.on(message(Message::Taken(AttachTaken { offset: 1 })));
-        assert_eq!((progress.typing.waiting(), progress.take_missing()), (2, None));
-        progress.on(ready(true));
-        assert_eq!((progress.typing.waiting(), progress.take_missing()), (0, Some(Missing::Perhaps)));
+        progress.on_message(message(Message::Taken(AttachTaken { offset: 1 })));
+        assert_eq!((progress.typing.waiting(), progress.take_lost_input()), (2, None));
+        progress.on_message(ready(true));
+        assert_eq!((progress.typing.waiting(), progress.take_lost_input()), (0, Some(LostInput::Unknown)));
     }
 
     #[test]
-    fn the_end_comes_with_its_exit() {
+    fn the_exit_message_ends_the_attachment() {
         let exit = Exit { code: Some(3), ..Default::default() };
         let mut progress = progress(true, false);
         assert_eq!(
-            progress.on(message(Message::Exit(AttachExit { exit: Some(exit.clone()) }))),
+            progress.on_message(message(Message::Exit(AttachExit { exit: Some(exit.clone()) }))),
             AttachAction::Ended(exit)
         );
     }

@@ -1,4 +1,5 @@
-//! A question that the program's own screen does not show is drawn over its last rows, and two keys answer it.
+//! Shows an agent's question during `stratavore attach` when the agent program's own screen does not show it. The question is drawn over
+//! the last rows of the terminal. The user answers with the prefix key (the first detach key, Ctrl-] by default) followed by a digit.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -13,52 +14,57 @@ use crate::term::visible::escape_invisible;
 use crate::view;
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-/// Keys so soon after a question has left the screen were meant for that one, and not for the next.
-const GLANCE: Duration = Duration::from_secs(1);
+/// Answers are ignored for this long after a question has left the screen, because they were meant for that question and not for the next
+/// one.
+const ANSWER_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-enum News {
-    /// The one that has waited longest.
+enum Update {
+    /// The oldest open question that the program's screen does not show, if there is one.
     Asked(Option<Box<Question>>),
+    /// The cluster has refused the user's answer with this message.
     Refused(String),
 }
 
-/// The attachment's side.
+/// The question that is currently shown, and the channels to the background task that talks to the cluster.
 #[derive(Debug)]
 pub(crate) struct Questions {
-    news: mpsc::Receiver<News>,
+    updates: mpsc::Receiver<Update>,
+    /// Carries the id of a question and the selected choice.
     answers: mpsc::Sender<(String, String)>,
     shown: Option<Box<Question>>,
-    last_left: Option<Instant>,
-    /// The first detach key as people say it; none if it detaches alone.
+    /// When the previous question left the screen.
+    last_closed_at: Option<Instant>,
+    /// The name of the prefix key. `None` if a single key detaches; questions cannot be answered by keys then.
     prefix: Option<String>,
 }
 
-/// Also returns the future that feeds them while it is polled. `runner` is none for a runner without a session.
+/// Returns the questions and their background task, which the caller must keep polling. `runner` is `None` if the runner has no session,
+/// and therefore no questions.
 pub(super) fn open(
     client: &Client,
     runner: Option<String>,
     prefix: Option<String>,
 ) -> (Questions, impl Future<Output = Infallible>) {
-    let ((told, news), (answers, typed)) = (mpsc::channel(1), mpsc::channel(1));
-    let work = async move {
+    let ((sender, updates), (answers, typed)) = (mpsc::channel(1), mpsc::channel(1));
+    let task = async move {
         if let Some(runner) = runner {
-            tokio::join!(follow(client, runner, &told), send(client, typed, &told));
+            tokio::join!(watch_questions(client, runner, &sender), send_answers(client, typed, &sender));
         }
         std::future::pending().await
     };
-    (Questions { news, answers, shown: None, last_left: None, prefix }, work)
+    (Questions { updates, answers, shown: None, last_closed_at: None, prefix }, task)
 }
 
-async fn follow(client: &Client, session: String, told: &mpsc::Sender<News>) {
+async fn watch_questions(client: &Client, session: String, sender: &mpsc::Sender<Update>) {
     let request = WatchQuestionsRequest { session, project: String::new() };
     loop {
         match client.once(async |channel| client::inbox(channel).watch_questions(request.clone()).await).await
         {
             Ok(mut stream) => {
-                while let Ok(Some(now)) = stream.message().await {
-                    let first = now.questions.into_iter().find(|it| it.hidden && it.state == "open");
-                    told.send(News::Asked(first.map(Box::new))).await.ok();
+                while let Ok(Some(update)) = stream.message().await {
+                    let first = update.questions.into_iter().find(|question| question.hidden && question.state == "open");
+                    sender.send(Update::Asked(first.map(Box::new))).await.ok();
                 }
             }
             Err(client::Once::Refused(status)) if status.code() != tonic::Code::Unavailable => return,
@@ -68,7 +74,7 @@ async fn follow(client: &Client, session: String, told: &mpsc::Sender<News>) {
     }
 }
 
-async fn send(client: &Client, mut typed: mpsc::Receiver<(String, String)>, told: &mpsc::Sender<News>) {
+async fn send_answers(client: &Client, mut typed: mpsc::Receiver<(String, String)>, sender: &mpsc::Sender<Update>) {
     while let Some((question, choice)) = typed.recv().await {
         let answer = AnswerQuestionRequest { question, choice, through: "cli".into(), ..Default::default() };
         let call = async |channel, request_id| {
@@ -77,21 +83,22 @@ async fn send(client: &Client, mut typed: mpsc::Receiver<(String, String)>, told
                 .await
         };
         if let Err(failure) = Box::pin(client.mutate("answer the question", None, call)).await {
-            told.send(News::Refused(one_line(&failure.render()))).await.ok();
+            sender.send(Update::Refused(one_line(&failure.render()))).await.ok();
         }
     }
 }
 
 impl Questions {
-    /// Returns when there is something new to draw; with a refusal, if that is it.
+    /// Waits until there is something new to draw. Returns the error message if an answer was refused, and `None` if the question has
+    /// changed.
     pub(super) async fn next(&mut self) -> Option<String> {
         loop {
-            match self.news.recv().await {
-                Some(News::Refused(why)) => return Some(why),
-                Some(News::Asked(question)) if question == self.shown => {}
-                Some(News::Asked(question)) => {
+            match self.updates.recv().await {
+                Some(Update::Refused(why)) => return Some(why),
+                Some(Update::Asked(question)) if question == self.shown => {}
+                Some(Update::Asked(question)) => {
                     if std::mem::replace(&mut self.shown, question).is_some() {
-                        self.last_left = Some(Instant::now());
+                        self.last_closed_at = Some(Instant::now());
                     }
                     return None;
                 }
@@ -100,40 +107,41 @@ impl Questions {
         }
     }
 
-    /// How many digits answer after the prefix.
-    pub(super) fn keys(&self) -> u8 {
+    /// The number of digit keys, counted from 1, that select a choice.
+    pub(super) fn digit_count(&self) -> u8 {
         let offered = self.shown.as_ref().filter(|_| self.prefix.is_some());
         offered.map_or(0, |question| u8::try_from(question.choices.len()).unwrap_or(u8::MAX).min(9))
     }
 
-    /// `at` counts from 0.
+    /// Answers the shown question with the choice at index `at`.
     pub(super) fn answer(&self, at: u8) {
         if let Some(question) = &self.shown
-            && self.last_left.is_none_or(|at| at.elapsed() > GLANCE)
+            && self.last_closed_at.is_none_or(|at| at.elapsed() > ANSWER_DELAY)
             && let Some(choice) = question.choices.get(usize::from(at))
         {
             self.answers.try_send((question.id.clone(), choice.clone())).ok();
         }
     }
 
-    /// At most the lower half of the window; empty while nothing is asked.
-    pub(super) fn picture(&self, window: Option<WindowSize>, has_keys: bool) -> String {
+    /// The lines of the overlay, or an empty string if there is no question. A long question is cut to fit the lower half of the window.
+    /// Each line of the agent's text begins with a bar, so that it cannot imitate our instructions.
+    pub(super) fn overlay(&self, window: Option<WindowSize>, has_keys: bool) -> String {
         let Some(question) = &self.shown else { return String::new() };
         let (rows, cols) = window.map_or((usize::MAX, 80), |size| (size.rows as usize, size.cols as usize));
         let width = cols.saturating_sub(2).max(1);
         let choices = (1..).zip(&question.choices).map(|(number, label)| format!("{number} {label}"));
         let choices = choices.collect::<Vec<_>>().join(", ");
-        let how = match self.prefix.as_ref().filter(|_| has_keys) {
+        let instructions = match self.prefix.as_ref().filter(|_| has_keys) {
             Some(prefix) => format!("{prefix} then {choices}; or: stratavore inbox answer {}", question.id),
             None => format!("stratavore inbox answer {}: {choices}", question.id),
         };
-        let how = wrapped(&how, "", width);
+        let instructions = wrapped(&instructions, "", width);
         // Escaped first, because `lines` would drop a carriage return at the end of a line.
         let text = escape_invisible(&question.text);
         let mut body: Vec<_> = text.lines().flat_map(|line| wrapped(line, "| ", width)).collect();
-        let room = (rows / 2).saturating_sub(how.len() + 1).max(1);
-        if body.len() > room || question.truncated {
-            body.truncate(room - 1);
+        let body_rows_max = (rows / 2).saturating_sub(instructions.len() + 1).max(1);
+        if body.len() > body_rows_max || question.truncated {
+            body.truncate(body_rows_max - 1);
             body.extend(wrapped(&format!("there is more: stratavore inbox show {}", question.id), "", width));
         }
         let head = wrapped(
@@ -141,11 +149,11 @@ impl Questions {
             "",
             width,
         );
-        [head, body, how].concat().join("\n")
+        [head, body, instructions].concat().join("\n")
     }
 }
 
-/// Rows of `width` cells that each begin with `mark`.
+/// Wraps a line into rows that begin with `mark` and are padded to `width` cells. Control characters and invisible ones are escaped.
 fn wrapped(line: &str, mark: &str, width: usize) -> Vec<String> {
     let (mut rows, mut row, mut used) = (Vec::new(), mark.to_owned(), mark.len());
     let padded = |row: String, used: usize| row + &" ".repeat(width.saturating_sub(used));
@@ -181,18 +189,18 @@ mod tests {
             ..Default::default()
         };
         let questions = Questions {
-            news: mpsc::channel(1).1,
+            updates: mpsc::channel(1).1,
             answers: mpsc::channel(1).0,
             shown: Some(Box::new(question)),
-            last_left: None,
+            last_closed_at: None,
             prefix: Some("Ctrl-]".into()),
         };
         let (size, mut display) = (Size { rows: 10, cols: 80 }, Display::new());
         display.fit(Some(size), true);
         display.snapshot(b"\x1b[Hthe program", size, b"");
-        display.set_question(&questions.picture(Some(WindowSize { rows: 10, cols: 80 }), true));
+        display.set_question(&questions.overlay(Some(WindowSize { rows: 10, cols: 80 }), true));
         let mut terminal = Screen::new(size);
-        terminal.feed(&display.take());
+        terminal.feed(&display.take_output());
         let shown = terminal.text();
         let rows: Vec<&str> = shown.rows.iter().map(|row| row.trim()).filter(|row| !row.is_empty()).collect();
         assert_eq!(

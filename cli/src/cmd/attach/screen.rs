@@ -1,4 +1,5 @@
-//! Where output goes: the terminal that is lent to the runner, or files.
+//! The output side of `stratavore attach`. If both the user and the runner have a terminal, the user's terminal is "lent" to the runner:
+//! it is in raw mode and shows the runner's screen. Otherwise the output is copied to stdout and stderr unchanged.
 
 use std::time::Duration;
 
@@ -10,27 +11,27 @@ use crate::errors::Result;
 use crate::term::display::Display;
 use crate::term::raw::{LentTerminal, Sink};
 
-/// Interval between repaints: smooth enough, and heavy output costs little.
-const FRAME: Duration = Duration::from_millis(33);
+/// The interval between repaints. It is short enough to look smooth, and long enough to keep heavy output cheap.
+const FRAME_INTERVAL: Duration = Duration::from_millis(33);
 
-/// See the module.
+/// The destination of the runner's output.
 #[derive(Debug)]
 pub(super) struct Screen {
     out: Sink,
     err: Sink,
     lent: Option<LentTerminal>,
-    /// Used only while the terminal is lent. Its output is written by [`Self::flush`].
+    /// Computes the bytes for a lent terminal, which [`Self::flush`] writes.
     pub(super) display: Display,
     paint_at: Option<Instant>,
 }
 
-/// A size from the wire or from the terminal, within the bounds of a screen.
-pub(super) fn cells(size: WindowSize) -> Size {
+/// Converts a window size, and clamps it to the sizes that the terminal emulator supports.
+pub(super) fn screen_size(size: WindowSize) -> Size {
     Size::clamped(size.rows, size.cols)
 }
 
 impl Screen {
-    /// Nothing is drawn yet.
+    /// Opens stdout and stderr. This draws nothing and changes no terminal mode.
     ///
     /// # Errors
     /// When stdout or stderr is closed.
@@ -44,10 +45,10 @@ impl Screen {
         })
     }
 
-    /// Borrows the terminal for the runner.
+    /// Lends the terminal to the runner, until this `Screen` is dropped.
     ///
     /// # Errors
-    /// When the terminal refuses.
+    /// When the terminal's mode cannot be set.
     pub(super) fn lend(&mut self) -> Result<()> {
         self.lent = Some(LentTerminal::lend()?);
         Ok(())
@@ -58,18 +59,18 @@ impl Screen {
         self.lent.is_some()
     }
 
-    /// Raw mode again, after others may have used the terminal.
+    /// Sets raw mode again, because another program may have used the terminal while this one was suspended.
     ///
     /// # Errors
-    /// When the terminal refuses.
-    pub(super) fn raw_again(&self) -> Result<()> {
+    /// When the terminal's mode cannot be set.
+    pub(super) fn restore_raw_mode(&self) -> Result<()> {
         if let Some(lent) = &self.lent {
             lent.raw()?;
         }
         Ok(())
     }
 
-    /// Shows output.
+    /// Shows output of the runner. For a lent terminal it is buffered until [`Self::flush`].
     ///
     /// # Errors
     /// When it cannot be written.
@@ -87,31 +88,32 @@ impl Screen {
         self.paint_at
     }
 
-    /// Writes what the display has for the terminal.
+    /// Repaints if that is due, and writes the buffered bytes to the terminal.
     ///
     /// # Errors
     /// When stdout is closed.
     pub(super) fn flush(&mut self) -> Result<()> {
-        // A question stays for long, and would flicker over a program that animates.
+        // An agent's question is drawn over the screen for a long time. Repaint it with every write, or it would flicker over a program
+        // that animates.
         if self.paint_at.take_if(|at| *at <= Instant::now()).is_some() || self.display.has_question() {
             self.display.paint();
         }
         if self.display.is_stale() {
-            self.paint_at.get_or_insert_with(|| Instant::now() + FRAME);
+            self.paint_at.get_or_insert_with(|| Instant::now() + FRAME_INTERVAL);
         }
-        Ok(self.out.write(&self.display.take())?)
+        Ok(self.out.write(&self.display.take_output())?)
     }
 }
 
 impl Drop for Screen {
-    /// Draws the final state of the screen. A closed output needs none.
+    /// Removes the overlays and restores the terminal. Write errors are ignored, because a closed output needs no cleanup.
     fn drop(&mut self) {
         if let Some(lent) = &mut self.lent {
             self.display.set_question("");
             self.display.set_notice("");
             self.display.paint();
-            self.out.write(&self.display.take()).ok();
-            lent.give_back(&self.display.left());
+            self.out.write(&self.display.take_output()).ok();
+            lent.give_back(&self.display.terminal_state());
         } else {
             self.out.end_line().and_then(|()| self.err.end_line()).ok();
         }

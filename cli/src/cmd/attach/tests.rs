@@ -1,4 +1,5 @@
-//! An attachment over a wire that is cut again and again.
+//! Tests that the stream of `stratavore attach` resumes correctly. A fake node serves a runner's output through a TCP proxy whose
+//! connections the test cuts repeatedly.
 
 use std::sync::{Arc, Mutex};
 
@@ -17,30 +18,33 @@ use crate::client::Client;
 use crate::client::testing::{Cuttable, Pki, node};
 use crate::errors::Exit;
 
-/// All that the runner ever writes: more than all buffers between it and us hold, several times.
+/// The size of the runner's output. It is several times larger than all buffers on the way, so a cut always interrupts it.
 const OUTPUT_BYTES: u64 = 16 << 20;
 
-/// Bytes shown after which the wire is cut again.
+/// The connection is cut each time this many more bytes have been shown.
 const CUT_AFTER: usize = 3 << 20;
 
-/// An attach from now, or a snapshot, begins here.
-const NOW: u64 = 500;
+/// The runner's output offset at the time of attaching.
+const ATTACH_OFFSET: u64 = 500;
 
-const CHUNK: u64 = 9_973;
+const CHUNK_BYTES: u64 = 9_973;
 
+/// The byte of the runner's output at this offset.
 fn byte(offset: u64) -> u8 {
     b'a' + u8::try_from((offset / 7) % 26).unwrap()
 }
 
 #[derive(Clone)]
-struct Terminal {
+struct FakeTerminalService {
+    /// All open requests that the fake node has received.
     opens: Arc<Mutex<Vec<AttachOpen>>>,
-    taken: bool,
+    /// Another user already has the runner's keyboard.
+    has_other_driver: bool,
 }
 
 type Stream<T> = ReceiverStream<Result<T, Status>>;
 
-impl Terminal {
+impl FakeTerminalService {
     async fn serve(self, open: AttachOpen, out: mpsc::Sender<Result<AttachResponse, Status>>) -> Option<()> {
         let ready = v1::AttachReady {
             epoch: Some(v1::Epoch { incarnation: 1, index: 9 }),
@@ -50,15 +54,15 @@ impl Terminal {
         };
         let send = async |message| out.send(Ok(AttachResponse { message: Some(message) })).await.ok();
         send(Message::Ready(ready)).await?;
-        let begin = open.from_offset.unwrap_or(NOW);
+        let begin = open.from_offset.unwrap_or(ATTACH_OFFSET);
         if open.from_offset.is_none() && !open.raw {
             let snapshot = v1::AttachSnapshot { data: "screen".into(), offset: begin, ..Default::default() };
             send(Message::Snapshot(snapshot)).await?;
         }
-        // Resent bytes do not matter: offsets decide.
+        // Repeat a few bytes after a reconnect. The client must skip them by their offsets.
         let mut at = begin.saturating_sub(if open.from_offset.is_some() { 5 } else { 0 });
         while at < OUTPUT_BYTES {
-            let end = (at + CHUNK).min(OUTPUT_BYTES);
+            let end = (at + CHUNK_BYTES).min(OUTPUT_BYTES);
             let data: Vec<u8> = (at..end).map(byte).collect();
             send(Message::Output(v1::AttachOutput { data: data.into(), offset: at, stderr: false })).await?;
             at = end;
@@ -69,7 +73,7 @@ impl Terminal {
 }
 
 #[tonic::async_trait]
-impl TerminalService for Terminal {
+impl TerminalService for FakeTerminalService {
     type AttachStream = Stream<AttachResponse>;
     type ReadLogsStream = Stream<v1::ReadLogsResponse>;
 
@@ -83,7 +87,7 @@ impl TerminalService for Terminal {
             return Err(Status::invalid_argument("no open"));
         };
         self.opens.lock().unwrap().push(open.clone());
-        if self.taken && !open.steal && !open.observe {
+        if self.has_other_driver && !open.steal && !open.observe {
             return Err(Status::failed_precondition("bob drives"));
         }
         let (out, answers) = mpsc::channel(4);
@@ -113,32 +117,32 @@ impl TerminalService for Terminal {
     }
 }
 
-struct Bench {
-    wire: Cuttable,
+struct Fixture {
+    proxy: Cuttable,
     client: Client,
     opens: Arc<Mutex<Vec<AttachOpen>>>,
 }
 
-async fn bench(taken: bool) -> Bench {
+async fn set_up(has_other_driver: bool) -> Fixture {
     let pki = Pki::new();
     let opens = Arc::default();
-    let (wire, listener) = Cuttable::new().await;
-    let terminal = Terminal { opens: Arc::clone(&opens), taken };
+    let (proxy, listener) = Cuttable::new().await;
+    let terminal = FakeTerminalService { opens: Arc::clone(&opens), has_other_driver };
     let address = node(&pki, KeyStatus::Admit, Routes::new(TerminalServiceServer::new(terminal))).await;
-    wire.lead(listener, address);
-    Bench { client: Client::new(pki.dialer(vec![wire.endpoint.clone()]), None, false), wire, opens }
+    proxy.lead(listener, address);
+    Fixture { client: Client::new(pki.dialer(vec![proxy.endpoint.clone()]), None, false), proxy, opens }
 }
 
-/// Follows to the end; what was shown, and how it ended.
-async fn follow(bench: &Bench, options: AttachOptions) -> (Vec<u8>, v1::Exit) {
+/// Reads the stream to its end, cutting the connection at intervals. Returns the bytes that were shown, and the exit status.
+async fn follow(fixture: &Fixture, options: AttachOptions) -> (Vec<u8>, v1::Exit) {
     let mut progress = Progress::new(options);
-    let (mut wire, first) = Wire::open(&bench.client, "attach", progress.open(None)).await.unwrap();
+    let (mut wire, first) = Wire::open(&fixture.client, "attach", progress.open_request(None)).await.unwrap();
     let mut shown = Vec::new();
     let mut cut_at = CUT_AFTER;
-    let mut step = progress.on(first);
+    let mut step = progress.on_message(first);
     loop {
         if shown.len() >= cut_at {
-            bench.wire.cut();
+            fixture.proxy.cut();
             cut_at += CUT_AFTER;
         }
         match step {
@@ -150,8 +154,8 @@ async fn follow(bench: &Bench, options: AttachOptions) -> (Vec<u8>, v1::Exit) {
             AttachAction::Ended(exit) => return (shown, exit),
             AttachAction::Ready(_) | AttachAction::Ask(_) | AttachAction::Nothing => {}
         }
-        step = match wire.next(&progress.open(None)).await {
-            Event::Message(message) => progress.on(message),
+        step = match wire.next(&progress.open_request(None)).await {
+            Event::Message(message) => progress.on_message(message),
             Event::Lost => AttachAction::Nothing,
             other => panic!("{other:?}"),
         };
@@ -163,33 +167,33 @@ fn options(raw: bool, from_start: bool) -> AttachOptions {
 }
 
 #[tokio::test]
-async fn no_byte_is_lost_or_doubled_when_the_wire_is_cut() {
-    let bench = bench(false).await;
-    let (shown, exit) = follow(&bench, options(true, true)).await;
+async fn no_byte_is_lost_or_repeated_when_the_connection_is_cut() {
+    let fixture = set_up(false).await;
+    let (shown, exit) = follow(&fixture, options(true, true)).await;
     assert_eq!(exit.code, Some(3));
     assert_eq!(shown.len() as u64, OUTPUT_BYTES);
     assert!(shown.iter().enumerate().all(|(at, shown)| *shown == byte(at as u64)));
-    assert!(bench.opens.lock().unwrap().len() > 2, "it was cut several times");
+    assert!(fixture.opens.lock().unwrap().len() > 2, "it was cut several times");
 }
 
 #[tokio::test]
-async fn a_terminal_goes_on_from_its_offset_after_one_snapshot() {
-    let bench = bench(false).await;
-    let (shown, _) = follow(&bench, options(false, false)).await;
+async fn a_terminal_gets_one_snapshot_and_then_resumes_from_its_offset() {
+    let fixture = set_up(false).await;
+    let (shown, _) = follow(&fixture, options(false, false)).await;
     assert_eq!(&shown[..6], b"screen");
-    assert_eq!(shown.len() as u64, 6 + OUTPUT_BYTES - NOW);
-    let opens = bench.opens.lock().unwrap();
+    assert_eq!(shown.len() as u64, 6 + OUTPUT_BYTES - ATTACH_OFFSET);
+    let opens = fixture.opens.lock().unwrap();
     assert!(!opens[0].steal && opens[0].from_offset.is_none() && opens[0].epoch.is_none());
     let again = opens.last().unwrap();
-    assert!(again.from_offset.unwrap() > NOW && again.epoch.unwrap().index == 9);
-    assert!(again.steal, "the seat of the lost connection is taken back");
+    assert!(again.from_offset.unwrap() > ATTACH_OFFSET && again.epoch.unwrap().index == 9);
+    assert!(again.steal, "the client takes the keyboard back from its own lost connection");
 }
 
 #[tokio::test]
-async fn a_refusal_is_said_at_once() {
-    let bench = bench(true).await;
-    let refused = Wire::open(&bench.client, "attach", Progress::new(options(false, false)).open(None)).await;
+async fn a_refusal_is_reported_without_retries() {
+    let fixture = set_up(true).await;
+    let refused = Wire::open(&fixture.client, "attach", Progress::new(options(false, false)).open_request(None)).await;
     assert_eq!(refused.unwrap_err().exit(), Exit::Conflict);
     let stolen = AttachOptions { steal: true, ..options(false, false) };
-    assert!(Wire::open(&bench.client, "attach", Progress::new(stolen).open(None)).await.is_ok());
+    assert!(Wire::open(&fixture.client, "attach", Progress::new(stolen).open_request(None)).await.is_ok());
 }

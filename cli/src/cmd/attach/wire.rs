@@ -1,4 +1,5 @@
-//! The stream of an attachment, opened again whenever it is lost, through whichever node replies.
+//! The gRPC stream of `stratavore attach`, which carries input to a runner and its output back. `Wire` reopens the stream whenever it
+//! breaks, through any node that responds.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -13,13 +14,13 @@ use tonic::{Code, Status, Streaming};
 use crate::client::{self, Client, Once};
 use crate::errors::{Failure, Result};
 
-/// Requests in flight: keystrokes are small, pasted text waits.
+/// The capacity of the request queue. It is ample for keystrokes; a large paste has to wait for space.
 const REQUESTS_QUEUED: usize = 64;
 
 /// First pause before a lost stream is opened again; doubled each time.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
-/// A person is waiting.
+/// The longest pause is short, because a user is waiting.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Timeout of one attempt to open; after it another node is tried.
@@ -35,18 +36,18 @@ enum State<'a> {
     Open {
         stream: Box<Streaming<AttachResponse>>,
         requests: mpsc::Sender<AttachRequest>,
-        /// The host has replied: only then is it known where the input resumes.
+        /// The runner's host has replied. Input is held back until then, because the reply says how much of it has already arrived.
         ready: bool,
     },
 }
 
-/// See the module.
+/// An attach stream that reconnects automatically.
 pub(crate) struct Wire<'a> {
     client: &'a Client,
     state: State<'a>,
     pause: Duration,
     lost_at: Option<Instant>,
-    /// The stream was opened again after an end without exit, and has brought nothing since.
+    /// The stream has ended once without an exit message, and has delivered nothing new since it was reopened.
     ended_early: bool,
 }
 
@@ -56,13 +57,13 @@ impl std::fmt::Debug for Wire<'_> {
     }
 }
 
-/// What came over the wire.
+/// A message from the stream, or a change of its state.
 #[derive(Debug)]
 pub(crate) enum Event {
     Message(AttachResponse),
-    /// The stream broke, or an attempt to open it again has failed. The next one follows by itself.
+    /// The stream broke, or an attempt to reopen it failed. The next attempt follows automatically.
     Lost,
-    /// The node refused to open or to continue: the runner is gone, or another viewer has it.
+    /// The node refused to open or to continue the stream, for example because the runner is gone or another user has its keyboard.
     Refused(Status),
     /// The other side ended the stream without an exit message, twice.
     End,
@@ -73,7 +74,7 @@ impl<'a> Wire<'a> {
     /// Opens the stream, with the same retries as any read, and returns its first message too.
     ///
     /// # Errors
-    /// The refusal, or exit 7 or 8.
+    /// The cluster's refusal, or that no node responded in time.
     pub(crate) async fn open(
         client: &'a Client,
         doing: &str,
@@ -83,9 +84,10 @@ impl<'a> Wire<'a> {
         let first = RefCell::new(None);
         let stream = client
             .open(doing, false, async |channel| {
-                let (requests, stream) = start(channel, open.clone()).await?;
+                let (requests, stream) = open_stream(channel, open.clone()).await?;
                 let mut stream = stream.into_inner();
-                // A refusal by the host comes as the stream's first item; here it still counts as a refused call.
+                // A refusal by the host arrives as the first item of the stream. Read it here, so that it is retried or reported like a
+                // refused call.
                 let message = stream.message().await?.ok_or_else(ended_early)?;
                 sender.replace(Some(requests));
                 first.replace(Some(message));
@@ -104,7 +106,7 @@ impl<'a> Wire<'a> {
         self.lost_at
     }
 
-    /// Where requests go, while the stream is up.
+    /// The sender for requests, while the stream is up.
     pub(crate) fn requests(&self) -> Option<&mpsc::Sender<AttachRequest>> {
         match &self.state {
             State::Open { requests, ready: true, .. } => Some(requests),
@@ -117,13 +119,13 @@ impl<'a> Wire<'a> {
         self.state = State::Waiting { until: Instant::now() };
     }
 
-    /// The next event; opens the stream again with `open` when it is lost. Cancel-safe.
+    /// Returns the next event. If the stream is lost, this reopens it with the request `open`. Cancel-safe.
     pub(crate) async fn next(&mut self, open: &AttachOpen) -> Event {
         loop {
             let failed = match &mut self.state {
                 State::Waiting { until } => {
                     sleep_until(*until).await;
-                    self.state = State::Opening(Box::pin(attempt(self.client, open.clone())));
+                    self.state = State::Opening(Box::pin(try_open(self.client, open.clone())));
                     continue;
                 }
                 State::Opening(opening) => match opening.await {
@@ -144,22 +146,22 @@ impl<'a> Wire<'a> {
                     }
                     Ok(None) if self.ended_early => return Event::End,
                     Ok(None) => {
-                        // The host may still have the rest, and how it ended.
+                        // Reopen the stream once: the host may still have the remaining output and the exit status.
                         self.ended_early = true;
-                        return self.lose();
+                        return self.schedule_reconnect();
                     }
                     Err(status) => self.client.failed(status),
                 },
             };
             return match failed {
                 Once::Fatal(failure) => Event::Fatal(failure),
-                Once::Refused(status) if !is_passing(&status) => Event::Refused(status),
-                Once::Refused(_) | Once::Unreached(_) | Once::Broken(_) => self.lose(),
+                Once::Refused(status) if !is_transient(&status) => Event::Refused(status),
+                Once::Refused(_) | Once::Unreached(_) | Once::Broken(_) => self.schedule_reconnect(),
             };
         }
     }
 
-    fn lose(&mut self) -> Event {
+    fn schedule_reconnect(&mut self) -> Event {
         let now = Instant::now();
         self.lost_at.get_or_insert(now);
         self.state = State::Waiting { until: now + self.pause };
@@ -169,14 +171,14 @@ impl<'a> Wire<'a> {
 }
 
 /// Whether the error clears once a node, a leader or an agent is back.
-fn is_passing(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
-async fn attempt(client: &Client, open: AttachOpen) -> std::result::Result<Opened, Once> {
+async fn try_open(client: &Client, open: AttachOpen) -> std::result::Result<Opened, Once> {
     let requests = RefCell::new(None);
     let opening = client.once(async |channel| {
-        let (sender, stream) = start(channel, open.clone()).await?;
+        let (sender, stream) = open_stream(channel, open.clone()).await?;
         requests.replace(Some(sender));
         Ok(stream)
     });
@@ -189,7 +191,7 @@ async fn attempt(client: &Client, open: AttachOpen) -> std::result::Result<Opene
     Ok((Box::new(stream), sender))
 }
 
-async fn start(
+async fn open_stream(
     channel: tonic::transport::Channel,
     open: AttachOpen,
 ) -> std::result::Result<(mpsc::Sender<AttachRequest>, tonic::Response<Streaming<AttachResponse>>), Status> {
@@ -204,12 +206,12 @@ fn ended_early() -> Status {
     Status::unavailable("the node ended the stream before it began")
 }
 
-/// Completes when a request can be sent again, or never can.
-pub(super) async fn room(requests: Option<&mpsc::Sender<AttachRequest>>) {
+/// Completes when the request queue has space. It never completes if there is no stream.
+pub(super) async fn wait_for_capacity(requests: Option<&mpsc::Sender<AttachRequest>>) {
     match requests {
         Some(requests) => {
             if requests.reserve().await.is_err() {
-                // The stream has ended; the wire will say so.
+                // The stream has ended, which `Wire::next` reports.
                 std::future::pending::<()>().await;
             }
         }

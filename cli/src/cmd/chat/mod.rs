@@ -1,5 +1,8 @@
-//! A programmatic interface to sessions, for `mcp` and `acp`: chats without a terminal, whose messages are never taken as the answer to
-//! a question. Nothing here prints to stdout.
+//! Lets `stratavore mcp` and `stratavore acp` start sessions, send them messages and stop them. These sessions run as chats: the agent
+//! program has no screen, and takes its messages as lines on its input. A message from here is never interpreted as the answer to one of
+//! the agent's questions.
+//!
+//! Nothing here prints to stdout, which both commands need for their protocols.
 
 mod turn;
 
@@ -17,20 +20,20 @@ use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::{client, read, session};
 
-/// The longest message that a launch carries.
+/// The maximum size of the first message, which is part of the launch request.
 pub(super) const FIRST_MESSAGE_BYTES_MAX: usize = 16 * 1024;
-/// Size of one call that sends input.
+/// A message is sent in calls of at most this size.
 const PIECE_BYTES: usize = 64 * 1024;
-/// For an election, and for the host to find another node.
-const TYPING_TIMEOUT: Duration = Duration::from_secs(120);
-const RETRY: Duration = Duration::from_millis(500);
+/// How long calls are retried: long enough for an election, and for the host to reconnect to another node.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Whether the same call may well succeed later.
-pub(super) fn is_passing(failure: &Failure) -> bool {
+/// Whether the failure is temporary, so that the same call may succeed later.
+pub(super) fn is_transient(failure: &Failure) -> bool {
     matches!(failure.exit(), Exit::Unreachable | Exit::Timeout)
 }
 
-/// These front ends act for programs, which must not exceed quotas and budgets.
+/// Refuses `--god`, which lifts quotas and budgets. These commands act for programs, and programs must stay within those limits.
 pub(super) fn refuse_god(app: &App) -> Result<()> {
     match app.globals.god {
         None => Ok(()),
@@ -40,7 +43,7 @@ pub(super) fn refuse_god(app: &App) -> Result<()> {
     }
 }
 
-/// What `launch PROJECT --chat --no-tty --detach` would have with these further options.
+/// Parses the arguments of `launch PROJECT --chat --no-tty --detach` with these additional options.
 pub(super) fn launch_args(project: &str, options: &[String]) -> Result<LaunchArgs> {
     let words = ["launch", "-", "--chat", "--no-tty", "--detach"]
         .into_iter()
@@ -60,12 +63,12 @@ pub(super) fn launch_args(project: &str, options: &[String]) -> Result<LaunchArg
 pub(super) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Result<Session> {
     if args.session.agent.is_none() && args.command.is_empty() {
         let project = read::project_for_launch(app, &args.project).await?.unwrap_or_default();
-        let usual = Kind::parse(&project.agent).unwrap_or_else(|| recognise(&project.command));
-        args.session.agent = (usual == Kind::Command).then_some(Kind::Claude);
+        let project_agent = Kind::parse(&project.agent).unwrap_or_else(|| recognise(&project.command));
+        args.session.agent = (project_agent == Kind::Command).then_some(Kind::Claude);
     }
     let mut request = Box::pin(launch::request(app, &args)).await?;
-    if let Some(wanted) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
-        wanted.message = message.into();
+    if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
+        session.message = message.into();
     }
     let launched =
         Box::pin(launch::send(app, &format!("launch in {}", args.project), None, &request)).await?;
@@ -78,31 +81,32 @@ pub(super) async fn get_with_retries(app: &App, name: &str) -> Result<Session> {
     let began = Instant::now();
     loop {
         match session::get(app, name).await {
-            Err(failure) if is_passing(&failure) && began.elapsed() < TYPING_TIMEOUT => {
-                tokio::time::sleep(RETRY).await;
+            Err(failure) if is_transient(&failure) && began.elapsed() < RETRY_TIMEOUT => {
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
             result => return result,
         }
     }
 }
 
-/// Begins a turn of a session that is not busy. One that rests is resumed; `no_queue` refuses what would have to wait.
-pub(super) async fn tell(app: &App, session: &Session, message: &str, no_queue: bool) -> Result<Turn> {
+/// Sends a message to a session that is not busy, which begins a turn. A session without a runner is resumed first; with `no_queue` the
+/// resume is refused if it would have to wait in the queue.
+pub(super) async fn send_message(app: &App, session: &Session, message: &str, no_queue: bool) -> Result<Turn> {
     if session::kind(session) == Kind::Command {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
             .cause("it is a plain command")
             .next("start a session of an agent"));
     }
     if session.live {
-        order(app, session, &Order::Say(message.into())).await?;
+        send_order(app, session, &Order::Say(message.into())).await?;
     } else {
         Box::pin(resume::as_chat(app, &session.id, Some(message), no_queue)).await?;
     }
     Ok(Turn::after(session, message))
 }
 
-/// Sends a command to a live chat, once.
-pub(super) async fn order(app: &App, session: &Session, order: &Order) -> Result<()> {
+/// Writes a message or a cancellation to the input of a running chat. Retries reuse the request id, so the input arrives only once.
+pub(super) async fn send_order(app: &App, session: &Session, order: &Order) -> Result<()> {
     let line = order.line();
     let is_chat = session::spec(session).chat || session::kind(session) == Kind::Acp;
     if !is_chat {
@@ -122,16 +126,16 @@ pub(super) async fn order(app: &App, session: &Session, order: &Order) -> Result
             request_id: Some(Uuid::now_v7()),
         };
         while let Err(failure) = Box::pin(send::run(app, args.clone())).await {
-            if !is_passing(&failure) || began.elapsed() > TYPING_TIMEOUT {
+            if !is_transient(&failure) || began.elapsed() > RETRY_TIMEOUT {
                 return Err(failure);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
     Ok(())
 }
 
-/// Asks for the end of its runner. Conversation and files stay.
+/// Stops the session's runner. The conversation and the files are kept.
 pub(super) async fn stop(app: &App, session: &Session) -> Result<()> {
     if !session.live {
         return Ok(());

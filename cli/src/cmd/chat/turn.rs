@@ -1,4 +1,5 @@
-//! Decides from the session's row alone when the turn that a message started is over.
+//! Detects the end of a turn, which is one message to an agent and all the work that follows from it. `stratavore mcp` and `stratavore
+//! acp` poll the session's record and pass it to `Turn`.
 
 use std::time::{Duration, Instant};
 
@@ -6,52 +7,53 @@ use stratavore_proto::v1::Session;
 
 use crate::session::summary;
 
-/// How long a session must be idle after a command or a cancellation, which need not count as a turn.
+/// The agent may not count a slash command or a cancelled turn as a turn. Such a turn is over when the session has been idle this long.
 const UNCOUNTED_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an idle session is given to pick up a message, or to store its files.
+/// Any turn is over when the session has been idle this long, even if the agent never took the message or the files were never stored.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether something is in progress that ends without a new message.
+/// Whether the session is starting, working, stopping or waiting for something, and so cannot take a new message.
 pub(crate) fn is_busy(session: &Session) -> bool {
     !matches!(session.state.as_str(), "idle" | "failed" | "resting" | "found")
 }
 
-/// The default value stands for whatever the session is currently doing.
+/// A turn whose end is awaited. The default value waits for the end of whatever the session is doing now.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Turn {
-    /// The session's count of turns at its end.
+    /// The number of turns that the session will have completed when this one ends.
     number: u32,
-    pub(crate) may_go_uncounted: bool,
+    /// The turn may end without raising the session's number of turns.
+    pub(crate) may_be_uncounted: bool,
     idle_since: Option<Instant>,
 }
 
 impl Turn {
-    /// `session` is the row from before the message.
+    /// The turn that `message` begins. `session` must have been read before the message was sent.
     pub(crate) fn after(session: &Session, message: &str) -> Self {
         let number = summary(session).turns.saturating_add(1);
-        Self { number, may_go_uncounted: message.trim_start().starts_with('/'), idle_since: None }
+        Self { number, may_be_uncounted: message.trim_start().starts_with('/'), idle_since: None }
     }
 
-    /// False for a message that was lost with its host, or that the program exited without handling.
+    /// Whether the agent has handled the message. It has not if the message was lost in a host failure, or if the program exited first.
     pub(crate) fn has_happened(&self, session: &Session) -> bool {
-        self.may_go_uncounted || summary(session).turns >= self.number
+        self.may_be_uncounted || summary(session).turns >= self.number
     }
 
-    /// With its checkpoint, if one is to come.
+    /// Whether the turn has ended. If the session's files are checkpointed, this also waits for the checkpoint of this turn.
     pub(crate) fn is_over(&mut self, session: &Session, now: Instant) -> bool {
         if is_busy(session) {
             self.idle_since = None;
             return false;
         }
-        let (told, idle) = (summary(session), now - *self.idle_since.get_or_insert(now));
+        let (summary, idle) = (summary(session), now - *self.idle_since.get_or_insert(now));
         let is_stored =
-            told.checkpoint_turn >= told.turns || told.checkpoint.is_empty() || !told.problem.is_empty();
+            summary.checkpoint_turn >= summary.turns || summary.checkpoint.is_empty() || !summary.problem.is_empty();
         !session.live
             || idle >= TIMEOUT
-            || if told.turns >= self.number {
+            || if summary.turns >= self.number {
                 is_stored
             } else {
-                self.may_go_uncounted && idle >= UNCOUNTED_TIMEOUT
+                self.may_be_uncounted && idle >= UNCOUNTED_TIMEOUT
             }
     }
 }
@@ -62,7 +64,7 @@ mod tests {
 
     use super::*;
 
-    fn row(state: &str, turns: u32, checkpoint_turn: u32) -> Session {
+    fn session_in(state: &str, turns: u32, checkpoint_turn: u32) -> Session {
         let summary = SessionSummary { turns, checkpoint_turn, checkpoint: "c".into(), ..Default::default() };
         Session {
             state: state.into(),
@@ -73,24 +75,24 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_is_over_when_it_is_counted_and_stored_and_nothing_is_under_way() {
-        let (mut turn, now) = (Turn::after(&row("idle", 1, 1), "work"), Instant::now());
+    fn a_turn_is_over_when_it_is_counted_and_checkpointed_and_the_session_is_idle() {
+        let (mut turn, now) = (Turn::after(&session_in("idle", 1, 1), "work"), Instant::now());
         for early in [
-            row("idle", 1, 1),
-            row("waiting", 1, 1),
-            row("working", 2, 2),
-            row("lost", 2, 2),
-            row("idle", 2, 1),
+            session_in("idle", 1, 1),
+            session_in("waiting", 1, 1),
+            session_in("working", 2, 2),
+            session_in("lost", 2, 2),
+            session_in("idle", 2, 1),
         ] {
             assert!(!turn.is_over(&early, now), "{early:?}");
         }
-        assert!(turn.is_over(&row("idle", 2, 2), now) && turn.has_happened(&row("idle", 2, 2)));
-        assert!(turn.is_over(&row("resting", 1, 1), now) && !turn.has_happened(&row("resting", 1, 1)));
+        assert!(turn.is_over(&session_in("idle", 2, 2), now) && turn.has_happened(&session_in("idle", 2, 2)));
+        assert!(turn.is_over(&session_in("resting", 1, 1), now) && !turn.has_happened(&session_in("resting", 1, 1)));
     }
 
     #[test]
-    fn nobody_waits_for_ever_on_an_idle_session() {
-        let (idle, now) = (row("idle", 1, 1), Instant::now());
+    fn a_turn_of_an_idle_session_ends_after_a_timeout() {
+        let (idle, now) = (session_in("idle", 1, 1), Instant::now());
         for (message, max_wait) in [("/cost", UNCOUNTED_TIMEOUT), ("work", TIMEOUT)] {
             let mut turn = Turn::after(&idle, message);
             assert!(!turn.is_over(&idle, now) && !turn.is_over(&idle, now + max_wait / 2));

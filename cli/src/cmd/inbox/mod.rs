@@ -1,4 +1,4 @@
-//! `inbox`: what agents ask, and the answers.
+//! `stratavore inbox`: lists and answers the questions that agents ask, such as a request for permission to run a command.
 
 mod policy;
 
@@ -20,33 +20,33 @@ use crate::errors::{Exit, Failure, Result};
 use crate::{complete, view};
 
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
-/// How long `answer` waits for the program's receipt.
+/// How long `inbox answer` waits for the agent program to confirm that it has received the answer.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InboxArgs {
     #[command(subcommand)]
     command: Option<InboxCommand>,
-    /// Only this project's.
+    /// Only the questions of this project.
     #[arg(long, add = complete::projects())]
     project: Option<String>,
-    /// Only this session's.
+    /// Only the questions of this session.
     #[arg(long, add = complete::sessions())]
     session: Option<String>,
-    /// Also those that were lately answered or closed.
+    /// Also list questions that were recently answered or closed.
     #[arg(long, short, conflicts_with = "watch")]
     all: bool,
-    /// Go on: print each question when it is asked, and what becomes of it.
+    /// Keep running: print each question when it is asked, and again when its state changes.
     #[arg(long, short)]
     watch: bool,
 }
 
 #[derive(Debug, Clone, Subcommand)]
 enum InboxCommand {
-    /// All that the agent wants to do or to know.
+    /// Show the full text of a question.
     #[command(after_help = "Example:\n  stratavore inbox show 3f2a")]
     Show {
-        /// Its id, or a unique beginning of that.
+        /// The question's id, or a unique prefix of it.
         #[arg(add = complete::questions())]
         question: String,
     },
@@ -54,7 +54,7 @@ enum InboxCommand {
     #[command(after_help = "Examples:\n  stratavore inbox answer 3f2a allow\n  \
         stratavore inbox answer 3f2a deny --text 'use the staging database'\n  stratavore inbox answer 9c01 2")]
     Answer(AnswerArgs),
-    /// Rules that allow or deny by themselves.
+    /// Manage rules that allow or deny requests automatically.
     #[command(after_help = "Example:\n  stratavore inbox policy list")]
     Policy(policy::PolicyArgs),
 }
@@ -62,13 +62,13 @@ enum InboxCommand {
 #[derive(Debug, Clone, Args)]
 #[command(group(ArgGroup::new("answer").required(true).multiple(true)))]
 struct AnswerArgs {
-    /// Its id, or a unique beginning of that.
+    /// The question's id, or a unique prefix of it.
     #[arg(add = complete::questions())]
     question: String,
     /// allow, deny, always, or an option's label or number.
     #[arg(group = "answer")]
     choice: Option<String>,
-    /// Your own answer. For a tool or a plan: a denial, and why.
+    /// A free-text answer. For a tool or a plan, this denies the request and gives the reason.
     #[arg(long, group = "answer", allow_hyphen_values = true)]
     text: Option<String>,
     /// Idempotency key.
@@ -76,6 +76,8 @@ struct AnswerArgs {
     request_id: Option<Uuid>,
 }
 
+/// Runs `inbox` or one of its subcommands.
+///
 /// # Errors
 /// The cluster's refusal.
 pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
@@ -99,8 +101,8 @@ pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
     OK
 }
 
-/// The question as it is now, without its host being asked.
-async fn look_up(app: &App, known: &Question) -> Result<Option<Question>> {
+/// Reads the current state of a question. It uses the list call, because `GetQuestion` would also fetch the full text from the host.
+async fn reload_question(app: &App, known: &Question) -> Result<Option<Question>> {
     let request = ListQuestionsRequest { session: known.session.clone(), all: true, ..Default::default() };
     let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
     let listed = app.client()?.read("look at the question", call).await?.questions;
@@ -124,11 +126,12 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
     let receipt = async {
         while question.state == "sent" {
             tokio::time::sleep(RECEIPT_TIMEOUT / 40).await;
-            let Ok(Some(now)) = look_up(app, &question).await else { return };
-            question = now;
+            let Ok(Some(current)) = reload_question(app, &question).await else { return };
+            question = current;
         }
     };
     Box::pin(tokio::time::timeout(RECEIPT_TIMEOUT, receipt)).await.ok();
+    // The agent stopped waiting, or somebody answered in its own terminal, before this answer reached it.
     if question.state == "closed" || question.answered_through == "terminal" {
         return Err(Failure::new(Exit::Conflict, "your answer did not count")
             .cause(format!("question {} is {}", question.id, view::inbox::outcome(&question)))
@@ -146,23 +149,23 @@ async fn watch(app: &App, request: WatchQuestionsRequest) -> Result<()> {
         let call = async |channel| client::inbox(channel).watch_questions(request.clone()).await;
         let mut stream = app.client()?.open("watch the inbox", opened, call).await?;
         let status = loop {
-            let now = match stream.message().await {
+            let current = match stream.message().await {
                 Ok(Some(answer)) => answer.questions,
                 Ok(None) => break tonic::Status::unavailable("the node ended the stream"),
                 Err(status) => break status,
             };
-            if !std::mem::replace(&mut opened, true) && now.is_empty() {
+            if !std::mem::replace(&mut opened, true) && current.is_empty() {
                 view::tell("nobody waits for an answer; new questions appear here");
             }
             let mut before = std::mem::take(&mut shown);
-            for question in now {
+            for question in current {
                 if before.remove(&question.id).is_none_or(|known| known.state != question.state) {
                     view::inbox::change(app.output(), &question)?;
                 }
                 shown.insert(question.id.clone(), question);
             }
             for gone in before.values() {
-                if let Ok(Some(question)) = Box::pin(look_up(app, gone)).await {
+                if let Ok(Some(question)) = Box::pin(reload_question(app, gone)).await {
                     view::inbox::change(app.output(), &question)?;
                 }
             }

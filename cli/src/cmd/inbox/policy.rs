@@ -1,4 +1,4 @@
-//! `inbox policy`.
+//! `stratavore inbox policy`: adds, lists and removes policies, the rules that answer an agent's requests for permission automatically.
 
 use clap::{Args, Subcommand};
 use stratavore_proto::v1::{AddPolicyRequest, ListPoliciesRequest, RemovePolicyRequest};
@@ -16,7 +16,7 @@ pub(super) struct PolicyArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum PolicyCommand {
-    /// Answer such requests for permission from now on, in your name and while you have the role.
+    /// Answer matching requests for permission automatically, in your name, for as long as you have the required role.
     #[command(
         after_help = "Examples:\n  stratavore inbox policy add allow --project web --tool Bash --pattern 'git status*'\n  \
         stratavore inbox policy add deny --tool Bash --pattern 'git push*'"
@@ -24,13 +24,13 @@ enum PolicyCommand {
     Add {
         #[arg(value_parser = ["allow", "deny"])]
         choice: String,
-        /// Without it, all projects.
+        /// The project that the rule applies to; by default all projects.
         #[arg(long, add = complete::projects())]
         project: Option<String>,
-        /// As `stratavore inbox` shows it: Bash, Edit, WebFetch.
+        /// The tool's name, as `stratavore inbox` shows it: Bash, Edit, WebFetch.
         #[arg(long)]
         tool: String,
-        /// For the whole command, path or URL; without it, every call. In a rule that allows, * stands for no operator of a shell.
+        /// Must match the whole command, path or URL; by default every call matches. In an allow rule, * does not match shell operators.
         #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
         pattern: Option<String>,
         /// Idempotency key.
@@ -40,14 +40,14 @@ enum PolicyCommand {
     /// Show the rules.
     #[command(after_help = "Example:\n  stratavore inbox policy list --project web")]
     List {
-        /// Only those that hold in this project.
+        /// Only the rules that apply in this project.
         #[arg(long, add = complete::projects())]
         project: Option<String>,
     },
     /// Remove a rule.
     #[command(after_help = "Example:\n  stratavore inbox policy remove 5d41402abc")]
     Remove {
-        /// Its id.
+        /// The rule's id.
         policy: String,
         /// Idempotency key.
         #[arg(long, value_name = "UUID")]

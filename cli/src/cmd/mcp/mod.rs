@@ -1,4 +1,5 @@
-//! `mcp`: the Model Context Protocol on stdin and stdout, for an agent that works with other sessions.
+//! `stratavore mcp`: a Model Context Protocol server on stdin and stdout. Its tools let a coding agent start other sessions, send them
+//! messages and read their results. This file handles the protocol; `tools` implements the tools.
 
 mod catalog;
 mod tools;
@@ -25,7 +26,7 @@ use crate::complete;
 use crate::errors::{Failure, Result};
 
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// Calls at a time; further ones wait.
+/// At most this many tool calls run concurrently. Further calls wait.
 const CALLS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Args)]
@@ -35,12 +36,13 @@ pub(crate) struct McpArgs {
     project: Option<String>,
 }
 
-/// The library's tasks must be `Send`, and the connection to the cluster is not: they hand their calls over.
+/// The `rmcp` library runs handlers in tasks that must be `Send`, but the cluster client is not `Send`. So the handlers pass each call
+/// through this channel to [`run_jobs`].
 struct Server(mpsc::Sender<Job>);
 
 struct Job {
     call: CallToolRequestParams,
-    /// Closed when the client has cancelled the call.
+    /// Receives the result. The channel closes if the MCP client cancels the call.
     answer: oneshot::Sender<Result<Value>>,
 }
 
@@ -71,14 +73,14 @@ impl ServerHandler for Server {
         if catalog::tools().iter().all(|tool| tool.name != call.name) {
             return Err(ErrorData::invalid_params("there is no such tool; tools/list names them", None));
         }
-        let (answer, answered) = oneshot::channel();
-        let asked = async {
+        let (answer, receiver) = oneshot::channel();
+        let result = async {
             self.0.send(Job { call, answer }).await.ok()?;
-            answered.await.ok()
+            receiver.await.ok()
         };
-        // A refusal is a result: the model reads it, and can act on it.
+        // A failure is returned as a tool result, and not as a protocol error, so that the model reads it and can react.
         Ok(CallToolResponse::Complete(
-            match context.ct.run_until_cancelled(Box::pin(asked)).await.flatten() {
+            match context.ct.run_until_cancelled(Box::pin(result)).await.flatten() {
                 Some(Ok(value)) => CallToolResult::structured(value),
                 Some(Err(failure)) => CallToolResult::error(vec![ContentBlock::text(failure.render())]),
                 None => return Err(ErrorData::internal_error("the call was cancelled", None)),
@@ -93,7 +95,7 @@ pub(crate) async fn run(app: &App, args: McpArgs) -> Result<ExitCode> {
     app.prefer_runner_access();
     let project = args.project.or_else(|| Some(app.runner_access()?.project));
     let tools = Tools::new(app, project);
-    let (jobs, waiting) = mpsc::channel(1);
+    let (jobs, queue) = mpsc::channel(1);
     let transport = AsyncRwTransport::<RoleServer, _, _>::new(tokio::io::stdin(), tokio::io::stdout())
         .with_max_line_length(LINE_BYTES_MAX);
     let service = match Box::pin(Server(jobs).serve(transport)).await {
@@ -107,13 +109,13 @@ pub(crate) async fn run(app: &App, args: McpArgs) -> Result<ExitCode> {
     };
     tokio::select! {
         _ = service.waiting() => {}
-        () = work(&tools, waiting) => {}
+        () = run_jobs(&tools, queue) => {}
     }
     OK
 }
 
-async fn work(tools: &Tools<'_>, mut waiting: mpsc::Receiver<Job>) {
-    let one = async |Job { call, mut answer }: Job| {
+async fn run_jobs(tools: &Tools<'_>, mut queue: mpsc::Receiver<Job>) {
+    let run_job = async |Job { call, mut answer }: Job| {
         let arguments = Value::Object(call.arguments.unwrap_or_default());
         let outcome = tokio::select! {
             outcome = Box::pin(tools.call(&call.name, arguments)) => outcome,
@@ -124,7 +126,7 @@ async fn work(tools: &Tools<'_>, mut waiting: mpsc::Receiver<Job>) {
     let mut running = FuturesUnordered::new();
     loop {
         tokio::select! {
-            Some(job) = waiting.recv(), if running.len() < CALLS_MAX => running.push(one(job)),
+            Some(job) = queue.recv(), if running.len() < CALLS_MAX => running.push(run_job(job)),
             Some(()) = running.next() => {}
             else => return,
         }

@@ -1,4 +1,5 @@
-//! What the tools do.
+//! Implements the tools of `stratavore mcp`, with which a coding agent starts, messages, reads and stops other sessions. A turn is one
+//! message to a session and all the work that follows from it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,11 +18,12 @@ use crate::session::content::{self, Content, TranscriptMessage};
 use crate::session::tree::Scratch;
 use crate::{session, view};
 
-/// Limit for an answer, a conversation and a patch: more would fill the caller's context.
+/// The maximum size of an answer, a conversation or a patch in a result. More would fill the calling model's context window.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
-const LOOK_MIN: Duration = Duration::from_millis(100);
-const LOOK_MAX: Duration = Duration::from_secs(1);
-/// Of `sessions -o json`.
+/// The bounds of the poll interval while a tool waits for a session.
+const POLL_MIN: Duration = Duration::from_millis(100);
+const POLL_MAX: Duration = Duration::from_secs(1);
+/// The fields of `sessions -o json` that the tools return for a session.
 const FIELDS: [&str; 13] = [
     "id",
     "name",
@@ -38,6 +40,7 @@ const FIELDS: [&str; 13] = [
     "parent_runner",
 ];
 
+/// The files that a new session starts with: a copy of the project's directory, a copy of the caller's directory, or none.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Files {
@@ -48,7 +51,7 @@ enum Files {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Start {
+struct StartArguments {
     prompt: String,
     project: Option<String>,
     name: Option<String>,
@@ -61,7 +64,7 @@ struct Start {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Ask {
+struct AskArguments {
     session: String,
     message: String,
     wait_seconds: Option<u64>,
@@ -69,14 +72,14 @@ struct Ask {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wait {
+struct WaitArguments {
     session: String,
     wait_seconds: Option<u64>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Read {
+struct ReadArguments {
     session: String,
     last: Option<usize>,
     diff: Option<bool>,
@@ -84,7 +87,7 @@ struct Read {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct List {
+struct ListArguments {
     project: Option<String>,
     state: Option<String>,
     search: Option<String>,
@@ -93,28 +96,28 @@ struct List {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Stop {
+struct StopArguments {
     session: String,
 }
 
-/// A turn whose end the caller has not been told yet.
+/// A turn whose end has not been reported to the caller yet.
 #[derive(Default)]
-struct Open {
+struct PendingTurn {
     turn: Turn,
-    /// What it was last reported to wait for. Each wait interrupts the caller once.
+    /// The blocker that was last reported to the caller, such as an open question. Each blocker ends a wait early only once.
     reported: String,
 }
 
 pub(super) struct Tools<'a> {
     app: &'a App,
     project: Option<String>,
-    /// By the id of the session.
-    open: RefCell<BTreeMap<String, Open>>,
+    /// The pending turn of each session, keyed by session id.
+    pending: RefCell<BTreeMap<String, PendingTurn>>,
 }
 
 impl<'a> Tools<'a> {
     pub(super) fn new(app: &'a App, project: Option<String>) -> Self {
-        Self { app, project, open: RefCell::default() }
+        Self { app, project, pending: RefCell::default() }
     }
 
     pub(super) async fn call(&self, name: &str, arguments: Value) -> Result<Value> {
@@ -122,7 +125,7 @@ impl<'a> Tools<'a> {
             "start_session" => Box::pin(self.start(parse(arguments)?)).await,
             "ask_session" => Box::pin(self.ask(parse(arguments)?)).await,
             "wait_for_session" => {
-                let Wait { session, wait_seconds } = parse(arguments)?;
+                let WaitArguments { session, wait_seconds } = parse(arguments)?;
                 Box::pin(self.wait(session::get(self.app, &session).await?, wait_seconds)).await
             }
             "read_session" => Box::pin(self.read(parse(arguments)?)).await,
@@ -132,37 +135,37 @@ impl<'a> Tools<'a> {
         }
     }
 
-    async fn start(&self, wish: Start) -> Result<Value> {
-        check_message(&wish.prompt)?;
-        let project = wish.project.or_else(|| self.project.clone()).ok_or_else(|| {
+    async fn start(&self, arguments: StartArguments) -> Result<Value> {
+        check_message(&arguments.prompt)?;
+        let project = arguments.project.or_else(|| self.project.clone()).ok_or_else(|| {
             Failure::usage("cannot start a session").cause("no project is named").next("give `project`")
         })?;
-        let files = match wish.files.unwrap_or(Files::Project) {
+        let files = match arguments.files.unwrap_or(Files::Project) {
             Files::Project => "--workspace=worktree",
             Files::Here => "--from=.",
             Files::Empty => "--workspace=scratch",
         };
-        let limit = wish.token_limit.map(|limit| limit.to_string());
-        let valued =
-            [("name", wish.name), ("agent", wish.agent), ("model", wish.model), ("token-limit", limit)];
-        let valued = valued.into_iter().filter_map(|(option, value)| Some(format!("--{option}={}", value?)));
-        let options: Vec<_> = valued.chain([files.into(), "--no-queue".into()]).collect();
+        let limit = arguments.token_limit.map(|limit| limit.to_string());
+        let value_options =
+            [("name", arguments.name), ("agent", arguments.agent), ("model", arguments.model), ("token-limit", limit)];
+        let value_options = value_options.into_iter().filter_map(|(option, value)| Some(format!("--{option}={}", value?)));
+        let options: Vec<_> = value_options.chain([files.into(), "--no-queue".into()]).collect();
         let started =
-            Box::pin(chat::start(self.app, chat::launch_args(&project, &options)?, &wish.prompt)).await;
-        let session = started.map_err(without_queue)?;
-        self.expect(&session, Turn::after(&Session::default(), &wish.prompt));
-        Box::pin(self.wait_after_sending(session, wish.wait_seconds.or(Some(0)))).await
+            Box::pin(chat::start(self.app, chat::launch_args(&project, &options)?, &arguments.prompt)).await;
+        let session = started.map_err(with_tool_advice)?;
+        self.track_turn(&session, Turn::after(&Session::default(), &arguments.prompt));
+        Box::pin(self.wait_after_sending(session, arguments.wait_seconds.or(Some(0)))).await
     }
 
-    async fn ask(&self, wish: Ask) -> Result<Value> {
-        check_message(&wish.message)?;
-        let (mut session, began) = (session::get(self.app, &wish.session).await?, Instant::now());
-        // A host whose agent has just restarted reports an idle chat as `running` until it has looked at it.
+    async fn ask(&self, arguments: AskArguments) -> Result<Value> {
+        check_message(&arguments.message)?;
+        let (mut session, began) = (session::get(self.app, &arguments.session).await?, Instant::now());
+        // After the `stratavore-agent` process on a host restarts, it reports an idle session as `running` until it has inspected it.
         while session.state == "running"
             && session::kind(&session) != stratavore_adapter::Kind::Command
-            && began.elapsed().as_secs() < wish.wait_seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS)
+            && began.elapsed().as_secs() < arguments.wait_seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS)
         {
-            tokio::time::sleep(LOOK_MIN).await;
+            tokio::time::sleep(POLL_MIN).await;
             session = session::get(self.app, &session.id).await?;
         }
         if chat::is_busy(&session) || !self.is_over(&session) {
@@ -172,80 +175,80 @@ impl<'a> Tools<'a> {
                 .next("call wait_for_session first; only a person answers its questions"));
         }
         let turn =
-            Box::pin(chat::tell(self.app, &session, &wish.message, true)).await.map_err(without_queue)?;
-        self.expect(&session, turn);
+            Box::pin(chat::send_message(self.app, &session, &arguments.message, true)).await.map_err(with_tool_advice)?;
+        self.track_turn(&session, turn);
         let session = Box::pin(chat::get_with_retries(self.app, &session.id)).await?;
-        Box::pin(self.wait_after_sending(session, wish.wait_seconds)).await
+        Box::pin(self.wait_after_sending(session, arguments.wait_seconds)).await
     }
 
     /// Like [`Self::wait`], but reports an outage of the cluster as `done: false`. The message has been delivered, and an error would
     /// make the caller send it again.
     async fn wait_after_sending(&self, session: Session, seconds: Option<u64>) -> Result<Value> {
-        let unfinished = json!({"session": brief(&session), "done": false, "answer": null});
+        let unfinished = json!({"session": session_json(&session), "done": false, "answer": null});
         match Box::pin(self.wait(session, seconds)).await {
-            Err(failure) if chat::is_passing(&failure) => Ok(unfinished),
+            Err(failure) if chat::is_transient(&failure) => Ok(unfinished),
             result => result,
         }
     }
 
-    fn expect(&self, session: &Session, turn: Turn) {
-        self.open.borrow_mut().insert(session.id.clone(), Open { turn, ..Open::default() });
+    fn track_turn(&self, session: &Session, turn: Turn) {
+        self.pending.borrow_mut().insert(session.id.clone(), PendingTurn { turn, ..PendingTurn::default() });
     }
 
     fn is_over(&self, session: &Session) -> bool {
-        self.open.borrow_mut().entry(session.id.clone()).or_default().turn.is_over(session, Instant::now())
+        self.pending.borrow_mut().entry(session.id.clone()).or_default().turn.is_over(session, Instant::now())
     }
 
-    /// Whether the session has begun to wait for someone since it was last reported to the caller.
-    fn is_newly_stuck(&self, session: &Session) -> bool {
-        let is_stuck = matches!(session.state.as_str(), "waiting" | "parked");
-        let now =
-            if is_stuck { session.state.clone() + &session::summary(session).detail } else { String::new() };
-        let mut open = self.open.borrow_mut();
+    /// Whether the session has a blocker that the caller has not been told about: it waits for a person, or it is parked, which means
+    /// suspended for lack of budget or capacity.
+    fn is_newly_blocked(&self, session: &Session) -> bool {
+        let is_blocked = matches!(session.state.as_str(), "waiting" | "parked");
+        let blocker =             if is_blocked { session.state.clone() + &session::summary(session).detail } else { String::new() };
+        let mut pending = self.pending.borrow_mut();
         let before =
-            std::mem::replace(&mut open.entry(session.id.clone()).or_default().reported, now.clone());
-        is_stuck && before != now
+            std::mem::replace(&mut pending.entry(session.id.clone()).or_default().reported, blocker.clone());
+        is_blocked && before != blocker
     }
 
     async fn wait(&self, mut session: Session, seconds: Option<u64>) -> Result<Value> {
         let max_wait = Duration::from_secs(seconds.unwrap_or(WAIT_SECONDS).min(WAIT_SECONDS_MAX));
         let began = Instant::now();
         while !self.is_over(&session) {
-            if self.is_newly_stuck(&session) || began.elapsed() >= max_wait {
-                return Ok(json!({"session": brief(&session), "done": false, "answer": null}));
+            if self.is_newly_blocked(&session) || began.elapsed() >= max_wait {
+                return Ok(json!({"session": session_json(&session), "done": false, "answer": null}));
             }
-            tokio::time::sleep((began.elapsed() / 10).clamp(LOOK_MIN, LOOK_MAX)).await;
+            tokio::time::sleep((began.elapsed() / 10).clamp(POLL_MIN, POLL_MAX)).await;
             match session::get(self.app, &session.id).await {
-                Err(failure) if chat::is_passing(&failure) && began.elapsed() < max_wait => {}
+                Err(failure) if chat::is_transient(&failure) && began.elapsed() < max_wait => {}
                 found => session = found?,
             }
         }
         let content = Box::pin(content::read(self.app, &session, false)).await?;
-        let open = self.open.borrow_mut().remove(&session.id).unwrap_or_default();
-        let answer = open.turn.has_happened(&session).then(|| answer(&content.said)).flatten();
-        Ok(json!({"session": brief(&session), "done": true, "answer": answer}))
+        let pending = self.pending.borrow_mut().remove(&session.id).unwrap_or_default();
+        let answer = pending.turn.has_happened(&session).then(|| last_answer(&content.said)).flatten();
+        Ok(json!({"session": session_json(&session), "done": true, "answer": answer}))
     }
 
-    async fn read(&self, wish: Read) -> Result<Value> {
-        let session = session::get(self.app, &wish.session).await?;
+    async fn read(&self, arguments: ReadArguments) -> Result<Value> {
+        let session = session::get(self.app, &arguments.session).await?;
         let content = Box::pin(content::read(self.app, &session, false)).await?;
-        let mut room = TEXT_BYTES_MAX;
-        let newest = content.said.iter().rev().take(wish.last.unwrap_or(20).min(1000)).map_while(|said| {
-            let text = (room > 0).then(|| cut(&said.text, room))?;
-            room = room.saturating_sub(text.len());
-            Some(json!({"turn": said.turn, "role": said.role, "text": text}))
+        let mut bytes_left = TEXT_BYTES_MAX;
+        let newest = content.said.iter().rev().take(arguments.last.unwrap_or(20).min(1000)).map_while(|message| {
+            let text = (bytes_left > 0).then(|| truncate(&message.text, bytes_left))?;
+            bytes_left = bytes_left.saturating_sub(text.len());
+            Some(json!({"turn": message.turn, "role": message.role, "text": text}))
         });
         let mut messages: Vec<_> = newest.collect();
         messages.reverse();
         let earlier = content.said.len() - messages.len();
-        let mut read = json!({"session": brief(&session), "messages": messages, "earlier_messages": earlier});
-        if wish.diff == Some(true) {
+        let mut read = json!({"session": session_json(&session), "messages": messages, "earlier_messages": earlier});
+        if arguments.diff == Some(true) {
             read["diff"] = Box::pin(self.diff(&session, &content)).await?;
         }
         Ok(read)
     }
 
-    /// From its first checkpoint to its newest.
+    /// The changes to the session's files, from its first checkpoint to its newest.
     async fn diff(&self, session: &Session, content: &Content) -> Result<Value> {
         let from = content.mark(session, Some(0))?.checkpoint.clone();
         let to = content.mark(session, None)?.checkpoint.clone();
@@ -260,40 +263,40 @@ impl<'a> Tools<'a> {
         let is_whole = patch.len() <= TEXT_BYTES_MAX;
         files.truncate(500);
         Ok(
-            json!({"files": files, "patch": cut(&String::from_utf8_lossy(&patch), TEXT_BYTES_MAX), "whole": is_whole}),
+            json!({"files": files, "patch": truncate(&String::from_utf8_lossy(&patch), TEXT_BYTES_MAX), "whole": is_whole}),
         )
     }
 
-    async fn list(&self, wish: List) -> Result<Value> {
+    async fn list(&self, arguments: ListArguments) -> Result<Value> {
         let request = ListSessionsRequest {
-            project: wish.project.or_else(|| self.project.clone()).unwrap_or_default(),
-            states: Vec::from_iter(wish.state),
-            search: wish.search.unwrap_or_default(),
+            project: arguments.project.or_else(|| self.project.clone()).unwrap_or_default(),
+            states: Vec::from_iter(arguments.state),
+            search: arguments.search.unwrap_or_default(),
             page_token: String::new(),
         };
         let (all, _) = session::list(self.app, request).await?;
-        let shown: Vec<_> = all.iter().take(wish.limit.unwrap_or(50).min(500)).map(brief).collect();
+        let shown: Vec<_> = all.iter().take(arguments.limit.unwrap_or(50).min(500)).map(session_json).collect();
         Ok(json!({"total": all.len(), "sessions": shown}))
     }
 
-    /// Waits, so that its slot is free for the next start.
-    async fn stop(&self, wish: Stop) -> Result<Value> {
-        let mut session = session::get(self.app, &wish.session).await?;
+    /// Stops a session and waits until it has ended, so that the caller can use the freed quota immediately.
+    async fn stop(&self, arguments: StopArguments) -> Result<Value> {
+        let mut session = session::get(self.app, &arguments.session).await?;
         chat::stop(self.app, &session).await?;
         let began = Instant::now();
         while (session.live || chat::is_busy(&session)) && began.elapsed().as_secs() < WAIT_SECONDS {
-            tokio::time::sleep(LOOK_MIN * 2).await;
+            tokio::time::sleep(POLL_MIN * 2).await;
             session = session::get(self.app, &session.id).await?;
         }
-        self.open.borrow_mut().remove(&session.id);
-        Ok(json!({"session": brief(&session), "done": !session.live}))
+        self.pending.borrow_mut().remove(&session.id);
+        Ok(json!({"session": session_json(&session), "done": !session.live}))
     }
 }
 
 fn parse<T: DeserializeOwned>(arguments: Value) -> Result<T> {
     serde_json::from_value(arguments).map_err(|error| {
         Failure::usage("the arguments do not fit the tool")
-            .cause(cut(&error.to_string(), 300))
+            .cause(truncate(&error.to_string(), 300))
             .next("see its input schema")
     })
 }
@@ -307,32 +310,33 @@ fn check_message(text: &str) -> Result<()> {
     Ok(())
 }
 
-/// The cluster's advice names an option that the tools lack.
-fn without_queue(failure: Failure) -> Failure {
+/// Replaces the advice in an error, which names command-line options, with advice that the tools can follow.
+fn with_tool_advice(failure: Failure) -> Failure {
     match failure.reason() {
         "quota_reached" | "no_capacity" => {
             failure.next("stop a session that is done with stop_session, or try later")
         }
         "no_host" => failure.next("ask a person: no host of the farm has this agent"),
-        _ if chat::is_passing(&failure) => failure
+        _ if chat::is_transient(&failure) => failure
             .next("it may have taken effect: check with list_sessions or read_session before you try again"),
         _ => failure,
     }
 }
 
-fn brief(session: &Session) -> Value {
+fn session_json(session: &Session) -> Value {
     let mut all = view::session::to_json(session);
     FIELDS.into_iter().map(|field| (field, all[field].take())).collect()
 }
 
 /// The agent's last reply since the last message to it.
-fn answer(said: &[TranscriptMessage]) -> Option<String> {
-    let last = said.iter().rev().take_while(|said| said.role != "person").find(|said| said.role == "agent");
-    last.map(|said| cut(&said.text, TEXT_BYTES_MAX))
+fn last_answer(messages: &[TranscriptMessage]) -> Option<String> {
+    let last = messages.iter().rev().take_while(|message| message.role != "person").find(|message| message.role == "agent");
+    last.map(|message| truncate(&message.text, TEXT_BYTES_MAX))
 }
 
-fn cut(text: &str, most: usize) -> String {
-    match text.floor_char_boundary(most) {
+/// Shortens text to `bytes_max`, and says how much was removed.
+fn truncate(text: &str, bytes_max: usize) -> String {
+    match text.floor_char_boundary(bytes_max) {
         end if end == text.len() => text.into(),
         end => format!("{} [{} more bytes]", &text[..end], text.len() - end),
     }

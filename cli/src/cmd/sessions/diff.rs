@@ -1,4 +1,5 @@
-//! `sessions diff`: two checkpoints, compared on this machine.
+//! `stratavore sessions diff`: shows how a session has changed its files. It fetches two checkpoints, which are stored snapshots of the
+//! files, and compares them on this machine.
 
 use std::io::{IsTerminal, Write};
 
@@ -18,7 +19,7 @@ pub(super) struct DiffArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// Only what this turn has done; by default everything since the beginning.
+    /// Only the changes of this turn; by default all changes since the session began.
     #[arg(value_name = "TURN", value_parser = clap::value_parser!(u32).range(1..))]
     turn: Option<u32>,
     /// Only the names and how much has changed.
@@ -32,7 +33,7 @@ pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
     let to = content.mark(&session, args.turn)?.checkpoint.clone();
     let from = content.mark(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
     let scratch = Scratch::new()?;
-    // In a clone of its repository the history need not be fetched.
+    // If the current directory is a clone of the same repository, reuse its git objects instead of fetching them.
     scratch.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
     scratch.fetch(app, &session, &from).await?;
     scratch.fetch(app, &session, &to).await?;

@@ -1,4 +1,5 @@
-//! `sessions export`.
+//! `stratavore sessions export`: writes a session to stdout, to a new directory, or to a branch of a git repository. Transcripts are the
+//! files in which the agent program records its conversation, and a checkpoint is a stored snapshot of the session's files.
 
 use std::fs;
 use std::io::Write;
@@ -17,6 +18,7 @@ use crate::session::content::{self, Content};
 use crate::session::{self, cannot, tree};
 use crate::{complete, view};
 
+/// The `kind` field of the JSON output.
 const KIND: &str = "SessionExport";
 
 #[derive(Debug, Clone, Args)]
@@ -27,7 +29,7 @@ pub(super) struct ExportArgs {
     /// A new directory for the files, all transcripts and the conversation as text; without it the transcript goes to stdout.
     #[arg(value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Its work as a branch in this repository, which is made if it is missing.
+    /// Write the session's work as a branch to this repository, which is created if it is missing.
     #[arg(long, value_name = "DIR", conflicts_with = "dir")]
     git: Option<PathBuf>,
 }
@@ -45,11 +47,12 @@ pub(super) async fn run(app: &App, args: ExportArgs) -> Result<()> {
             json!({"session": session.id, "transcripts": content.files}),
         ),
         (.., Output::Table) => {
-            let own = format!("{}.jsonl", session::summary(&session).own_id);
+            // Sub-agents have their own transcripts. The main one is named after the program's id for the conversation.
+            let main_name = format!("{}.jsonl", session::summary(&session).own_id);
             let main = content
                 .files
                 .iter()
-                .find(|(name, _)| name.ends_with(&own))
+                .find(|(name, _)| name.ends_with(&main_name))
                 .or_else(|| content.files.first_key_value());
             if content.files.len() > 1 {
                 view::tell(&format!(
@@ -74,8 +77,8 @@ async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> 
         .output()
         .map_err(cannot(&doing))?
     {
-        ran if ran.status.success() => Ok(()),
-        ran => Err(cannot(&doing)(String::from_utf8_lossy(&ran.stderr).trim().to_owned())),
+        output if output.status.success() => Ok(()),
+        output => Err(cannot(&doing)(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
     };
     let is_new =
         fs::create_dir_all(&dir).and_then(|()| fs::read_dir(&dir)).map_err(cannot(&doing))?.next().is_none();
@@ -103,21 +106,21 @@ async fn to_git(app: &App, session: &Session, content: &Content, dir: &Path) -> 
 }
 
 async fn to_directory(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<()> {
-    let unwritten =
+    let write_failure =
         |error| cannot(format!("export to {}", dir.display()))(error).next("name a new directory");
-    fs::create_dir(dir).map_err(unwritten)?;
+    fs::create_dir(dir).map_err(write_failure)?;
     fs::write(dir.join("session.json"), format!("{:#}\n", view::session::to_json(session)))
-        .map_err(unwritten)?;
+        .map_err(write_failure)?;
     fs::write(dir.join("conversation.txt"), view::session::transcript(&content.said, true))
-        .map_err(unwritten)?;
-    // The names come from a host.
-    let is_plain = |name: &str| Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
-    for (name, text) in content.files.iter().filter(|(name, _)| is_plain(name)) {
+        .map_err(write_failure)?;
+    // The file names come from a host, so they must not point outside the directory.
+    let stays_inside = |name: &str| Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+    for (name, text) in content.files.iter().filter(|(name, _)| stays_inside(name)) {
         let path = dir.join("transcripts").join(name);
         path.parent()
             .map_or(Ok(()), fs::create_dir_all)
             .and_then(|()| fs::write(&path, text))
-            .map_err(unwritten)?;
+            .map_err(write_failure)?;
     }
     if let Some((_, mark)) = content.marks.last() {
         tree::restore(app, session, mark.checkpoint.clone(), &dir.join("tree")).await?;

@@ -1,4 +1,6 @@
-//! `sessions import`: a conversation of this machine becomes a resting session.
+//! `stratavore sessions import`: turns a Claude Code or Codex conversation on this machine into a session that can be resumed on the
+//! cluster. It writes the session's journal, the log of records that a host would have written, uploads it, and then registers the
+//! session.
 
 use std::path::PathBuf;
 
@@ -15,7 +17,7 @@ use crate::session::store::Store;
 use crate::session::{self, cannot, tree, variable};
 use crate::{complete, view};
 
-/// Of the project's name in the session's, which has 63 at most.
+/// The session's name uses at most this much of the project's name, because a name has at most 63 characters.
 const PROJECT_BYTES_MAX: usize = 58;
 
 #[derive(Debug, Clone, Args)]
@@ -23,13 +25,13 @@ pub(super) struct ImportArgs {
     /// Id or file of a conversation of Claude Code or Codex; by default the newest of the directory.
     #[arg(value_name = "ID|FILE")]
     conversation: Option<String>,
-    /// By default the directory's name; it is made if it is missing.
+    /// The project, which is created if it is missing; by default the directory's name.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
-    /// The directory that goes along, uncommitted work included.
+    /// The directory to upload as the session's files, including uncommitted work.
     #[arg(long, value_name = "DIR", default_value = ".")]
     from: PathBuf,
-    /// The conversation alone; it goes on in a clone of the project's directory.
+    /// Import only the conversation. The session continues in a clone of the project's directory.
     #[arg(long)]
     no_files: bool,
 }
@@ -62,7 +64,7 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     };
     let mut journal = Vec::new();
     Record::Begin(Box::new(begin)).write(&mut journal);
-    let totals = Totals { at_ms, ..write(&conversation, &mut journal) };
+    let totals = Totals { at_ms, ..write_conversation(&conversation, &mut journal) };
     if !args.no_files {
         let mark = tree::send(app, Trees { scope: &id, project: &project }, dir, totals.turns).await?;
         Record::Checkpoint(Box::new(mark)).write(&mut journal);
@@ -78,7 +80,8 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
     Ok(())
 }
 
-fn write(conversation: &Conversation, journal: &mut Vec<u8>) -> Totals {
+/// Appends the conversation's transcript lines, messages and turn ends to the journal, and returns its totals.
+fn write_conversation(conversation: &Conversation, journal: &mut Vec<u8>) -> Totals {
     let (mut reader, mut turns) = (Reader::new(conversation.kind), 0);
     for (file, bytes) in &conversation.files {
         let is_broken = |line: &[u8]| {
@@ -95,7 +98,7 @@ fn write(conversation: &Conversation, journal: &mut Vec<u8>) -> Totals {
             reader
                 .read(file, text.as_bytes())
                 .into_iter()
-                .for_each(|said| Record::Said { role: said.role, text: said.text }.write(journal));
+                .for_each(|message| Record::Said { role: message.role, text: message.text }.write(journal));
             if std::mem::replace(&mut turns, reader.summary().turns) < turns {
                 Record::Turn(turns).write(journal);
             }

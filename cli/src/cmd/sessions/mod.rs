@@ -1,4 +1,5 @@
-//! `sessions`: shows what each session did, and the operations on a session that need not be running.
+//! `stratavore sessions`: lists, shows, compares, exports, imports and deletes sessions. These commands also work for a resting session,
+//! which is one without a runner.
 
 mod diff;
 mod export;
@@ -31,7 +32,7 @@ pub(crate) struct SessionsArgs {
 
 #[derive(Debug, Clone, Args)]
 struct Filter {
-    /// Only of this project.
+    /// Only the sessions of this project.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
     /// Only these: pending, starting, running, working, waiting, idle, throttled, parked, lost, failed, storing, resting, found.
@@ -47,25 +48,25 @@ enum Action {
     /// Show sessions.
     #[command(after_help = "Example:\n  stratavore sessions list --state resting -o wide")]
     List(Filter),
-    /// Everything about one.
+    /// Show the details of one session.
     #[command(after_help = "Example:\n  stratavore sessions show web-1 --transcript")]
     Show {
         /// Name, id or unique id prefix.
         #[arg(value_name = "SESSION", add = complete::sessions())]
         session: String,
-        /// With the conversation.
+        /// Also show the conversation.
         #[arg(long)]
         transcript: bool,
     },
-    /// What it has done to the files.
+    /// Show how a session has changed its files.
     #[command(after_help = "Examples:\n  \
         stratavore sessions diff web-1 --stat\n  \
         stratavore sessions diff web-1 2   # only turn 2")]
     Diff(diff::DiffArgs),
-    /// Its transcript as the agent wrote it, or everything into a directory.
+    /// Print a session's transcript as the agent wrote it, or write the whole session to a directory.
     #[command(after_help = "Example:\n  stratavore sessions export web-1 exported")]
     Export(export::ExportArgs),
-    /// Make a session of a conversation that was begun on this machine.
+    /// Create a session from a conversation that was begun on this machine.
     #[command(after_help = "Example:\n  stratavore sessions import --project web")]
     Import(import::ImportArgs),
     /// Remove resting sessions from nodes, hosts, index and archive.
@@ -112,16 +113,17 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
     let session = session::get(app, name).await?;
     let (mut item, mut text) = (view::session::to_json(&session), view::session::described(&session));
     if with_transcript {
-        let said = content::read(app, &session, false).await?.said;
+        let messages = content::read(app, &session, false).await?.said;
+        // Late messages were written by a disconnected host after the session had already continued on another host.
         let late: Vec<_> =
             content::late(app, &session).await?.into_iter().flat_map(|late| late.said).collect();
-        text += &view::session::transcript(&said, true);
+        text += &view::session::transcript(&messages, true);
         if !late.is_empty() {
             text += "\nlate: written by a host that was cut off, and no part of the conversation\n";
             text += &view::session::transcript(&late, false);
         }
-        item["transcript"] = json!(said);
-        item["late"] = late.iter().map(|said| json!({"role": said.role, "text": said.text})).collect();
+        item["transcript"] = json!(messages);
+        item["late"] = late.iter().map(|message| json!({"role": message.role, "text": message.text})).collect();
     }
     match app.output() {
         Output::Table => view::print(&text),
@@ -133,11 +135,12 @@ async fn delete(app: &App, names: &[String], yes: bool) -> Result<()> {
     let mut deleted = Vec::new();
     for name in names {
         let session = session::adopted(app, name).await?;
-        let told = session::summary(&session);
+        let summary = session::summary(&session);
         let question = format!(
             "Delete {} for good, with {} turns and {} changed files? [y/N] ",
-            session.name, told.turns, told.files_changed
+            session.name, summary.turns, summary.files_changed
         );
+        // The cluster refuses to delete a live session, so there is nothing to confirm.
         confirm_or_abort(app, yes || session.live, &question)?;
         let call = async |channel, request_id| {
             client::sessions(channel)

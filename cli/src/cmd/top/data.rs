@@ -1,4 +1,4 @@
-//! What the dashboard knows of the cluster.
+//! The copy of the cluster's data that the `top` dashboard displays.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -10,25 +10,27 @@ use stratavore_proto::v1::{
 use super::text::cell;
 use crate::view;
 
-/// Entries that ended within this time are listed, and a failure stays near the top for this long.
+/// The list includes runners that ended within this time, and keeps a failed one near the top for this long.
 pub(super) const RECENT_MS: i64 = 3_600_000;
 
-/// In the order of the list.
+/// The groups that the list is sorted by, from top to bottom.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Group {
-    Waits,
+    /// The agent waits for a person's answer.
+    Waiting,
     Failed,
-    Works,
+    Working,
     Idle,
     Queued,
+    /// The runner has ended, or the session currently has no runner.
     #[default]
-    Rests,
+    Resting,
 }
 
-/// A runner, or a session. Its texts are fit for cells.
+/// A runner or a session as the list shows it. The texts are already single lines without control characters.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Entry {
-    /// Ids; one of them may be empty.
+    /// The ids of the runner and of the session. One of them may be empty.
     pub(super) runner: String,
     pub(super) session: String,
     pub(super) name: String,
@@ -36,12 +38,14 @@ pub(super) struct Entry {
     pub(super) host: String,
     pub(super) state: String,
     pub(super) group: Group,
+    /// The runner has not ended, or the session has such a runner.
     pub(super) is_live: bool,
     pub(super) priority: i32,
+    /// The time from which the age is counted: a runner's creation or end, or a session's last activity.
     pub(super) since_ms: i64,
-    /// When its next start comes; 0 if none is planned.
+    /// When a queued runner is due to start again; 0 if no time is set.
     pub(super) due_ms: i64,
-    /// Why it is in its state; of a session, what it said last.
+    /// For a runner, the reason for its state. For a session, the agent's last sentence.
     pub(super) detail: String,
     pub(super) command: String,
 }
@@ -50,21 +54,21 @@ impl Entry {
     fn of_runner(runner: &Runner) -> Self {
         let (state, activity) = (runner.state(), runner.activity.as_str());
         let exit = runner.exit.as_ref();
-        let has_erred = exit.is_some_and(|exit| exit.reason == "exited" && exit.code != Some(0));
+        let exited_nonzero = exit.is_some_and(|exit| exit.reason == "exited" && exit.code != Some(0));
         let group = match (state, activity) {
             (RunnerState::Failed | RunnerState::Lost, _) | (RunnerState::Running, "failed") => Group::Failed,
-            (RunnerState::Terminated, _) if has_erred => Group::Failed,
-            (RunnerState::Terminated, _) => Group::Rests,
+            (RunnerState::Terminated, _) if exited_nonzero => Group::Failed,
+            (RunnerState::Terminated, _) => Group::Resting,
             (RunnerState::Pending, _) => Group::Queued,
-            (RunnerState::Running, "waiting") => Group::Waits,
+            (RunnerState::Running, "waiting") => Group::Waiting,
             (RunnerState::Paused, _) | (RunnerState::Running, "idle" | "throttled" | "parked") => Group::Idle,
-            _ => Group::Works,
+            _ => Group::Working,
         };
-        let is_told =
+        let shows_activity =
             (state == RunnerState::Running && !activity.is_empty()) || view::runner::is_parked(runner);
         let detail = match exit {
             Some(exit) => view::runner::exit_detail(exit),
-            None if is_told => runner.activity_detail.clone(),
+            None if shows_activity => runner.activity_detail.clone(),
             None => match runner.reason.as_str() {
                 "quota_reached" => "a quota is used up",
                 "no_capacity" => "no host has room",
@@ -77,13 +81,13 @@ impl Entry {
         let is_live = !view::runner::is_ended(runner);
         Self {
             runner: runner.id.clone(),
-            session: spec.and_then(|spec| spec.session.as_ref()).map(|it| it.id.clone()).unwrap_or_default(),
+            session: spec.and_then(|spec| spec.session.as_ref()).map(|session| session.id.clone()).unwrap_or_default(),
             name: cell(&runner.name),
             project: cell(&runner.project),
             host: cell(&runner.host),
             state: cell(match state {
-                _ if is_told => activity,
-                RunnerState::Terminated if has_erred => "failed",
+                _ if shows_activity => activity,
+                RunnerState::Terminated if exited_nonzero => "failed",
                 _ => view::runner::state_word(state),
             }),
             group,
@@ -97,9 +101,9 @@ impl Entry {
     }
 
     pub(super) fn of_session(session: &Session) -> Self {
-        let told = crate::session::summary(session);
-        // While the session is live, its runner has newer information on what it waits for.
-        let detail = if session.live { told.last_sentence } else { view::session::last(session) };
+        let summary = crate::session::summary(session);
+        // For a live session only the last sentence is needed: its runner has newer information about what it waits for.
+        let detail = if session.live { summary.last_sentence } else { view::session::last(session) };
         let command = session.spec.as_ref().map(|spec| view::runner::command_line(&spec.command));
         Self {
             runner: session.runner.clone(),
@@ -108,7 +112,7 @@ impl Entry {
             project: cell(&session.project),
             host: cell(&session.host),
             state: cell(&session.state),
-            group: if session.state == "failed" { Group::Failed } else { Group::Rests },
+            group: if session.state == "failed" { Group::Failed } else { Group::Resting },
             is_live: session.live,
             since_ms: session.active_at_unix_ms,
             detail: cell(&detail),
@@ -117,7 +121,7 @@ impl Entry {
         }
     }
 
-    /// Stays the same when a session gets another runner.
+    /// Identifies the entry's row. The key stays the same when a session gets a new runner.
     pub(super) fn key(&self) -> &str {
         if self.session.is_empty() { &self.runner } else { &self.session }
     }
@@ -125,10 +129,10 @@ impl Entry {
 
 #[derive(Debug, Default)]
 pub(super) struct Data {
-    /// By id.
+    /// Runners and sessions, each keyed by its id.
     pub(super) runners: HashMap<String, Rc<Entry>>,
     pub(super) sessions: HashMap<String, Rc<Entry>>,
-    /// The open ones, oldest first.
+    /// The open questions of agents, oldest first.
     pub(super) questions: Vec<Rc<Question>>,
     pub(super) hosts: Vec<Rc<Host>>,
     pub(super) nodes: Vec<Rc<Node>>,
@@ -140,32 +144,33 @@ pub(super) struct Data {
     pub(super) audit: Vec<Rc<AuditEntry>>,
     /// The node's remark about the audit entries, or the reason why they could not be read. `None` before the first response.
     pub(super) audit_note: Option<Result<String, String>>,
-    /// While a new stream sends its first state: the runners that it has named so far.
-    arriving: Option<HashSet<String>>,
+    /// While a new stream sends its initial snapshot, this holds the ids of the runners that it has sent so far.
+    snapshot_ids: Option<HashSet<String>>,
 }
 
 impl Data {
-    /// A new stream begins. The known data stays on the screen until that stream has shown what is gone.
-    pub(super) fn begin_runners(&mut self) {
-        self.arriving = Some(HashSet::new());
+    /// Notes that a new stream begins. The known runners stay on the screen until its snapshot is complete and shows which of them are
+    /// gone.
+    pub(super) fn begin_snapshot(&mut self) {
+        self.snapshot_ids = Some(HashSet::new());
     }
 
-    pub(super) fn is_arriving(&self) -> bool {
-        self.arriving.is_some()
+    pub(super) fn is_loading_snapshot(&self) -> bool {
+        self.snapshot_ids.is_some()
     }
 
-    pub(super) fn take_runners(&mut self, change: &WatchRunnersResponse) {
+    pub(super) fn update_runners(&mut self, change: &WatchRunnersResponse) {
         for runner in &change.runners {
             self.runners.insert(runner.id.clone(), Rc::new(Entry::of_runner(runner)));
         }
         for id in &change.removed {
             self.runners.remove(id);
         }
-        if let Some(named) = &mut self.arriving {
-            named.extend(change.runners.iter().map(|runner| runner.id.clone()));
+        if let Some(seen) = &mut self.snapshot_ids {
+            seen.extend(change.runners.iter().map(|runner| runner.id.clone()));
         }
-        if let Some(named) = self.arriving.take_if(|_| change.snapshot_end) {
-            self.runners.retain(|id, _| named.contains(id));
+        if let Some(seen) = self.snapshot_ids.take_if(|_| change.snapshot_end) {
+            self.runners.retain(|id, _| seen.contains(id));
         }
     }
 }

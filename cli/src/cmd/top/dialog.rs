@@ -1,4 +1,5 @@
-//! The dialogs that cover the list. Each is about one item, fixed when it opens, however the list changes meanwhile.
+//! The dialogs that the `top` dashboard opens over its list: a text pager, an agent's question, the confirmation of a kill, and the
+//! choice of a host for a move. A dialog stays bound to the item that it was opened for, even if the list changes.
 
 use std::rc::Rc;
 
@@ -10,11 +11,11 @@ use super::message::Effect;
 use super::text::wrap;
 use crate::term::visible::escape_invisible;
 
-/// A pager that follows a log keeps so much of its end.
+/// When the text of a pager that follows a log exceeds this size, the older half is dropped.
 const PAGER_BYTES_MAX: usize = 256 * 1024;
 
-/// A question takes no answer before it has been on the screen for so long: earlier keys were meant for something else.
-const READ_MS: i64 = 400;
+/// A question ignores answer keys until it has been on the screen for this long, because earlier keys were typed for something else.
+const INPUT_DELAY_MS: i64 = 400;
 
 /// The maximum size of a filter or of a free-text answer.
 pub(super) const FIELD_BYTES_MAX: usize = 4096;
@@ -26,7 +27,7 @@ pub(super) enum Dialog {
         title: String,
         text: Pager,
     },
-    Ask(Box<Ask>),
+    Question(Box<QuestionDialog>),
     Kill(Rc<Entry>),
     /// The form that starts a session. `State` owns its values and passes it the keys.
     Launch,
@@ -37,7 +38,7 @@ pub(super) enum Dialog {
     },
 }
 
-/// What a key does to a dialog.
+/// Whether the dialog stays open after a key, and the action that the key requests.
 #[derive(Debug)]
 pub(super) enum KeyResult {
     Stay(Option<Effect>),
@@ -45,11 +46,11 @@ pub(super) enum KeyResult {
 }
 
 impl Dialog {
-    /// `page` is the number of rows that a page key goes.
-    pub(super) fn key(&mut self, key: &Key, page: usize, now_ms: i64) -> KeyResult {
+    /// `page` is the number of rows that PageUp and PageDown move.
+    pub(super) fn handle_key(&mut self, key: &Key, page: usize, now_ms: i64) -> KeyResult {
         match (self, key) {
             (Self::Launch, _) => {}
-            (Self::Ask(ask), _) => return ask.key(key, page, now_ms),
+            (Self::Question(dialog), _) => return dialog.handle_key(key, page, now_ms),
             (Self::Kill(entry), Key::Char('y')) => {
                 return KeyResult::Close(Some(Effect::Kill {
                     runner: entry.runner.clone(),
@@ -65,15 +66,15 @@ impl Dialog {
                     now,
                 }));
             }
-            (Self::Move { hosts, at, .. }, _) => *at = moved(*at, key, page, hosts.len()).unwrap_or(*at),
+            (Self::Move { hosts, at, .. }, _) => *at = index_after_key(*at, key, page, hosts.len()).unwrap_or(*at),
             (Self::Pager { text, .. }, _) => text.scroll(key, page),
         }
         KeyResult::Stay(None)
     }
 }
 
-/// The position that a key moves to, out of `positions`; `None` if it is not a movement key.
-pub(super) fn moved(at: usize, key: &Key, page: usize, positions: usize) -> Option<usize> {
+/// Returns the index that a movement key leads to from `at`, in a list of `positions` items. Returns `None` for any other key.
+pub(super) fn index_after_key(at: usize, key: &Key, page: usize, positions: usize) -> Option<usize> {
     let to = match key {
         Key::Up | Key::Char('k') => at.saturating_sub(1),
         Key::Down | Key::Char('j') => at + 1,
@@ -108,16 +109,18 @@ pub(super) fn edit(field: &mut String, key: &Key, bytes_max: usize) -> bool {
     fits
 }
 
-/// Text that scrolls. It has no control characters but line ends and tabs.
+/// A scrollable text. The caller must remove all control characters except newlines and tabs.
 #[derive(Debug, Default)]
 pub(super) struct Pager {
     text: String,
+    /// The text, wrapped to `width`.
     rows: Vec<String>,
-    /// The width of `rows`; 0 when they are out of date.
+    /// The width that `rows` was wrapped to; 0 if the text has changed since.
     width: usize,
     height: usize,
+    /// The index of the first visible row.
     top: usize,
-    /// It stays at the end while that grows.
+    /// The pager scrolls along as text is appended.
     follows: bool,
 }
 
@@ -133,87 +136,90 @@ impl Pager {
     pub(super) fn append(&mut self, text: &str) {
         self.text.push_str(text);
         self.width = 0;
-        // When the user has scrolled back, the text is kept unchanged for longer.
+        // If the user has scrolled back, keep more text, so that the part that they are reading does not move.
         if self.text.len() > PAGER_BYTES_MAX * if self.follows { 1 } else { 8 } {
             self.text.drain(..self.text.ceil_char_boundary(self.text.len() - PAGER_BYTES_MAX / 2));
         }
     }
 
-    /// Sets its size; returns the visible rows.
+    /// Sets the size of the pager, and returns the visible rows.
     pub(super) fn fit(&mut self, width: usize, height: usize) -> &[String] {
         if self.width != width {
             self.rows = wrap(&self.text, width);
         }
         (self.width, self.height) = (width, height);
-        self.top = if self.follows { self.below_first() } else { self.top.min(self.below_first()) };
+        self.top = if self.follows { self.top_max() } else { self.top.min(self.top_max()) };
         &self.rows[self.top..self.rows.len().min(self.top + height)]
     }
 
-    fn below_first(&self) -> usize {
+    fn top_max(&self) -> usize {
         self.rows.len().saturating_sub(self.height)
     }
 
     pub(super) fn rows_below(&self) -> usize {
-        self.below_first() - self.top
+        self.top_max() - self.top
     }
 
-    /// Which part is seen; empty when that is all of it.
+    /// Says which lines are visible; empty if all are.
     pub(super) fn position(&self) -> String {
-        if self.below_first() == 0 {
+        if self.top_max() == 0 {
             return String::new();
         }
         format!("lines {}-{} of {}", self.top + 1, self.top + self.height, self.rows.len())
     }
 
     fn scroll(&mut self, key: &Key, page: usize) {
-        if let Some(top) = moved(self.top, key, page.min(self.height), self.below_first() + 1) {
-            (self.top, self.follows) = (top, top > 0 && top == self.below_first());
+        if let Some(top) = index_after_key(self.top, key, page.min(self.height), self.top_max() + 1) {
+            (self.top, self.follows) = (top, top > 0 && top == self.top_max());
         }
     }
 }
 
+/// The state of a question dialog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The full text is being fetched.
     Loading,
-    /// It has come, and is not drawn yet.
+    /// The full text has arrived, but has not been drawn yet.
     Loaded,
     Shown {
         since_ms: i64,
     },
     Sending,
-    /// It no longer accepts an answer. The dialog stays open, or keys meant for it would go to the list.
+    /// The question no longer accepts an answer. The dialog stays open, because otherwise keys that were meant for it would act on the
+    /// list.
     Gone,
 }
 
-/// A question that is being answered.
+/// The dialog in which the user answers an agent's question.
 #[derive(Debug)]
-pub(super) struct Ask {
+pub(super) struct QuestionDialog {
     pub(super) question: Rc<Question>,
     pub(super) text: Pager,
     pub(super) phase: Phase,
+    /// The index of the selected choice.
     pub(super) chosen: Option<usize>,
     /// A free-text answer, while one is being typed.
     pub(super) typed: Option<String>,
     pub(super) problem: String,
 }
 
-impl Ask {
+impl QuestionDialog {
     pub(super) fn new(question: Rc<Question>) -> Self {
         let text = Pager::new(&escape_invisible(&question.text), false);
         Self { question, text, phase: Phase::Loading, chosen: None, typed: None, problem: String::new() }
     }
 
-    pub(super) fn take_whole(&mut self, whole: Result<Box<GetQuestionResponse>, String>) {
+    pub(super) fn set_full_text(&mut self, response: Result<Box<GetQuestionResponse>, String>) {
         if self.phase != Phase::Loading {
             return;
         }
         self.phase = Phase::Loaded;
-        let problem = match whole {
-            Ok(whole) if whole.problem.is_empty() && !whole.full_text.is_empty() => {
-                return self.text.replace(escape_invisible(&whole.full_text));
+        let problem = match response {
+            Ok(response) if response.problem.is_empty() && !response.full_text.is_empty() => {
+                return self.text.replace(escape_invisible(&response.full_text));
             }
-            Ok(whole) => whole.problem,
+            Ok(response) => response.problem,
             Err(problem) => problem,
         };
         if self.question.truncated {
@@ -222,14 +228,14 @@ impl Ask {
     }
 
     pub(super) fn is_ready(&self, now_ms: i64) -> bool {
-        matches!(self.phase, Phase::Shown { since_ms } if (now_ms - since_ms).abs() >= READ_MS)
+        matches!(self.phase, Phase::Shown { since_ms } if (now_ms - since_ms).abs() >= INPUT_DELAY_MS)
     }
 
-    fn key(&mut self, key: &Key, page: usize, now_ms: i64) -> KeyResult {
+    fn handle_key(&mut self, key: &Key, page: usize, now_ms: i64) -> KeyResult {
         let (is_ready, choices) = (self.is_ready(now_ms), self.question.choices.len());
         match (&mut self.typed, key) {
             (Some(_), Key::Esc) if is_ready => self.typed = None,
-            // No letter closes it: the rest of a sentence that is being typed would go to the list.
+            // Only Esc closes the dialog. If a letter did, the rest of a sentence that is being typed would act on the list.
             (_, Key::Esc) => return KeyResult::Close(None),
             (Some(typed), Key::Enter) if is_ready && !typed.trim().is_empty() => {
                 let text = typed.clone();

@@ -1,5 +1,7 @@
-//! Keeps the dashboard current. Runners and questions come as streams, and the status is polled over the same connection, so each status
-//! with a quorum confirms that the streams, however quiet, come from an up-to-date node.
+//! Fetches the data of the `top` dashboard and keeps it current. Runners and questions arrive as streams, and everything else is polled.
+//!
+//! A quiet stream looks the same as a stream from a node that has lost contact with the cluster. So the cluster status is polled over the
+//! same connection: each status that reports a quorum proves that the streams are up to date.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -26,10 +28,10 @@ use crate::session;
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(300);
 
-/// After a node sends nothing for this long, another is tried.
+/// If a node does not respond within this time, the feed tries another node.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Data without a stream is polled this often, and less often if that takes long: see [`rest`].
+/// The interval for data that is polled. Slow queries are repeated less often: see [`sleep_until_next_poll`].
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The audit tab lists this many of the newest entries.
@@ -38,29 +40,30 @@ const AUDIT_ENTRIES: u32 = 500;
 /// A node returns a short page when its search takes long. One poll of the audit log asks for at most this many pages.
 const AUDIT_PAGES_MAX: usize = 5;
 
-/// All but `found`, which the store would be searched for each time.
+/// The session states to list. `found` is left out: such sessions exist only as files in the session store, which every poll would have
+/// to search.
 const SESSION_STATES: &str =
     "pending starting running working waiting idle throttled parked lost failed storing resting";
 
-/// Only a failure ends it.
-type Endless = std::result::Result<Infallible, Status>;
+/// The result of a loop that runs until a call fails.
+type UntilFailure = std::result::Result<Infallible, Status>;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Feed<'a> {
     pub(super) app: &'a App,
-    /// Empty for all.
+    /// The project to show; empty for all projects.
     pub(super) project: &'a str,
-    pub(super) out: &'a Sender<Message>,
+    pub(super) sender: &'a Sender<Message>,
 }
 
 impl Feed<'_> {
-    /// Goes from node to node for as long as another attempt could succeed.
+    /// Sends updates to the dashboard, and reconnects through the next node after a failure. Returns only an error that no retry can fix.
     pub(super) async fn run(self) -> Result<Infallible> {
         let client = self.app.client()?;
         loop {
-            let why = match Box::pin(self.connection(client)).await {
+            let why = match Box::pin(self.run_connection(client)).await {
                 Once::Fatal(failure) => return Err(failure),
-                Once::Refused(status) if is_final(&status) => {
+                Once::Refused(status) if is_permanent_refusal(&status) => {
                     return Err(Failure::from_status(&status, "watch the runners"));
                 }
                 Once::Refused(status) => status.message().to_owned(),
@@ -74,31 +77,32 @@ impl Feed<'_> {
 
     pub(super) async fn send(self, message: Message) {
         // If the receiver is gone, the dashboard is exiting.
-        self.out.send(message).await.ok();
+        self.sender.send(message).await.ok();
     }
 
-    async fn connection(self, client: &Client) -> Once {
+    /// Connects to one node and runs all streams and polls over that connection. Returns how the connection failed.
+    async fn run_connection(self, client: &Client) -> Once {
         let channel = match timeout(TIMEOUT, client.once(async |channel| Ok(Response::new(channel)))).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(failed)) => return failed,
             Err(_) => return Once::Unreached("no node answers".into()),
         };
         let all = async {
-            self.status(&channel).await?;
+            self.fetch_status(&channel).await?;
             self.send(Message::RunnersBegin).await;
             tokio::select! {
-                ended = self.statuses(&channel) => ended,
-                ended = self.runners(&channel) => ended,
-                ended = self.unless_refused(Tab::Inbox, self.questions(&channel)) => ended,
-                ended = self.unless_refused(Tab::Budgets, self.budgets(&channel)) => ended,
-                ended = Box::pin(self.sessions()) => ended,
+                ended = self.poll_status(&channel) => ended,
+                ended = self.watch_runners(&channel) => ended,
+                ended = self.unless_refused(Tab::Inbox, self.watch_questions(&channel)) => ended,
+                ended = self.unless_refused(Tab::Budgets, self.poll_budgets(&channel)) => ended,
+                ended = Box::pin(self.poll_sessions()) => ended,
             }
         };
         let Err(status) = Box::pin(all).await;
         client.failed(status)
     }
 
-    async fn status(self, channel: &Channel) -> std::result::Result<(), Status> {
+    async fn fetch_status(self, channel: &Channel) -> std::result::Result<(), Status> {
         let mut cluster = client::cluster(channel.clone());
         let answer = timeout(TIMEOUT, cluster.get_status(GetStatusRequest::default())).await;
         let status = answer.map_err(|_| Status::deadline_exceeded("the node does not answer"))??.into_inner();
@@ -107,42 +111,42 @@ impl Feed<'_> {
         if quorum { Ok(()) } else { Err(Status::deadline_exceeded(format!("node {node} has no quorum"))) }
     }
 
-    async fn statuses(self, channel: &Channel) -> Endless {
+    async fn poll_status(self, channel: &Channel) -> UntilFailure {
         loop {
             sleep(POLL_INTERVAL).await;
-            self.status(channel).await?;
+            self.fetch_status(channel).await?;
         }
     }
 
-    async fn runners(self, channel: &Channel) -> Endless {
+    async fn watch_runners(self, channel: &Channel) -> UntilFailure {
         let filter = RunnerFilter { project: self.project.into(), include_ended: true, ..Default::default() };
         let ended_after_unix_ms = (now_ms() - RECENT_MS).max(1).unsigned_abs();
         let request = WatchRunnersRequest { filter: Some(filter), ended_after_unix_ms };
         let mut stream = client::runners(channel.clone()).watch_runners(request).await?.into_inner();
         loop {
-            self.send(Message::Runners(stream.message().await?.ok_or_else(ended)?)).await;
+            self.send(Message::Runners(stream.message().await?.ok_or_else(stream_ended)?)).await;
         }
     }
 
-    async fn questions(self, channel: &Channel) -> Endless {
+    async fn watch_questions(self, channel: &Channel) -> UntilFailure {
         let request = WatchQuestionsRequest { project: self.project.into(), ..Default::default() };
         let mut stream = client::inbox(channel.clone()).watch_questions(request).await?.into_inner();
         loop {
-            self.send(Message::Questions(stream.message().await?.ok_or_else(ended)?.questions)).await;
+            self.send(Message::Questions(stream.message().await?.ok_or_else(stream_ended)?.questions)).await;
         }
     }
 
-    async fn budgets(self, channel: &Channel) -> Endless {
+    async fn poll_budgets(self, channel: &Channel) -> UntilFailure {
         loop {
             let began = Instant::now();
             let answer = client::budgets(channel.clone()).list_budgets(ListBudgetsRequest::default()).await?;
             self.send(Message::Budgets(answer.into_inner().budgets)).await;
-            rest(began).await;
+            sleep_until_next_poll(began).await;
         }
     }
 
-    /// A viewer may not list sessions, but still gets the runners.
-    async fn sessions(self) -> Endless {
+    /// Polls the sessions. The role `viewer` may not list them; such a user sees only the runners.
+    async fn poll_sessions(self) -> UntilFailure {
         let states = SESSION_STATES.split(' ').map(str::to_owned).collect();
         let request = ListSessionsRequest { project: self.project.into(), states, ..Default::default() };
         loop {
@@ -155,10 +159,10 @@ impl Feed<'_> {
                     self.send(Message::Sessions(Vec::new())).await;
                     return pending().await;
                 }
-                // The status reports a cluster that has a problem.
+                // The status poll already reports problems of the cluster.
                 Err(_) => {}
             }
-            rest(began).await;
+            sleep_until_next_poll(began).await;
         }
     }
 
@@ -168,19 +172,19 @@ impl Feed<'_> {
             let began = Instant::now();
             let message = match tab {
                 Tab::Budgets => {
-                    Message::Bill(Box::pin(self.bill()).await.map_err(|failure| failure.sentence()))
+                    Message::Bill(Box::pin(self.fetch_bill()).await.map_err(|failure| failure.sentence()))
                 }
                 Tab::Audit => {
-                    Message::Audit(Box::pin(self.audit()).await.map_err(|failure| failure.sentence()))
+                    Message::Audit(Box::pin(self.fetch_audit()).await.map_err(|failure| failure.sentence()))
                 }
                 _ => return pending().await,
             };
             self.send(message).await;
-            rest(began).await;
+            sleep_until_next_poll(began).await;
         }
     }
 
-    async fn bill(self) -> Result<Vec<BillLine>> {
+    async fn fetch_bill(self) -> Result<Vec<BillLine>> {
         let request = GetBillRequest {
             by: vec!["day".into(), "project".into()],
             since_unix_ms: (now_ms() - (DAYS as i64 - 1) * DAY_MS).unsigned_abs(),
@@ -191,7 +195,7 @@ impl Feed<'_> {
     }
 
     /// Returns the newest audit entries, oldest first, and the node's remark about them.
-    async fn audit(self) -> Result<(Vec<AuditEntry>, String)> {
+    async fn fetch_audit(self) -> Result<(Vec<AuditEntry>, String)> {
         let (project, page_size) = (self.project.into(), AUDIT_ENTRIES);
         let mut request = ListAuditRequest { project, page_size, last: true, ..Default::default() };
         let (mut entries, mut note) = (Vec::new(), String::new());
@@ -208,10 +212,11 @@ impl Feed<'_> {
         Ok((entries, note))
     }
 
-    /// A list that is refused stays empty and says why; the others go on.
-    async fn unless_refused(self, tab: Tab, feed: impl Future<Output = Endless>) -> Endless {
+    /// Runs `feed`. If the cluster refuses it permanently, this empties the tab and shows the reason there, while the other feeds
+    /// continue.
+    async fn unless_refused(self, tab: Tab, feed: impl Future<Output = UntilFailure>) -> UntilFailure {
         let Err(status) = feed.await;
-        if !is_final(&status) {
+        if !is_permanent_refusal(&status) {
             return Err(status);
         }
         self.send(if tab == Tab::Inbox {
@@ -226,17 +231,17 @@ impl Feed<'_> {
     }
 }
 
-/// Polling takes at most a tenth of the time, however large the response is.
-async fn rest(began: Instant) {
+/// Sleeps ten times as long as the last query took, but at least the poll interval and at most a minute, to limit the load on the node.
+async fn sleep_until_next_poll(began: Instant) {
     sleep(POLL_INTERVAL.max(began.elapsed() * 10).min(Duration::from_secs(60))).await;
 }
 
-fn ended() -> Status {
+fn stream_ended() -> Status {
     Status::unavailable("the node ended the stream")
 }
 
-/// Whether every node would say the same.
-pub(super) fn is_final(status: &Status) -> bool {
+/// Whether this is a refusal that a retry or another node would only repeat.
+pub(super) fn is_permanent_refusal(status: &Status) -> bool {
     client::is_reply(status)
         && matches!(
             status.code(),

@@ -1,4 +1,5 @@
-//! The calls that keys cause. Each runs beside the dashboard, and ends with a message to it.
+//! Runs the API calls that keys in the `top` dashboard request. Each call runs concurrently with the dashboard, and sends its result back
+//! as a `Message`.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use stratavore_proto::v1::{
     AnswerQuestionRequest, GetQuestionRequest, KillRunnersRequest, LaunchRunnersRequest, ReadLogsRequest,
 };
 
-use super::feed::{Feed, is_final};
+use super::feed::{Feed, is_permanent_refusal};
 use super::message::{Content, Effect, Launch, LaunchFailure, Launched, Message};
 use crate::cmd::{chat, explain, launch, relocate};
 use crate::errors::{Exit, Failure, Result};
@@ -19,7 +20,7 @@ const LOG_LINES: u64 = 1000;
 const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
-    let said = |failure: Failure| failure.sentence();
+    let describe = |failure: Failure| failure.sentence();
     let message = match effect {
         Effect::Show { pager, content, id } => {
             let text = match content {
@@ -34,23 +35,23 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
             let call = async |channel| {
                 client::inbox(channel).get_question(GetQuestionRequest { question: id.clone() }).await
             };
-            let whole = async { feed.app.client()?.read("read the question", call).await };
-            let whole = Box::pin(whole).await.map(Box::new).map_err(said);
-            Message::Question { id, whole }
+            let response = async { feed.app.client()?.read("read the question", call).await };
+            let response = Box::pin(response).await.map(Box::new).map_err(describe);
+            Message::Question { id, response }
         }
         Effect::Answer { id, choice, text } => {
-            Message::Answered { outcome: Box::pin(answer(feed, &id, choice, text)).await.map_err(said), id }
+            Message::Answered { outcome: Box::pin(answer(feed, &id, choice, text)).await.map_err(describe), id }
         }
-        Effect::Kill { runner, name } => Message::Done(kill(feed, runner, &name).await.map_err(said)),
+        Effect::Kill { runner, name } => Message::Done(kill(feed, runner, &name).await.map_err(describe)),
         Effect::Move { session, host, now } => {
-            let tell = |text: &str| drop(feed.out.try_send(Message::Done(Ok(text.to_owned()))));
-            let moved = Box::pin(relocate::to(feed.app, &session, &host, now, &tell)).await;
+            let show_progress = |text: &str| drop(feed.sender.try_send(Message::Done(Ok(text.to_owned()))));
+            let moved = Box::pin(relocate::to(feed.app, &session, &host, now, &show_progress)).await;
             Message::Done(
-                moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(said),
+                moved.map(|moved| format!("{} has moved to {}", moved.name, moved.host)).map_err(describe),
             )
         }
         Effect::ReadProjects => {
-            Message::Projects(Box::pin(read::projects(feed.app, feed.project, false)).await.map_err(said))
+            Message::Projects(Box::pin(read::projects(feed.app, feed.project, false)).await.map_err(describe))
         }
         Effect::Launch(values) => Message::Launched(match Box::pin(launch_request(feed, *values)).await {
             Ok(request) => Box::pin(send_launch(feed, request)).await,
@@ -68,11 +69,12 @@ async fn explanation(feed: Feed<'_>, runner: &str) -> Result<String> {
 
 async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {
     let session = session::get(feed.app, id).await?;
-    let said = content::read(feed.app, &session, false).await?.said;
-    Ok(if said.is_empty() { "nothing has been said".into() } else { view::session::transcript(&said, true) })
+    let messages = content::read(feed.app, &session, false).await?.said;
+    Ok(if messages.is_empty() { "nothing has been said".into() } else { view::session::transcript(&messages, true) })
 }
 
-/// Follows the log; returns its closing message. After a lost connection its tail is read again.
+/// Streams a runner's log into the pager until the command ends, and returns the line that says so. After a lost connection it reads the
+/// last lines again.
 async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
     let client = feed.app.client()?;
     let request = ReadLogsRequest {
@@ -97,7 +99,7 @@ async fn logs(feed: Feed<'_>, pager: u64, runner: &str) -> Result<String> {
             feed.send(Message::Text { pager, replaces: false, text: String::from_utf8_lossy(&safe).into() })
                 .await;
         };
-        if is_final(&status) {
+        if is_permanent_refusal(&status) {
             return Err(Failure::from_status(&status, "read the log"));
         }
         feed.send(Message::Text { pager, replaces: false, text: "\n(reconnecting)".into() }).await;
@@ -118,8 +120,8 @@ async fn answer(feed: Feed<'_>, id: &str, choice: String, text: String) -> Resul
         client::inbox(channel).answer_question(AnswerQuestionRequest { request_id, ..request.clone() }).await
     };
     let question = feed.app.client()?.mutate("answer", None, call).await?.question.unwrap_or_default();
-    let said = if request.choice.is_empty() { &request.text } else { &request.choice };
-    Ok(format!("answered {}: {said}", question.session_name))
+    let answer = if request.choice.is_empty() { &request.text } else { &request.choice };
+    Ok(format!("answered {}: {answer}", question.session_name))
 }
 
 async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {

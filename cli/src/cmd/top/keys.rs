@@ -1,17 +1,18 @@
-//! Parses keyboard bytes into keys. A library's reader would keep a thread on stdin, which `attach` needs for itself.
+//! Parses the bytes from the keyboard into keys for the `top` dashboard. We do not use crossterm's event reader: it keeps a thread that
+//! reads stdin, which would steal input when the dashboard hands the terminal to `attach`.
 
 const PASTE_START: &[u8] = b"\x1b[200~";
 const PASTE_END: &[u8] = b"\x1b[201~";
 
-/// Of a longer paste the rest is dropped.
+/// A longer paste is cut to this size.
 const PASTE_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Key {
     Char(char),
-    /// With a letter in lower case.
+    /// Ctrl with this letter, in lower case.
     Ctrl(char),
-    /// Text for a field, and never commands.
+    /// A bracketed paste. It is only ever inserted into a text field, and never interpreted as keys.
     Paste(String),
     Enter,
     Esc,
@@ -37,7 +38,7 @@ impl Decoder {
     pub(super) fn push(&mut self, bytes: &[u8]) -> Vec<Key> {
         self.unfinished.extend_from_slice(bytes);
         let (mut keys, mut at) = (Vec::new(), 0);
-        while let Some((length, key)) = first(&self.unfinished[at..]) {
+        while let Some((length, key)) = parse_key(&self.unfinished[at..]) {
             at += length;
             keys.extend(key);
         }
@@ -48,13 +49,13 @@ impl Decoder {
         keys
     }
 
-    /// Whether the last byte may be Esc or the start of another key; only a pause tells.
+    /// Whether the pending input is a lone ESC byte. Only a timeout can tell the Esc key from the start of a sequence.
     pub(super) fn is_undecided(&self) -> bool {
         self.unfinished == b"\x1b"
     }
 
-    /// Nothing has followed for a while.
-    pub(super) fn pause(&mut self) -> Option<Key> {
+    /// Call this when no byte has arrived for a while. A pending ESC byte then becomes the Esc key.
+    pub(super) fn on_timeout(&mut self) -> Option<Key> {
         self.is_undecided().then(|| {
             self.unfinished.clear();
             Key::Esc
@@ -62,8 +63,9 @@ impl Decoder {
     }
 }
 
-/// The length of the first key, and the key if it is a known one; `None` while it is incomplete.
-fn first(bytes: &[u8]) -> Option<(usize, Option<Key>)> {
+/// Parses the first key in `bytes`. Returns its length in bytes, and the key unless it is unknown. Returns `None` if the key is
+/// incomplete.
+fn parse_key(bytes: &[u8]) -> Option<(usize, Option<Key>)> {
     if let Some(pasted) = bytes.strip_prefix(PASTE_START) {
         let end = pasted.windows(PASTE_END.len()).position(|window| window == PASTE_END)?;
         let text = String::from_utf8_lossy(&pasted[..end]).into_owned();
@@ -73,7 +75,7 @@ fn first(bytes: &[u8]) -> Option<(usize, Option<Key>)> {
         [] | [0x1b] => return None,
         [0x1b, b'[' | b'O', rest @ ..] => {
             let end = rest.iter().position(|byte| !(0x20..0x40).contains(byte))?;
-            return Some((end + 3, sequence(&rest[..=end])));
+            return Some((end + 3, key_of_sequence(&rest[..=end])));
         }
         [0x1b, ..] => Key::Esc,
         [b'\r' | b'\n', ..] => Key::Enter,
@@ -89,7 +91,8 @@ fn first(bytes: &[u8]) -> Option<(usize, Option<Key>)> {
     Some((1, Some(key)))
 }
 
-fn sequence(bytes: &[u8]) -> Option<Key> {
+/// The key for an escape sequence, given without its first two bytes.
+fn key_of_sequence(bytes: &[u8]) -> Option<Key> {
     Some(match bytes {
         b"A" => Key::Up,
         b"B" => Key::Down,
@@ -109,10 +112,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_the_same_wherever_the_bytes_are_cut() {
+    fn keys_are_the_same_wherever_the_input_is_split() {
         let bytes = "a\x1b[Bü\x1b[1;5C\x1b[200~K\ry\x1b[201~\x03\x1bq\r".as_bytes();
         let paste = Key::Paste("K\ry".into());
-        let meant = [
+        let expected = [
             Key::Char('a'),
             Key::Down,
             Key::Char('ü'),
@@ -124,7 +127,7 @@ mod tests {
         ];
         for cut in 0..bytes.len() {
             let mut decoder = Decoder::default();
-            assert_eq!([decoder.push(&bytes[..cut]), decoder.push(&bytes[cut..])].concat(), meant);
+            assert_eq!([decoder.push(&bytes[..cut]), decoder.push(&bytes[cut..])].concat(), expected);
         }
     }
 }

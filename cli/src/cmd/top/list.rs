@@ -1,4 +1,5 @@
-//! The lists: which rows each has, in which order, and their cells.
+//! The tables of the `top` dashboard. For each tab, this file defines the columns, which rows appear in which order, and the text of
+//! their cells.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -42,8 +43,8 @@ impl Tab {
         }
     }
 
-    /// A narrow terminal drops the columns before the last one, from the right.
-    pub(super) const fn heads(self) -> &'static [&'static str] {
+    /// The column headers. A narrow window always keeps the last column, and drops the ones before it from right to left.
+    pub(super) const fn headers(self) -> &'static [&'static str] {
         match self {
             Self::Sessions => &["NAME", "STATE", "AGE", "HOST", "PROJECT", "WHAT"],
             Self::Inbox => &["SESSION", "WAITS", "TOOL", "PROJECT", "QUESTION"],
@@ -55,7 +56,7 @@ impl Tab {
         }
     }
 
-    pub(super) const fn when_empty(self) -> &'static str {
+    pub(super) const fn empty_text(self) -> &'static str {
         match self {
             Self::Sessions => "Nothing runs. Press n to start a session.",
             Self::Inbox => "Nobody waits for an answer.",
@@ -68,46 +69,48 @@ impl Tab {
     }
 }
 
+/// The meaning of a row's colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tone {
     Plain,
     Good,
-    Care,
+    Warning,
     Bad,
-    Quiet,
+    Dim,
 }
 
-/// A runner or a session with what else is known about it.
+/// A runner or a session, together with its oldest open question and its session's entry.
 #[derive(Debug, Clone)]
-pub(super) struct Work {
+pub(super) struct ListItem {
     pub(super) entry: Rc<Entry>,
     pub(super) question: Option<Rc<Question>>,
     session: Option<Rc<Entry>>,
     pub(super) group: Group,
 }
 
-impl Work {
+impl ListItem {
     fn state(&self) -> &str {
-        if self.group == Group::Waits { "waiting" } else { &self.entry.state }
+        if self.group == Group::Waiting { "waiting" } else { &self.entry.state }
     }
 
     fn since_ms(&self) -> i64 {
         self.question.as_ref().map_or(self.entry.since_ms, |question| question.asked_at_unix_ms)
     }
 
-    fn what(&self) -> Cow<'_, str> {
+    /// The text of the WHAT column: the open question, or else the reason for the state, the agent's last sentence, or the command.
+    fn description(&self) -> Cow<'_, str> {
         if let Some(question) = &self.question {
-            return cell(&format!("{}: {}", asks(question), question.text)).into();
+            return cell(&format!("{}: {}", question_topic(question), question.text)).into();
         }
-        let said = self.session.as_ref().map_or("", |session| session.detail.as_str());
-        let texts = [self.entry.detail.as_str(), said, self.entry.command.as_str()];
+        let last_sentence = self.session.as_ref().map_or("", |session| session.detail.as_str());
+        let texts = [self.entry.detail.as_str(), last_sentence, self.entry.command.as_str()];
         texts.into_iter().find(|text| !text.is_empty()).unwrap_or_default().into()
     }
 }
 
 #[derive(Debug, Clone)]
 pub(super) enum Row {
-    Work(Work),
+    Item(ListItem),
     Question(Rc<Question>),
     Host(Rc<Host>),
     Budget(Rc<Budget>),
@@ -116,10 +119,10 @@ pub(super) enum Row {
 }
 
 impl Row {
-    /// The key that keeps the selection stable while rows move.
+    /// Identifies the row, so that the selection stays on it when the rows are reordered.
     pub(super) fn key(&self) -> Cow<'_, str> {
         match self {
-            Self::Work(work) => work.entry.key().into(),
+            Self::Item(item) => item.entry.key().into(),
             Self::Question(question) => question.id.as_str().into(),
             Self::Host(host) => host.id.as_str().into(),
             Self::Budget(budget) => format!("{} {} {}", budget.scope, budget.period, budget.unit).into(),
@@ -131,31 +134,31 @@ impl Row {
 
     pub(super) fn tone(&self) -> Tone {
         match self {
-            Self::Work(work) => match work.group {
-                Group::Waits => Tone::Care,
+            Self::Item(item) => match item.group {
+                Group::Waiting => Tone::Warning,
                 Group::Failed => Tone::Bad,
-                Group::Works => Tone::Good,
+                Group::Working => Tone::Good,
                 Group::Idle | Group::Queued => Tone::Plain,
-                Group::Rests => Tone::Quiet,
+                Group::Resting => Tone::Dim,
             },
-            Self::Question(_) => Tone::Care,
+            Self::Question(_) => Tone::Warning,
             Self::Host(host) if host.state() == HostState::Unreachable => Tone::Bad,
-            Self::Host(host) if host.cordoned || host.memory_pressure => Tone::Care,
+            Self::Host(host) if host.cordoned || host.memory_pressure => Tone::Warning,
             Self::Budget(budget) if budget.exhausted => Tone::Bad,
-            Self::Budget(budget) if budget.spent >= budget.amount - budget.amount / 4 => Tone::Care,
+            Self::Budget(budget) if budget.spent >= budget.amount - budget.amount / 4 => Tone::Warning,
             Self::Node(node) if !node.reachable || !node.quarantined.is_empty() => Tone::Bad,
-            Self::Audit(entry) if entry.abandoned => Tone::Quiet,
+            Self::Audit(entry) if entry.abandoned => Tone::Dim,
             Self::Audit(entry) if entry.outcome != "done" => Tone::Bad,
             Self::Host(_) | Self::Budget(_) | Self::Node(_) | Self::Audit(_) => Tone::Plain,
         }
     }
 
-    /// One for each of the tab's heads.
+    /// The texts of the row, one for each of the tab's column headers.
     pub(super) fn cells(&self, tab: Tab, now_ms: i64) -> Vec<String> {
         let age = |since_ms: i64| if since_ms == 0 { "-".into() } else { time::span(now_ms - since_ms) };
         let until = |due_ms: i64| time::span(due_ms.saturating_sub(now_ms));
         match self {
-            Self::Work(Work { entry, .. }) if tab == Tab::Queue => {
+            Self::Item(ListItem { entry, .. }) if tab == Tab::Queue => {
                 let mut why =
                     if entry.detail.is_empty() { "e explains why".into() } else { entry.detail.clone() };
                 if entry.due_ms > now_ms {
@@ -169,20 +172,20 @@ impl Row {
                     why,
                 ]
             }
-            Self::Work(work) => {
-                let (Entry { name, host, project, .. }, since) = (&*work.entry, age(work.since_ms()));
+            Self::Item(item) => {
+                let (Entry { name, host, project, .. }, since) = (&*item.entry, age(item.since_ms()));
                 let host = if host.is_empty() { "-" } else { host };
                 vec![
                     name.clone(),
-                    work.state().into(),
+                    item.state().into(),
                     since,
                     host.into(),
                     project.clone(),
-                    work.what().into(),
+                    item.description().into(),
                 ]
             }
-            Self::Question(it) => {
-                [&it.session_name, &age(it.asked_at_unix_ms), asks(it), &it.project, &it.text]
+            Self::Question(question) => {
+                [&question.session_name, &age(question.asked_at_unix_ms), question_topic(question), &question.project, &question.text]
                     .map(cell)
                     .into()
             }
@@ -193,7 +196,7 @@ impl Row {
                 vec![
                     cell(&budget.scope),
                     cell(&budget.period),
-                    bar(budget.spent, budget.amount),
+                    usage_bar(budget.spent, budget.amount),
                     if budget.period == "total" { "never".into() } else { until(budget.until_unix_ms) },
                     cell(&budget.action),
                     format!("{} of {}{unit}", amount(budget.spent), amount(budget.amount)),
@@ -216,11 +219,12 @@ impl Row {
         }
     }
 
-    /// Whether it has every word, which are in lower case. `host:`, `project:` and `state:` ask for exactly that.
+    /// Whether the row contains all words of the filter, which must be in lower case. A word that begins with `host:`, `project:` or
+    /// `state:` must equal that field.
     fn matches(&self, words: &[&str], tab: Tab) -> bool {
         let has = |text: &str, word: &str| text.to_lowercase().contains(word);
         let (project, host, state) = match self {
-            Self::Work(work) => (work.entry.project.as_str(), work.entry.host.as_str(), work.state()),
+            Self::Item(item) => (item.entry.project.as_str(), item.entry.host.as_str(), item.state()),
             Self::Question(question) => (question.project.as_str(), "", "waiting"),
             Self::Audit(entry) => (entry.project.as_str(), "", entry.outcome.as_str()),
             _ => return words.iter().all(|word| self.cells(tab, 0).iter().any(|text| has(text, word))),
@@ -229,17 +233,17 @@ impl Row {
             (Some(("project", name)), _) => project.eq_ignore_ascii_case(name),
             (Some(("host", name)), _) => host.eq_ignore_ascii_case(name),
             (Some(("state", name)), _) => state == name,
-            (_, Self::Work(work)) => {
-                [work.entry.name.as_str(), project, host, state].iter().any(|text| has(text, word))
-                    || has(&work.what(), word)
+            (_, Self::Item(item)) => {
+                [item.entry.name.as_str(), project, host, state].iter().any(|text| has(text, word))
+                    || has(&item.description(), word)
             }
             _ => self.cells(tab, 0).iter().any(|text| has(text, word)),
         })
     }
 }
 
-/// In one word.
-pub(super) fn asks(question: &Question) -> &str {
+/// One word for what the agent asks about: the name of the tool, "plan" or "question".
+pub(super) fn question_topic(question: &Question) -> &str {
     if question.kind == "tool" {
         &question.tool
     } else if question.kind == "plan" {
@@ -249,7 +253,8 @@ pub(super) fn asks(question: &Question) -> &str {
     }
 }
 
-/// The verb of an audit entry, with a remark if the cluster refused the request or a restore from a backup has undone it.
+/// The verb of an audit entry. It is marked if the cluster refused the request, or as "abandoned" if a restore from a backup has undone
+/// it.
 fn audit_request(entry: &AuditEntry) -> String {
     match entry.outcome.as_str() {
         _ if entry.abandoned => format!("{} (abandoned)", entry.verb),
@@ -280,63 +285,65 @@ fn host_cells(host: &Host) -> Vec<String> {
         cell(&host.name),
         view::host::state_text(host),
         format!("{}/{}", host.slots_used, host.slots),
-        bar(host.slots_used.into(), host.slots.into()),
+        usage_bar(host.slots_used.into(), host.slots.into()),
         host.runners.to_string(),
         view::host::memory(host),
         cell(&labels.join(" ")),
     ]
 }
 
-fn bar(used: u64, total: u64) -> String {
-    let part = |of: u64| used.saturating_mul(of).checked_div(total).unwrap_or(of);
-    let cells: String = (0..BAR_CELLS).map(|at| if at < part(BAR_CELLS) { '█' } else { '░' }).collect();
-    format!("{cells} {}%", part(100))
+/// A progress bar with a percentage.
+fn usage_bar(used: u64, total: u64) -> String {
+    let scaled = |of: u64| used.saturating_mul(of).checked_div(total).unwrap_or(of);
+    let cells: String = (0..BAR_CELLS).map(|at| if at < scaled(BAR_CELLS) { '█' } else { '░' }).collect();
+    format!("{cells} {}%", scaled(100))
 }
 
-/// Every runner and session once: waiting ones first, the longest wait on top; in the other groups the newest on top.
-pub(super) fn works(data: &Data, now_ms: i64) -> Vec<Work> {
-    let mut best: HashMap<&str, &Rc<Entry>> = HashMap::with_capacity(data.runners.len());
+/// Merges runners and sessions into one item per session or plain runner, sorted by group. Waiting items are ordered by the longest wait,
+/// queued ones by priority and then by the longest wait, and all others with the newest first.
+pub(super) fn items(data: &Data, now_ms: i64) -> Vec<ListItem> {
+    let mut newest: HashMap<&str, &Rc<Entry>> = HashMap::with_capacity(data.runners.len());
     for runner in data.runners.values() {
-        let known = best.entry(runner.key()).or_insert(runner);
+        let known = newest.entry(runner.key()).or_insert(runner);
         if (runner.is_live, runner.since_ms) > (known.is_live, known.since_ms) {
             *known = runner;
         }
     }
     for session in data.sessions.values().filter(|session| !session.is_live) {
-        let known = best.entry(session.key()).or_insert(session);
+        let known = newest.entry(session.key()).or_insert(session);
         if !known.is_live {
             *known = session;
         }
     }
-    let oldest: HashMap<&str, _> = data.questions.iter().rev().map(|it| (it.runner.as_str(), it)).collect();
-    let work = |entry: &Rc<Entry>| {
-        let question = oldest.get(entry.runner.as_str()).copied().cloned();
+    let oldest_questions: HashMap<&str, _> = data.questions.iter().rev().map(|question| (question.runner.as_str(), question)).collect();
+    let item = |entry: &Rc<Entry>| {
+        let question = oldest_questions.get(entry.runner.as_str()).copied().cloned();
         let group = match entry.group {
-            _ if question.is_some() => Group::Waits,
-            Group::Failed if !entry.is_live && now_ms - entry.since_ms > RECENT_MS => Group::Rests,
+            _ if question.is_some() => Group::Waiting,
+            Group::Failed if !entry.is_live && now_ms - entry.since_ms > RECENT_MS => Group::Resting,
             group => group,
         };
-        Work { entry: Rc::clone(entry), question, session: data.sessions.get(&entry.session).cloned(), group }
+        ListItem { entry: Rc::clone(entry), question, session: data.sessions.get(&entry.session).cloned(), group }
     };
-    let mut works: Vec<Work> = best.into_values().map(work).collect();
-    let rank = |work: &Work| match work.group {
-        Group::Waits => (work.group, Reverse(0), work.since_ms()),
-        Group::Queued => (work.group, Reverse(work.entry.priority), work.since_ms()),
-        _ => (work.group, Reverse(0), -work.since_ms()),
+    let mut items: Vec<ListItem> = newest.into_values().map(item).collect();
+    let rank = |item: &ListItem| match item.group {
+        Group::Waiting => (item.group, Reverse(0), item.since_ms()),
+        Group::Queued => (item.group, Reverse(item.entry.priority), item.since_ms()),
+        _ => (item.group, Reverse(0), -item.since_ms()),
     };
-    works.sort_unstable_by(|a, b| {
+    items.sort_unstable_by(|a, b| {
         let (one, other) = (&a.entry.name, &b.entry.name);
         rank(a).cmp(&rank(b)).then_with(|| (one.len(), one).cmp(&(other.len(), other)))
     });
-    works
+    items
 }
 
-/// The rows of a tab that have the words of the filter.
-pub(super) fn rows(tab: Tab, data: &Data, works: &[Work], filter: &str) -> Vec<Row> {
+/// The rows of a tab that match the filter.
+pub(super) fn rows(tab: Tab, data: &Data, items: &[ListItem], filter: &str) -> Vec<Row> {
     let mut rows: Vec<Row> = match tab {
-        Tab::Sessions => works.iter().cloned().map(Row::Work).collect(),
+        Tab::Sessions => items.iter().cloned().map(Row::Item).collect(),
         Tab::Queue => {
-            works.iter().filter(|work| work.group == Group::Queued).cloned().map(Row::Work).collect()
+            items.iter().filter(|item| item.group == Group::Queued).cloned().map(Row::Item).collect()
         }
         Tab::Inbox => data.questions.iter().cloned().map(Row::Question).collect(),
         Tab::Hosts => data.hosts.iter().cloned().map(Row::Host).collect(),

@@ -1,4 +1,5 @@
-//! The messages that go into the core, and the effects that it requests.
+//! The inputs and outputs of the `top` dashboard's state: a `Message` brings it data from the cluster or the result of a call, and an
+//! `Effect` asks the event loop to do something.
 
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{
@@ -10,16 +11,16 @@ use super::data::Entry;
 use super::list::Tab;
 use crate::cmd::session_args::Workspace;
 
-/// What was done, or why not, in words for the person.
+/// A sentence for the user that says what was done, or why it failed.
 pub(super) type Outcome = Result<String, String>;
 
-/// News from the cluster.
+/// An update from the cluster, or the result of a call.
 #[derive(Debug)]
 pub(super) enum Message {
     Status(Box<GetStatusResponse>),
-    /// The known data may be stale from now on, for this reason.
+    /// The connection was lost for this reason, so the data on the screen may be out of date.
     Lost(String),
-    /// The next `Runners` replace the whole state.
+    /// A new stream of runners has been opened. Its first `Runners` messages list all runners, and replace the known ones.
     RunnersBegin,
     Runners(WatchRunnersResponse),
     Sessions(Vec<Entry>),
@@ -32,25 +33,28 @@ pub(super) enum Message {
     /// The projects that the launch form offers.
     Projects(Result<Vec<Project>, String>),
     Launched(Result<Launched, LaunchFailure>),
-    /// The cluster does not show this list to this person.
+    /// The cluster refuses to show this tab's data to this user, for this reason.
     Refused(Tab, String),
-    /// Text for the pager with this number: replaces its content, or is appended to it.
+    /// Text for the pager with this number. It either replaces the pager's content or is appended to it.
     Text {
         pager: u64,
         replaces: bool,
         text: String,
     },
+    /// The full text of a question. The list of questions has only the beginning of a long one.
     Question {
         id: String,
-        whole: Result<Box<GetQuestionResponse>, String>,
+        response: Result<Box<GetQuestionResponse>, String>,
     },
     Answered {
         id: String,
         outcome: Outcome,
     },
+    /// The result or the progress of an action, to be shown as a notice.
     Done(Outcome),
 }
 
+/// What a pager shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
     Explanation,
@@ -58,14 +62,15 @@ pub(super) enum Content {
     Conversation,
 }
 
-/// Everything is named by its id, which cannot come to mean something else meanwhile.
+/// An action for the event loop. Effects identify runners, sessions and questions by id, because a name can be reused before the call is
+/// made.
 #[derive(Debug, PartialEq)]
 pub(super) enum Effect {
     Quit,
     Redraw,
-    /// A command of this program gets the terminal for a while.
+    /// Runs the `stratavore` command with these arguments on the terminal, and then returns to the dashboard.
     Command(Vec<String>),
-    /// Of a runner; a conversation is a session's.
+    /// Fetches the text for a pager. `id` is a session's id for a conversation, and otherwise a runner's.
     Show {
         pager: u64,
         content: Content,

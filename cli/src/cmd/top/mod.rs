@@ -1,5 +1,6 @@
-//! `top`: the farm on one screen. This file is the shell around the core in `state`: it waits for keys, updates and calls concurrently,
-//! and so never blocks on one of them.
+//! `stratavore top`: a full-screen dashboard of the cluster. This file is its event loop. The loop passes keys and updates from the
+//! cluster to `State`, draws the result, and runs the calls that `State` requests. It waits for all of these concurrently, so a slow call
+//! never delays a key.
 
 mod chart;
 mod data;
@@ -42,16 +43,17 @@ use crate::errors::{Failure, Result};
 use crate::term::input::Input;
 use crate::{complete, line, session};
 
-/// News are drawn at most this often; keys at once.
-const FRAME: Duration = Duration::from_millis(100);
+/// Updates from the cluster cause a redraw at most this often. A key causes one immediately.
+const FRAME_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Ages move on without news, and a question becomes ready for its answer.
-const TICK: Duration = Duration::from_millis(250);
+/// The screen is also redrawn this often without updates, because the ages that it shows grow, and a question accepts an answer only
+/// after a short delay.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Esc is a key of its own when nothing follows for so long.
-const KEY_PAUSE: Duration = Duration::from_millis(50);
+/// An ESC byte counts as the Esc key, and not as the start of a sequence, if no byte follows within this time.
+const ESC_TIMEOUT: Duration = Duration::from_millis(50);
 
-const MESSAGES_AHEAD: usize = 16;
+const UPDATE_QUEUE_CAPACITY: usize = 16;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TopArgs {
@@ -78,41 +80,41 @@ pub(crate) async fn run(app: &App, args: TopArgs) -> Result<ExitCode> {
         let failure = Failure::usage("top has no such output format").cause("it draws on the terminal");
         return Err(failure.next("stratavore watch -o json, or stratavore top -o table"));
     }
-    // A cluster that cannot be reached at all is an ordinary error.
+    // Report an unreachable cluster as an ordinary error, before the dashboard takes over the terminal.
     status::get(app, true).await?;
     let project = args.project.or(args.only).unwrap_or_default();
-    let (out, news) = mpsc::channel(MESSAGES_AHEAD);
-    let feed = Feed { app, project: &project, out: &out };
-    let mut shell = Shell {
+    let (sender, updates) = mpsc::channel(UPDATE_QUEUE_CAPACITY);
+    let feed = Feed { app, project: &project, sender: &sender };
+    let mut event_loop = EventLoop {
         feed,
-        news,
+        updates,
         state: State::default(),
         jobs: FuturesUnordered::new(),
-        reader: None,
+        pager_call: None,
         tab_poller: std::future::pending().boxed_local(),
         needs_repaint: false,
     };
     tokio::select! {
-        ended = Box::pin(shell.run()) => ended,
+        ended = Box::pin(event_loop.run()) => ended,
         Err(failure) = Box::pin(feed.run()) => Err(failure),
     }
 }
 
-struct Shell<'a> {
+struct EventLoop<'a> {
     feed: Feed<'a>,
-    news: Receiver<Message>,
+    updates: Receiver<Message>,
     state: State,
-    /// Changes, which go on whatever is shown.
+    /// Calls in progress, such as a kill or a launch. They continue when the user opens another view.
     jobs: FuturesUnordered<LocalBoxFuture<'a, ()>>,
-    /// What fills the open pager; it ends with that.
-    reader: Option<LocalBoxFuture<'a, ()>>,
+    /// The call that fetches the text for the open pager. Closing the pager cancels it.
+    pager_call: Option<LocalBoxFuture<'a, ()>>,
     /// Polls the data that only the current tab needs. It never completes.
     tab_poller: LocalBoxFuture<'a, ()>,
     /// A launch may have printed warnings to stderr, on top of the dashboard.
     needs_repaint: bool,
 }
 
-impl Shell<'_> {
+impl EventLoop<'_> {
     async fn run(&mut self) -> Result<ExitCode> {
         while let Some(words) = self.dashboard().await? {
             let Ok(Action::Command(command)) =
@@ -121,42 +123,43 @@ impl Shell<'_> {
             else {
                 continue;
             };
-            // The streams keep being read: they share their connection with the command.
+            // Keep reading the dashboard's streams. They share a connection with the command, and unread data would block it.
             let mut command = super::one(self.feed.app, command).boxed_local();
             let ended = loop {
                 tokio::select! {
                     ended = &mut command => break ended,
-                    () = self.background() => {}
+                    () = self.poll_background() => {}
                 }
             };
             if let Err(failure) = ended {
-                self.state.take(Message::Done(Err(failure.sentence())));
+                self.state.update(Message::Done(Err(failure.sentence())));
             }
         }
         OK
     }
 
-    /// Takes one message, or lets one call end. Cancel-safe.
-    async fn background(&mut self) {
-        let reading = async {
-            match &mut self.reader {
-                Some(reader) => reader.await,
+    /// Applies one update, or polls the calls until one completes. Cancel-safe.
+    async fn poll_background(&mut self) {
+        let pager_done = async {
+            match &mut self.pager_call {
+                Some(pager_call) => pager_call.await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            Some(message) = self.news.recv() => {
+            Some(message) = self.updates.recv() => {
                 self.state.now_ms = now_ms();
                 self.needs_repaint |= matches!(message, Message::Launched(_));
-                self.state.take(message);
+                self.state.update(message);
             }
             Some(()) = self.jobs.next() => {}
             () = &mut self.tab_poller => {}
-            () = reading => self.reader = None,
+            () = pager_done => self.pager_call = None,
         }
     }
 
-    /// Has the terminal until the person quits, or wants a command run there.
+    /// Shows the dashboard. Returns `None` when the user quits, or the arguments of a `stratavore` command, such as `attach`, that needs
+    /// the terminal next.
     async fn dashboard(&mut self) -> Result<Option<Vec<String>>> {
         let mut resized = signal(SignalKind::window_change())?;
         let mut continued = signal(SignalKind::from_raw(Signal::CONT.as_raw()))?;
@@ -169,14 +172,14 @@ impl Shell<'_> {
                 self.tab_poller = self.feed.poll_for_tab(self.state.tab).boxed_local();
             }
             if std::mem::take(&mut self.needs_repaint) {
-                screen.reclaim()?;
+                screen.reinitialize()?;
                 draw_at = Instant::now();
             }
             if draw_at <= Instant::now() {
                 self.state.now_ms = now_ms();
                 screen.draw(|buffer| draw::draw(&mut self.state, buffer))?;
                 drawn_at = Instant::now();
-                draw_at = drawn_at + TICK;
+                draw_at = drawn_at + TICK_INTERVAL;
             }
             let keys = tokio::select! {
                 biased;
@@ -187,29 +190,29 @@ impl Shell<'_> {
                         decoder.push(&bytes)
                     }
                 },
-                () = sleep_until(typed_at + KEY_PAUSE), if decoder.is_undecided() => Vec::from_iter(decoder.pause()),
+                () = sleep_until(typed_at + ESC_TIMEOUT), if decoder.is_undecided() => Vec::from_iter(decoder.on_timeout()),
                 _ = quit.recv() => return Err(Failure::interrupted()),
-                _ = resized.recv() => screen.reclaim().map(|()| Vec::new())?,
-                _ = continued.recv() => screen.reclaim().map(|()| Vec::new())?,
+                _ = resized.recv() => screen.reinitialize().map(|()| Vec::new())?,
+                _ = continued.recv() => screen.reinitialize().map(|()| Vec::new())?,
                 () = sleep_until(draw_at) => continue,
-                () = self.background() => {
-                    draw_at = draw_at.min(drawn_at + FRAME);
+                () = self.poll_background() => {
+                    draw_at = draw_at.min(drawn_at + FRAME_INTERVAL);
                     continue;
                 }
             };
             draw_at = Instant::now();
             for key in keys {
-                let effect = self.state.key(&key);
+                let effect = self.state.handle_key(&key);
                 if !matches!(self.state.dialog, Some(Dialog::Pager { .. })) {
-                    self.reader = None;
+                    self.pager_call = None;
                 }
                 match effect {
                     None => {}
                     Some(Effect::Quit) => return Ok(None),
-                    Some(Effect::Redraw) => screen.reclaim()?,
+                    Some(Effect::Redraw) => screen.reinitialize()?,
                     Some(Effect::Command(words)) => return Ok(Some(words)),
                     Some(show @ Effect::Show { .. }) => {
-                        self.reader = Some(jobs::run(self.feed, show).boxed_local())
+                        self.pager_call = Some(jobs::run(self.feed, show).boxed_local())
                     }
                     Some(call) => self.jobs.push(jobs::run(self.feed, call).boxed_local()),
                 }

@@ -1,4 +1,5 @@
-//! The terminal while the dashboard has it. It is restored when this is dropped: at the end, on a signal or on a panic.
+//! The terminal that the `top` dashboard draws on. `Screen` switches it to raw mode and the alternate screen, and restores it when
+//! dropped: on a normal exit, after a signal, or during a panic.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -11,19 +12,20 @@ use ratatui::style::{Color, Style};
 
 use crate::term::raw::{self, LentTerminal, TerminalState};
 
-/// The alternate screen, no cursor, pastes in brackets. No wrapping: where the terminal takes a letter for wider than we
-/// do, only that line suffers.
-const ENTER: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?2004h\x1b[?7l";
+/// Switches to the alternate screen, hides the cursor, enables bracketed paste and disables line wrapping. Without wrapping, a character
+/// that the terminal draws wider than we expect damages only its own line.
+const SET_MODES: &[u8] = b"\x1b[?1049h\x1b[?25l\x1b[?2004h\x1b[?7l";
 const CLEAR: &[u8] = b"\x1b[0m\x1b[2J";
 
-/// A larger window is used up to this many rows and columns.
+/// The dashboard uses at most this many rows and columns of the window.
 const SIDE_MAX: u16 = 1000;
 
 #[derive(Debug)]
 pub(super) struct Screen {
     terminal: LentTerminal,
-    /// Used without ratatui's `Terminal`, which asks where the cursor is and would take the answer from our keys.
+    /// We do not use ratatui's `Terminal`: it queries the cursor position, and would consume the user's keys while it reads the reply.
     backend: CrosstermBackend<BufWriter<File>>,
+    /// The frame that the terminal currently shows.
     shown: Buffer,
     has_colours: bool,
 }
@@ -31,13 +33,13 @@ pub(super) struct Screen {
 impl Screen {
     pub(super) fn open() -> io::Result<Self> {
         static HOOK: Once = Once::new();
-        // A panic message would be lost with the alternate screen.
+        // Leave the alternate screen before a panic message is printed, or the message would disappear with that screen.
         HOOK.call_once(|| {
-            let report = std::panic::take_hook();
+            let previous_hook = std::panic::take_hook();
             std::panic::set_hook(Box::new(move |panic| {
                 raw::stdout().and_then(|mut stdout| stdout.write_all(&raw::reset_modes())).ok();
                 raw::restore_line_mode();
-                report(panic);
+                previous_hook(panic);
             }));
         });
         let mut screen = Self {
@@ -46,18 +48,18 @@ impl Screen {
             shown: Buffer::default(),
             has_colours: anstream::AutoStream::choice(&io::stdout()) != anstream::ColorChoice::Never,
         };
-        screen.reclaim()?;
+        screen.reinitialize()?;
         Ok(screen)
     }
 
-    /// Sets the modes and forgets what is shown, since something else may have used the terminal.
-    pub(super) fn reclaim(&mut self) -> io::Result<()> {
+    /// Sets the terminal modes again and makes the next draw repaint everything, because something else may have used the terminal.
+    pub(super) fn reinitialize(&mut self) -> io::Result<()> {
         self.terminal.raw()?;
         self.shown = Buffer::default();
-        raw::stdout()?.write_all(ENTER)
+        raw::stdout()?.write_all(SET_MODES)
     }
 
-    /// Writes what differs from the last picture.
+    /// Lets `paint` fill a new frame, and writes the cells that differ from the previous frame.
     pub(super) fn draw(&mut self, paint: impl FnOnce(&mut Buffer)) -> io::Result<()> {
         let side = |cells: u32| u16::try_from(cells).unwrap_or(SIDE_MAX).min(SIDE_MAX);
         let (width, height) = raw::window_size().map_or((80, 24), |size| (side(size.cols), side(size.rows)));

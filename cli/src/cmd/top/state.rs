@@ -1,23 +1,25 @@
-//! The core of the dashboard: updates and keys in, effects out. It has no clock, no terminal and no connection.
+//! The state of the `top` dashboard and its logic. Updates from the cluster and keys change the state, and a key may return an `Effect`:
+//! a call or command for the event loop to run. This file uses no clock, terminal or connection, so tests can drive it directly.
 
 use std::rc::Rc;
 
 use stratavore_proto::v1::{GetStatusResponse, HostState, Question};
 
 use super::data::{Data, Entry, Group};
-use super::dialog::{Ask, Dialog, FIELD_BYTES_MAX, KeyResult, Pager, Phase, edit, moved};
+use super::dialog::{QuestionDialog, Dialog, FIELD_BYTES_MAX, KeyResult, Pager, Phase, edit, index_after_key};
 use super::form::Form;
 use super::keys::Key;
-use super::list::{self, Row, Tab, Work};
+use super::list::{self, Row, Tab, ListItem};
 use super::message::{Content, Effect, LaunchFailure, Launched, Message, Outcome};
 
-/// In a smaller window nobody can read what they would agree to, so keys do nothing there.
+/// The smallest usable window, as columns and rows. In a smaller one users could not read what they confirm, so only the keys that quit
+/// or redraw work there.
 const SIZE_MIN: (usize, usize) = (30, 8);
 
-/// Rows of the window that are no part of a list.
-const FRAME_ROWS: usize = 4;
+/// The rows that the summary, the tabs, the column headers and the key hints take.
+const NON_LIST_ROWS: usize = 4;
 
-const KEYS: &str = "\
+const HELP_TEXT: &str = "\
 Everywhere
   ↑ ↓ j k     one row; PgUp, PgDn a page; g, G first, last
   1-7, Tab    sessions, inbox, hosts, queue, budgets, cluster, audit
@@ -56,54 +58,58 @@ pub(super) struct State {
     /// Columns and rows of the window.
     pub(super) size: (usize, usize),
     pub(super) data: Data,
-    /// When the lists were last known to be current, and by which node.
+    /// When the data was last known to be current, and the id of the node that confirmed it.
     pub(super) confirmed: Option<(i64, u64)>,
-    /// Why they may not be.
-    pub(super) trouble: Option<String>,
-    /// Lists that this person may not see, with the reason.
+    /// Why the connection to the cluster is lost; `None` while it works.
+    pub(super) connection_error: Option<String>,
+    /// The tabs whose data the cluster refuses to show to this user, each with the reason.
     pub(super) refused: Vec<(Tab, String)>,
     pub(super) tab: Tab,
     pub(super) filter: String,
     pub(super) is_filtering: bool,
-    pub(super) works: Vec<Work>,
-    /// Keys act on these rows, which were drawn last, and not on later updates.
+    /// All runners and sessions, sorted by group.
+    pub(super) items: Vec<ListItem>,
+    /// The rows that were drawn last. Keys act on these, so an update that the user has not seen cannot change the target of a key.
     pub(super) rows: Vec<Row>,
-    /// The first row that is seen.
-    pub(super) top: usize,
+    /// The index of the first visible row.
+    pub(super) scroll_offset: usize,
     pub(super) dialog: Option<Dialog>,
+    /// The result of the last action, shown until the next key.
     pub(super) notice: Option<Outcome>,
     pub(super) form: Form,
     /// The user has switched the chart from the selected budget's unit to the other one.
     pub(super) is_chart_unit_switched: bool,
     cursor: usize,
-    /// The key of the selected row. When that row goes, no other one takes its place by itself.
+    /// The [`Row::key`] of the selected row. If that row disappears, nothing is selected until the user moves the cursor.
     selected: Option<String>,
+    /// The id of the node that the dashboard is connected to.
     node: u64,
-    pagers: u64,
-    has_news: bool,
+    /// The number of the newest pager. Text that arrives for an older pager is dropped.
+    last_pager_number: u64,
+    has_updates: bool,
 }
 
 impl State {
-    pub(super) fn take(&mut self, message: Message) {
-        self.has_news |= !matches!(message, Message::Text { .. });
+    pub(super) fn update(&mut self, message: Message) {
+        self.has_updates |= !matches!(message, Message::Text { .. });
         match message {
-            Message::Status(status) => self.take_status(*status),
-            Message::Lost(why) => self.trouble = Some(why),
+            Message::Status(status) => self.update_status(*status),
+            Message::Lost(why) => self.connection_error = Some(why),
             Message::RunnersBegin => {
                 self.refused.clear();
-                self.data.begin_runners();
+                self.data.begin_snapshot();
             }
             Message::Runners(change) => {
-                self.data.take_runners(&change);
+                self.data.update_runners(&change);
                 if change.snapshot_end {
-                    (self.confirmed, self.trouble) = (Some((self.now_ms, self.node)), None);
+                    (self.confirmed, self.connection_error) = (Some((self.now_ms, self.node)), None);
                 }
             }
             Message::Sessions(sessions) => {
                 self.data.sessions =
-                    sessions.into_iter().map(|it| (it.session.clone(), Rc::new(it))).collect();
+                    sessions.into_iter().map(|entry| (entry.session.clone(), Rc::new(entry))).collect();
             }
-            Message::Questions(questions) => self.take_questions(questions),
+            Message::Questions(questions) => self.update_questions(questions),
             Message::Budgets(budgets) => self.data.budgets = budgets.into_iter().map(Rc::new).collect(),
             Message::Bill(bill) => self.data.bill = Some(bill),
             Message::Audit(Ok((entries, note))) => {
@@ -112,7 +118,7 @@ impl State {
             }
             Message::Audit(Err(problem)) => self.data.audit_note = Some(Err(problem)),
             Message::Projects(projects) => self.form.set_projects(projects),
-            Message::Launched(result) => self.take_launched(result),
+            Message::Launched(result) => self.on_launched(result),
             Message::Refused(tab, why) => self.refused.push((tab, why)),
             Message::Text { pager, replaces, text: more } => match &mut self.dialog {
                 Some(Dialog::Pager { number, text, .. }) if *number == pager && replaces => {
@@ -121,19 +127,19 @@ impl State {
                 Some(Dialog::Pager { number, text, .. }) if *number == pager => text.append(&more),
                 _ => {}
             },
-            Message::Question { id, whole } => {
-                if let Some(ask) = self.ask_of(&id) {
-                    ask.take_whole(whole);
+            Message::Question { id, response } => {
+                if let Some(dialog) = self.question_dialog(&id) {
+                    dialog.set_full_text(response);
                 }
             }
-            Message::Answered { id, outcome } => self.take_answered(&id, outcome),
+            Message::Answered { id, outcome } => self.on_answered(&id, outcome),
             Message::Done(outcome) => self.notice = Some(outcome),
         }
     }
 
-    fn take_status(&mut self, mut status: GetStatusResponse) {
+    fn update_status(&mut self, mut status: GetStatusResponse) {
         self.node = status.answered_by;
-        if status.quorum && self.trouble.is_none() && self.confirmed.is_some() && !self.data.is_arriving() {
+        if status.quorum && self.connection_error.is_none() && self.confirmed.is_some() && !self.data.is_loading_snapshot() {
             self.confirmed = Some((self.now_ms, self.node));
         }
         status.hosts.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
@@ -142,30 +148,30 @@ impl State {
         self.data.alarms = status.alarms;
     }
 
-    fn take_questions(&mut self, questions: Vec<Question>) {
-        self.data.questions = questions.into_iter().filter(|it| it.state == "open").map(Rc::new).collect();
-        if let Some(Dialog::Ask(ask)) = &mut self.dialog
-            && !matches!(ask.phase, Phase::Sending | Phase::Gone)
-            && !self.data.questions.iter().any(|open| open.id == ask.question.id)
+    fn update_questions(&mut self, questions: Vec<Question>) {
+        self.data.questions = questions.into_iter().filter(|question| question.state == "open").map(Rc::new).collect();
+        if let Some(Dialog::Question(dialog)) = &mut self.dialog
+            && !matches!(dialog.phase, Phase::Sending | Phase::Gone)
+            && !self.data.questions.iter().any(|open| open.id == dialog.question.id)
         {
-            ask.phase = Phase::Gone;
-            ask.problem = "It is no longer open: it was answered elsewhere, or its session went on.".into();
+            dialog.phase = Phase::Gone;
+            dialog.problem = "It is no longer open: it was answered elsewhere, or its session went on.".into();
         }
     }
 
-    fn take_answered(&mut self, id: &str, outcome: Outcome) {
+    fn on_answered(&mut self, id: &str, outcome: Outcome) {
         let is_open = self.data.questions.iter().any(|open| open.id == id);
-        match (self.ask_of(id), outcome) {
-            (Some(ask), Err(problem)) => {
-                ask.phase = if is_open { Phase::Loaded } else { Phase::Gone };
-                (ask.problem, ask.chosen) = (problem, None);
+        match (self.question_dialog(id), outcome) {
+            (Some(dialog), Err(problem)) => {
+                dialog.phase = if is_open { Phase::Loaded } else { Phase::Gone };
+                (dialog.problem, dialog.chosen) = (problem, None);
             }
             (Some(_), done) => (self.dialog, self.notice) = (None, Some(done)),
             (None, outcome) => self.notice = Some(outcome),
         }
     }
 
-    fn take_launched(&mut self, result: Result<Launched, LaunchFailure>) {
+    fn on_launched(&mut self, result: Result<Launched, LaunchFailure>) {
         let is_form_open = matches!(self.dialog, Some(Dialog::Launch));
         match result {
             Ok(launched) => {
@@ -173,7 +179,7 @@ impl State {
                 // A user who has left the form is doing something else, and keeps their selection.
                 if is_form_open {
                     self.dialog = None;
-                    self.show(Tab::Sessions, String::new());
+                    self.switch_tab(Tab::Sessions, String::new());
                     self.selected = Some(launched.row_key);
                 }
             }
@@ -186,23 +192,23 @@ impl State {
         }
     }
 
-    fn ask_of(&mut self, id: &str) -> Option<&mut Ask> {
+    fn question_dialog(&mut self, id: &str) -> Option<&mut QuestionDialog> {
         match &mut self.dialog {
-            Some(Dialog::Ask(ask)) if ask.question.id == id => Some(ask),
+            Some(Dialog::Question(dialog)) if dialog.question.id == id => Some(dialog),
             _ => None,
         }
     }
 
-    /// Applies the updates to the list; call it right before drawing.
+    /// Rebuilds the rows if updates have arrived. Call this right before drawing.
     pub(super) fn refresh(&mut self) {
-        if std::mem::take(&mut self.has_news) {
-            self.works = list::works(&self.data, self.now_ms);
-            self.list();
+        if std::mem::take(&mut self.has_updates) {
+            self.items = list::items(&self.data, self.now_ms);
+            self.rebuild_rows();
         }
     }
 
-    fn list(&mut self) {
-        self.rows = list::rows(self.tab, &self.data, &self.works, &self.filter);
+    fn rebuild_rows(&mut self) {
+        self.rows = list::rows(self.tab, &self.data, &self.items, &self.filter);
         let at = match &self.selected {
             Some(key) => self.rows.iter().position(|row| row.key() == key.as_str()),
             None => self.confirmed.map(|_| 0),
@@ -219,12 +225,12 @@ impl State {
         }
     }
 
-    fn show(&mut self, tab: Tab, filter: String) {
+    fn switch_tab(&mut self, tab: Tab, filter: String) {
         (self.tab, self.filter, self.selected, self.cursor) = (tab, filter, None, 0);
-        self.list();
+        self.rebuild_rows();
     }
 
-    /// The position of the selected row.
+    /// The index of the selected row.
     pub(super) fn selection(&self) -> Option<usize> {
         let row = self.rows.get(self.cursor)?;
         (row.key() == self.selected.as_deref()?).then_some(self.cursor)
@@ -234,33 +240,33 @@ impl State {
         self.selection().map(|at| &self.rows[at])
     }
 
-    /// Scrolls so that the cursor is among `height` rows.
+    /// Scrolls until the cursor is within the `height` visible rows.
     pub(super) fn scroll(&mut self, height: usize) {
-        let least = (self.cursor + 1).saturating_sub(height);
-        self.top = self.top.min(self.cursor).min(self.rows.len().saturating_sub(height)).max(least);
+        let offset_min = (self.cursor + 1).saturating_sub(height);
+        self.scroll_offset = self.scroll_offset.min(self.cursor).min(self.rows.len().saturating_sub(height)).max(offset_min);
     }
 
     pub(super) fn count(&self, group: Group) -> usize {
-        self.works.partition_point(|work| work.group <= group)
-            - self.works.partition_point(|work| work.group < group)
+        self.items.partition_point(|item| item.group <= group)
+            - self.items.partition_point(|item| item.group < group)
     }
 
     pub(super) fn is_too_small(&self) -> bool {
         self.size.0 < SIZE_MIN.0 || self.size.1 < SIZE_MIN.1
     }
 
-    pub(super) fn key(&mut self, key: &Key) -> Option<Effect> {
+    pub(super) fn handle_key(&mut self, key: &Key) -> Option<Effect> {
         match key {
             Key::Ctrl('c') => return Some(Effect::Quit),
             Key::Ctrl('l') => return Some(Effect::Redraw),
             _ if self.is_too_small() => return (*key == Key::Char('q')).then_some(Effect::Quit),
             _ => self.notice = None,
         }
-        let page = self.size.1 - FRAME_ROWS;
+        let page = self.size.1 - NON_LIST_ROWS;
         if let Some(dialog) = &mut self.dialog {
             let result = match dialog {
                 Dialog::Launch => self.form.handle_key(key),
-                other => other.key(key, page, self.now_ms),
+                other => other.handle_key(key, page, self.now_ms),
             };
             return match result {
                 KeyResult::Stay(effect) => effect,
@@ -273,41 +279,42 @@ impl State {
         if self.is_filtering && matches!(key, Key::Char(_) | Key::Paste(_) | Key::Backspace | Key::Ctrl(_)) {
             let mut filter = std::mem::take(&mut self.filter);
             edit(&mut filter, key, FIELD_BYTES_MAX);
-            self.show(self.tab, filter);
+            self.switch_tab(self.tab, filter);
             return None;
         }
-        if let Some(at) = moved(self.cursor, key, page, self.rows.len()) {
-            // The row that has moved up into the place of the selected one is the next one.
+        if let Some(at) = index_after_key(self.cursor, key, page, self.rows.len()) {
+            // If the selected row has disappeared, its successor is already under the cursor, so "down" selects that row.
             let is_next = self.selection().is_none() && at == self.cursor + 1;
             self.select(if is_next { self.cursor } else { at });
             return None;
         }
-        self.command(key).unwrap_or_else(|why| {
+        self.handle_command_key(key).unwrap_or_else(|why| {
             self.notice = Some(Err(why));
             None
         })
     }
 
-    fn command(&mut self, key: &Key) -> Result<Option<Effect>, String> {
+    /// Handles a key that neither moves the cursor nor edits text. An error is shown to the user as a notice.
+    fn handle_command_key(&mut self, key: &Key) -> Result<Option<Effect>, String> {
         let was_filtering = std::mem::take(&mut self.is_filtering);
         let tab = |at: usize| Tab::ALL[at % Tab::ALL.len()];
         match key {
             Key::Enter if was_filtering => {}
             Key::Char('q') => return Ok(Some(Effect::Quit)),
             Key::Char('?') => {
-                self.page("keys".into(), Pager::new(KEYS, false));
+                self.open_pager("keys".into(), Pager::new(HELP_TEXT, false));
             }
             Key::Char('/') => self.is_filtering = true,
             Key::Esc => {
                 self.filter.clear();
-                self.list();
+                self.rebuild_rows();
             }
-            Key::Char(digit @ '1'..='7') => self.show(tab(*digit as usize - '1' as usize), String::new()),
-            Key::Tab | Key::Right => self.show(tab(self.tab as usize + 1), String::new()),
-            Key::BackTab | Key::Left => self.show(tab(self.tab as usize + Tab::ALL.len() - 1), String::new()),
+            Key::Char(digit @ '1'..='7') => self.switch_tab(tab(*digit as usize - '1' as usize), String::new()),
+            Key::Tab | Key::Right => self.switch_tab(tab(self.tab as usize + 1), String::new()),
+            Key::BackTab | Key::Left => self.switch_tab(tab(self.tab as usize + Tab::ALL.len() - 1), String::new()),
             Key::Char('n') => {
                 let project = match self.selected_row() {
-                    Some(Row::Work(work)) => Some(work.entry.project.clone()),
+                    Some(Row::Item(item)) => Some(item.entry.project.clone()),
                     _ => None,
                 };
                 self.form.open(project.as_deref(), &self.data.hosts);
@@ -317,38 +324,39 @@ impl State {
             Key::Char('u') if self.tab == Tab::Budgets => self.is_chart_unit_switched ^= true,
             Key::Char('w') => {
                 let oldest = self.data.questions.first().cloned();
-                return Ok(self.ask(oldest.ok_or_else(|| self.no_question("no question is open"))?));
+                return Ok(self.open_question(oldest.ok_or_else(|| self.why_no_question("no question is open"))?));
             }
-            Key::Enter => return self.act('\n'),
-            Key::Char(letter) if "oTaelcsrmK".contains(*letter) => return self.act(*letter),
+            Key::Enter => return self.act_on_selection('\n'),
+            Key::Char(letter) if "oTaelcsrmK".contains(*letter) => return self.act_on_selection(*letter),
             _ => {}
         }
         Ok(None)
     }
 
-    fn no_question(&self, otherwise: &str) -> String {
+    /// Explains why there is no question to answer: the cluster's refusal to show the inbox, or else `otherwise`.
+    fn why_no_question(&self, otherwise: &str) -> String {
         let refusal = self.refused.iter().find(|(tab, _)| *tab == Tab::Inbox);
         refusal.map_or_else(|| otherwise.to_owned(), |(_, why)| why.clone())
     }
 
-    /// Does something with the selected row; a line end stands for Enter.
-    fn act(&mut self, letter: char) -> Result<Option<Effect>, String> {
+    /// Runs the action of a key on the selected row. `'\n'` stands for Enter.
+    fn act_on_selection(&mut self, letter: char) -> Result<Option<Effect>, String> {
         let row = self.selected_row().cloned().ok_or("nothing is selected; ↑ or ↓ selects")?;
         let entry = match (row, letter) {
             (Row::Question(question), '\n' | 'a')
-            | (Row::Work(Work { question: Some(question), .. }), 'a') => {
-                return Ok(self.ask(question));
+            | (Row::Item(ListItem { question: Some(question), .. }), 'a') => {
+                return Ok(self.open_question(question));
             }
-            (Row::Work(work), _) => work.entry,
-            (Row::Question(it), _) => {
-                self.data.runners.get(&it.runner).cloned().ok_or("its runner is gone")?
+            (Row::Item(item), _) => item.entry,
+            (Row::Question(question), _) => {
+                self.data.runners.get(&question.runner).cloned().ok_or("its runner is gone")?
             }
             (Row::Host(host), '\n') => {
-                self.show(Tab::Sessions, format!("host:{}", host.name));
+                self.switch_tab(Tab::Sessions, format!("host:{}", host.name));
                 return Ok(None);
             }
             (Row::Audit(entry), '\n') => {
-                self.page("audit entry".into(), Pager::new(&list::audit_details(&entry), false));
+                self.open_pager("audit entry".into(), Pager::new(&list::audit_details(&entry), false));
                 return Ok(None);
             }
             _ => return Err("that key is for a session; 1 lists them".into()),
@@ -358,17 +366,17 @@ impl State {
             |words: &[&str]| Ok(Some(Effect::Command(words.iter().map(|&word| word.into()).collect())));
         match letter {
             'a' => {
-                Err(self.no_question(&format!("{name} has no open question; w finds one, Enter attaches")))
+                Err(self.why_no_question(&format!("{name} has no open question; w finds one, Enter attaches")))
             }
-            'e' => Ok(self.read(Content::Explanation, "explain", &entry)),
-            'l' => Ok(self.read(Content::Logs, "logs of", &entry)),
+            'e' => Ok(self.open_pager_for(Content::Explanation, "explain", &entry)),
+            'l' => Ok(self.open_pager_for(Content::Logs, "logs of", &entry)),
             'c' | 's' | 'r' | 'm' if entry.session.is_empty() => {
                 Err(format!("{name} is a plain command, not a session"))
             }
-            'c' => Ok(self.read(Content::Conversation, "conversation of", &entry)),
+            'c' => Ok(self.open_pager_for(Content::Conversation, "conversation of", &entry)),
             's' => command(&["exec", &entry.session]),
             'r' if entry.is_live => Err(format!("{name} is live already")),
-            // It may have to wait for a slot, and the list shows that.
+            // Do not attach: the session may have to wait for a free slot, and the list shows that.
             'r' => command(&["resume", "--detach", &entry.session]),
             _ if !entry.is_live && entry.session.is_empty() => {
                 Err(format!("{name} has ended; l shows its logs"))
@@ -388,28 +396,28 @@ impl State {
         }
     }
 
-    fn ask(&mut self, question: Rc<Question>) -> Option<Effect> {
+    fn open_question(&mut self, question: Rc<Question>) -> Option<Effect> {
         let effect = Effect::ReadQuestion(question.id.clone());
         let is_open = self.data.questions.iter().any(|open| open.id == question.id);
         if is_open {
-            self.dialog = Some(Dialog::Ask(Box::new(Ask::new(question))));
+            self.dialog = Some(Dialog::Question(Box::new(QuestionDialog::new(question))));
         } else {
             self.notice = Some(Err("that question has just been closed".into()));
         }
         is_open.then_some(effect)
     }
 
-    fn page(&mut self, title: String, text: Pager) -> u64 {
-        self.pagers += 1;
-        self.dialog = Some(Dialog::Pager { number: self.pagers, title, text });
-        self.pagers
+    fn open_pager(&mut self, title: String, text: Pager) -> u64 {
+        self.last_pager_number += 1;
+        self.dialog = Some(Dialog::Pager { number: self.last_pager_number, title, text });
+        self.last_pager_number
     }
 
-    fn read(&mut self, content: Content, title: &str, entry: &Entry) -> Option<Effect> {
+    fn open_pager_for(&mut self, content: Content, title: &str, entry: &Entry) -> Option<Effect> {
         let text = Pager::new("reading…", content != Content::Explanation);
         let id = if content == Content::Conversation { &entry.session } else { &entry.runner };
         Some(Effect::Show {
-            pager: self.page(format!("{title} {}", entry.name), text),
+            pager: self.open_pager(format!("{title} {}", entry.name), text),
             content,
             id: id.clone(),
         })

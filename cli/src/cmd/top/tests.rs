@@ -1,4 +1,5 @@
-//! The races that a real cluster does not produce on demand.
+//! Tests of the `top` dashboard's state and drawing, without a cluster. They cover races between keys and updates that a real cluster
+//! does not produce on demand.
 
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -11,20 +12,20 @@ use super::keys::{Decoder, Key};
 use super::message::{Effect, LaunchFailure, Message};
 use super::state::State;
 
-fn runners(state: &mut State, names: &[&str]) {
+fn set_runners(state: &mut State, names: &[&str]) {
     let runner = |name: &&str| Runner {
         id: format!("id-{name}"),
         name: (*name).into(),
         state: RunnerState::Running.into(),
         ..Default::default()
     };
-    state.take(Message::RunnersBegin);
+    state.update(Message::RunnersBegin);
     let runners = names.iter().map(runner).collect();
-    state.take(Message::Runners(WatchRunnersResponse { runners, snapshot_end: true, ..Default::default() }));
+    state.update(Message::Runners(WatchRunnersResponse { runners, snapshot_end: true, ..Default::default() }));
 }
 
-/// Each question as its id and the name of its runner, the oldest first.
-fn questions(state: &mut State, open: &[(&str, &str)]) {
+/// Sets the open questions, oldest first. Each is given as its id and the name of its runner.
+fn set_questions(state: &mut State, open: &[(&str, &str)]) {
     let question = |(at, (id, name)): (i64, &(&str, &str))| Question {
         id: (*id).into(),
         runner: format!("id-{name}"),
@@ -36,7 +37,7 @@ fn questions(state: &mut State, open: &[(&str, &str)]) {
         asked_at_unix_ms: at,
         ..Default::default()
     };
-    state.take(Message::Questions((1..).zip(open).map(question).collect()));
+    state.update(Message::Questions((1..).zip(open).map(question).collect()));
 }
 
 fn screen(state: &mut State, width: u16, height: u16) -> String {
@@ -45,84 +46,85 @@ fn screen(state: &mut State, width: u16, height: u16) -> String {
     buffer.content.iter().map(|cell| cell.symbol()).collect()
 }
 
-fn typed(state: &mut State, keys: &str) -> Vec<Effect> {
-    Decoder::default().push(keys.as_bytes()).iter().filter_map(|key| state.key(key)).collect()
+fn type_keys(state: &mut State, keys: &str) -> Vec<Effect> {
+    Decoder::default().push(keys.as_bytes()).iter().filter_map(|key| state.handle_key(key)).collect()
 }
 
-/// Runners a and b, where b has the question q1, and is selected.
-fn asked() -> State {
+/// A dashboard with the runners a and b. Runner b is selected, and has the open question q1.
+fn state_with_question() -> State {
     let mut state = State::default();
-    runners(&mut state, &["a", "b"]);
-    questions(&mut state, &[("q1", "b")]);
+    set_runners(&mut state, &["a", "b"]);
+    set_questions(&mut state, &[("q1", "b")]);
     assert!(screen(&mut state, 80, 24).contains("> b "));
     state
 }
 
+/// Opens the selected runner's question, and lets enough time pass for it to accept an answer.
 fn open_and_read(state: &mut State, id: &str) {
-    assert_eq!(typed(state, "a"), [Effect::ReadQuestion(id.into())]);
-    state.take(Message::Question { id: id.into(), whole: Err("no host".into()) });
+    assert_eq!(type_keys(state, "a"), [Effect::ReadQuestion(id.into())]);
+    state.update(Message::Question { id: id.into(), response: Err("no host".into()) });
     screen(state, 80, 24);
     state.now_ms += 1000;
 }
 
 #[test]
 fn an_answer_goes_to_the_question_on_the_screen_however_the_list_moves() {
-    let mut state = asked();
-    questions(&mut state, &[("q0", "a"), ("q1", "b")]);
+    let mut state = state_with_question();
+    set_questions(&mut state, &[("q0", "a"), ("q1", "b")]);
     screen(&mut state, 80, 24);
     open_and_read(&mut state, "q1");
-    questions(&mut state, &[("q1", "b"), ("q2", "a")]);
+    set_questions(&mut state, &[("q1", "b"), ("q2", "a")]);
     assert!(screen(&mut state, 80, 24).contains(r"echo \u{1b}]0;; rm x\u{7} \u{202e}漢"));
     let answer = Effect::Answer { id: "q1".into(), choice: "deny".into(), text: String::new() };
-    assert_eq!(typed(&mut state, "\r2\r\r1\r"), [answer]);
+    assert_eq!(type_keys(&mut state, "\r2\r\r1\r"), [answer]);
 }
 
 #[test]
 fn the_next_question_of_a_session_does_not_get_the_answer_to_the_last() {
-    let mut state = asked();
+    let mut state = state_with_question();
     open_and_read(&mut state, "q1");
-    typed(&mut state, "1");
-    questions(&mut state, &[("q2", "b")]);
+    type_keys(&mut state, "1");
+    set_questions(&mut state, &[("q2", "b")]);
     assert!(screen(&mut state, 80, 24).contains("no longer open"));
-    assert_eq!(typed(&mut state, "\r1\r"), []);
+    assert_eq!(type_keys(&mut state, "\r1\r"), []);
 }
 
 #[test]
 fn keys_typed_ahead_and_pastes_do_nothing() {
-    let mut state = asked();
-    assert_eq!(typed(&mut state, "\x1b[200~Ky\x1b[201~a1\r"), [Effect::ReadQuestion("q1".into())]);
-    state.take(Message::Question { id: "q1".into(), whole: Err(String::new()) });
+    let mut state = state_with_question();
+    assert_eq!(type_keys(&mut state, "\x1b[200~Ky\x1b[201~a1\r"), [Effect::ReadQuestion("q1".into())]);
+    state.update(Message::Question { id: "q1".into(), response: Err(String::new()) });
     state.now_ms += 1000;
-    assert_eq!(typed(&mut state, "1\r"), [], "it has not been drawn");
+    assert_eq!(type_keys(&mut state, "1\r"), [], "it has not been drawn");
     screen(&mut state, 80, 24);
-    assert_eq!(typed(&mut state, "1\r"), [], "it has only just been drawn");
+    assert_eq!(type_keys(&mut state, "1\r"), [], "it has only just been drawn");
 }
 
 #[test]
 fn no_other_row_inherits_the_selection_of_one_that_is_gone() {
-    let mut state = asked();
-    runners(&mut state, &["a"]);
+    let mut state = state_with_question();
+    set_runners(&mut state, &["a"]);
     screen(&mut state, 80, 24);
-    assert_eq!(typed(&mut state, "Ky"), []);
-    assert_eq!(typed(&mut state, "jKy"), [Effect::Kill { runner: "id-a".into(), name: "a".into() }]);
+    assert_eq!(type_keys(&mut state, "Ky"), []);
+    assert_eq!(type_keys(&mut state, "jKy"), [Effect::Kill { runner: "id-a".into(), name: "a".into() }]);
 }
 
 #[test]
-fn what_a_question_has_below_the_screen_is_pointed_out() {
-    let mut state = asked();
-    typed(&mut state, "a");
+fn a_question_longer_than_the_screen_says_that_there_is_more() {
+    let mut state = state_with_question();
+    type_keys(&mut state, "a");
     let full_text = format!("ls{}rm x", "\n".repeat(100));
-    let whole = GetQuestionResponse { full_text, ..Default::default() };
-    state.take(Message::Question { id: "q1".into(), whole: Ok(Box::new(whole)) });
+    let response = GetQuestionResponse { full_text, ..Default::default() };
+    state.update(Message::Question { id: "q1".into(), response: Ok(Box::new(response)) });
     assert!(screen(&mut state, 80, 24).contains("more to read"));
-    typed(&mut state, "G");
+    type_keys(&mut state, "G");
     let end = screen(&mut state, 80, 24);
     assert!(end.contains("rm x") && !end.contains("more to read"));
 }
 
 #[test]
-fn a_silent_cluster_is_called_stale() {
-    let mut state = asked();
+fn data_without_confirmation_is_marked_stale() {
+    let mut state = state_with_question();
     state.now_ms += 30_000;
     assert!(screen(&mut state, 80, 24).contains("STALE: 30s old"));
 }
@@ -130,11 +132,11 @@ fn a_silent_cluster_is_called_stale() {
 #[test]
 fn every_view_is_drawn_at_every_size_and_a_tiny_one_takes_no_answer() {
     for keys in ["", "2", "3", "5", "6", "7", "?", "K", "l", "/zz", "a", "n", "n\t\t"] {
-        let mut state = asked();
-        typed(&mut state, keys);
-        state.take(Message::Bill(Ok(Vec::new())));
-        state.take(Message::Lost("a long reason ".repeat(20)));
-        state.take(Message::Done(Err("a long problem ".repeat(20))));
+        let mut state = state_with_question();
+        type_keys(&mut state, keys);
+        state.update(Message::Bill(Ok(Vec::new())));
+        state.update(Message::Lost("a long reason ".repeat(20)));
+        state.update(Message::Done(Err("a long problem ".repeat(20))));
         for width in [0, 1, 2, 29, 30, 31, 80] {
             for height in [0, 1, 7, 8, 9, 24] {
                 let shown = screen(&mut state, width, height);
@@ -142,39 +144,39 @@ fn every_view_is_drawn_at_every_size_and_a_tiny_one_takes_no_answer() {
             }
         }
     }
-    let mut state = asked();
+    let mut state = state_with_question();
     open_and_read(&mut state, "q1");
     screen(&mut state, 1, 24);
-    assert_eq!(typed(&mut state, "1\rq"), [Effect::Quit]);
+    assert_eq!(type_keys(&mut state, "1\rq"), [Effect::Quit]);
 }
 
 /// Opens the launch form for a project that runs Claude Code.
 fn open_form(state: &mut State) {
-    assert_eq!(typed(state, "n"), [Effect::ReadProjects]);
+    assert_eq!(type_keys(state, "n"), [Effect::ReadProjects]);
     let project = Project { name: "web".into(), command: vec!["claude".into()], ..Default::default() };
-    state.take(Message::Projects(Ok(vec![project])));
+    state.update(Message::Projects(Ok(vec![project])));
     screen(state, 80, 24);
 }
 
 #[test]
 fn the_form_launches_only_from_a_start_button_that_was_drawn_and_only_once() {
-    let mut state = asked();
+    let mut state = state_with_question();
     open_form(&mut state);
-    assert_eq!(typed(&mut state, "\x1b[A\x1b[A\x1b[A\r\r\r\r\r\x1b[200~fix it\t\r\x1b[201~\t\r"), []);
+    assert_eq!(type_keys(&mut state, "\x1b[A\x1b[A\x1b[A\r\r\r\r\r\x1b[200~fix it\t\r\x1b[201~\t\r"), []);
     screen(&mut state, 80, 24);
-    let effects = typed(&mut state, "\r\r");
+    let effects = type_keys(&mut state, "\r\r");
     assert!(matches!(&effects[..], [Effect::Launch(launch)] if launch.message == "fix it"), "{effects:?}");
-    state.key(&Key::Esc);
+    state.handle_key(&Key::Esc);
     open_form(&mut state);
-    assert_eq!(typed(&mut state, "\t\r"), [], "the first launch is still in progress");
+    assert_eq!(type_keys(&mut state, "\t\r"), [], "the first launch is still in progress");
 }
 
 #[test]
 fn an_unconfirmed_launch_is_repeated_unchanged() {
-    let mut state = asked();
+    let mut state = state_with_question();
     open_form(&mut state);
     let request = Box::new(LaunchRunnersRequest { request_id: "the first".into(), ..Default::default() });
     let failure = LaunchFailure { problem: "not confirmed".into(), unconfirmed: Some(request.clone()) };
-    state.take(Message::Launched(Err(failure)));
-    assert_eq!(typed(&mut state, "other text\r\r"), [Effect::RepeatLaunch(request)]);
+    state.update(Message::Launched(Err(failure)));
+    assert_eq!(type_keys(&mut state, "other text\r\r"), [Effect::RepeatLaunch(request)]);
 }

@@ -1,25 +1,25 @@
-//! Makes text from other sources safe for terminal cells.
+//! Fits text into the columns and lines of the `top` dashboard. Widths are counted in terminal cells.
 
 use unicode_width::UnicodeWidthChar;
 
 use crate::filter::one_line;
 
-/// More than any terminal shows of a cell.
+/// A table cell keeps this many characters, which is more than a window can show.
 const CELL_CHARS_MAX: usize = 500;
 
-/// For a cell of a list.
+/// Turns untrusted text into the content of a table cell: one line of limited length, without control characters.
 pub(super) fn cell(text: &str) -> String {
     one_line(&text.chars().take(CELL_CHARS_MAX).collect::<String>())
 }
 
-/// Lines of at most `width` cells, broken after a space where there is one. Indentation is kept.
+/// Breaks text into lines of at most `width` cells, after a space where possible. Indentation is kept.
 pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut rows = Vec::new();
     for line in text.lines() {
         let line = line.replace('\t', "    ");
         let mut rest = line.as_str();
         loop {
-            let end = fitting(rest, width).max(rest.chars().next().map_or(0, char::len_utf8));
+            let end = fitting_bytes(rest, width).max(rest.chars().next().map_or(0, char::len_utf8));
             if end == rest.len() {
                 break;
             }
@@ -32,20 +32,20 @@ pub(super) fn wrap(text: &str, width: usize) -> Vec<String> {
     rows
 }
 
-/// At most `width` cells, with an ellipsis where something is missing.
+/// Shortens text to `width` cells, and ends it with an ellipsis if anything was removed.
 pub(super) fn cut(text: &str, width: usize) -> String {
-    if fitting(text, width) == text.len() {
+    if fitting_bytes(text, width) == text.len() {
         return text.to_owned();
     }
-    format!("{}…", &text[..fitting(text, width.saturating_sub(1))])
+    format!("{}…", &text[..fitting_bytes(text, width.saturating_sub(1))])
 }
 
-/// How many bytes of it fit.
-fn fitting(text: &str, width: usize) -> usize {
+/// The length in bytes of the longest prefix of `text` that fits into `width` cells.
+fn fitting_bytes(text: &str, width: usize) -> usize {
     let mut used = 0;
-    let is_beyond = |(_, letter): &(usize, char)| {
+    let exceeds_width = |(_, letter): &(usize, char)| {
         used += letter.width().unwrap_or(0);
         used > width
     };
-    text.char_indices().find(is_beyond).map_or(text.len(), |(at, _)| at)
+    text.char_indices().find(exceeds_width).map_or(text.len(), |(at, _)| at)
 }

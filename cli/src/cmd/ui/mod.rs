@@ -1,4 +1,5 @@
-//! `ui`: the web page, through a proxy on this machine's loopback that presents the user's certificate.
+//! `stratavore ui`: opens the cluster's web page in a browser. The browser has no client certificate, so this command runs a proxy on
+//! 127.0.0.1 that forwards its requests with the user's certificate.
 
 mod gate;
 mod phone;
@@ -27,7 +28,7 @@ use crate::session::cannot;
 use crate::view::json::{self, Object};
 use crate::{client, view};
 
-/// A browser opens six, and WebSockets do not count here. More wait to be accepted.
+/// The maximum number of HTTP connections; further ones wait to be accepted. A browser opens about six, and WebSockets do not count.
 const CONNECTIONS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Args)]
@@ -49,12 +50,13 @@ pub(crate) struct UiArgs {
     files: Option<PathBuf>,
 }
 
-/// Serves until it is interrupted.
+/// Runs the proxy until the user interrupts it.
 pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
     if args.phone {
         return phone::run(app, args.name.as_deref().unwrap_or("phone")).await;
     }
-    // An unreachable or outdated cluster can be explained here, but not in a browser. Without a quorum the page is still useful.
+    // Make one call first, because an unreachable or outdated cluster is easier to explain here than in a browser. A node without a
+    // quorum is accepted, since the page is still useful then.
     let client = app.client()?;
     let call = async |channel| match client::users(channel).list_devices(ListDevicesRequest {}).await {
         Err(status) if client::is_reply(&status) && status.code() == tonic::Code::Unavailable => {
@@ -69,22 +71,22 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
                 .cause(error.to_string())
                 .next("choose another --port")
         })?;
-    let sockets = app.target()?.dialer()?.with_protocol(stratavore_certs::tls::ALPN_HTTP1);
-    let proxy = Proxy { client, sockets, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
+    let websocket_dialer = app.target()?.dialer()?.with_protocol(stratavore_certs::tls::ALPN_HTTP1);
+    let proxy = Proxy { client, websocket_dialer, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
     let link = show_link(app, &proxy.gate)?;
     view::tell("the link admits one browser; Enter prints another, Ctrl-C ends the page");
     if !args.no_open {
         open_browser(&link);
     }
-    let (mut asked, mut open) = (lines(), FuturesUnordered::new());
+    let (mut enter_presses, mut connections) = (stdin_lines(), FuturesUnordered::new());
     loop {
         tokio::select! {
-            accepted = listener.accept(), if open.len() < CONNECTIONS_MAX => {
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                 let (stream, from) = accepted.map_err(cannot("accept a connection"))?;
-                open.push(proxy.converse(stream, from));
+                connections.push(proxy.handle_connection(stream, from));
             }
-            Some(()) = open.next() => {}
-            Some(()) = asked.recv() => drop(show_link(app, &proxy.gate)?),
+            Some(()) = connections.next() => {}
+            Some(()) = enter_presses.recv() => drop(show_link(app, &proxy.gate)?),
         }
     }
 }
@@ -98,12 +100,12 @@ fn show_link(app: &App, gate: &Gate) -> Result<String> {
     Ok(url)
 }
 
-/// Where there is a screen. Without one `xdg-open` would start a text browser in this terminal.
+/// Opens the link in a browser if there is a graphical display. Without one, `xdg-open` would start a text browser in this terminal.
 fn open_browser(link: &str) {
-    let has = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let program = match cfg!(target_os = "macos") {
         true => "open",
-        false if has("DISPLAY") || has("WAYLAND_DISPLAY") => "xdg-open",
+        false if is_set("DISPLAY") || is_set("WAYLAND_DISPLAY") => "xdg-open",
         false => {
             return view::tell(
                 "no screen here: from another machine, forward the link's port with ssh -L PORT:127.0.0.1:PORT",
@@ -112,7 +114,7 @@ fn open_browser(link: &str) {
     };
     let mut command = Command::new(program);
     command.arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    // A browser that this starts must outlive Ctrl-C.
+    // The browser gets its own process group, so that Ctrl-C in this terminal does not end it.
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
     let opening = move || {
         if !command.status().is_ok_and(|status| status.success()) {
@@ -122,16 +124,16 @@ fn open_browser(link: &str) {
     std::thread::Builder::new().spawn(opening).ok();
 }
 
-/// One message for each line on stdin.
-fn lines() -> mpsc::Receiver<()> {
+/// Returns a channel that receives one message for each line on stdin.
+fn stdin_lines() -> mpsc::Receiver<()> {
     let (sender, lines) = mpsc::channel(1);
     let reading = move || {
         let stdin = std::io::stdin();
         while poll(&mut [PollFd::new(&stdin, PollFlags::IN)], None).is_ok() {
-            // Reading its terminal would stop a job in the background.
-            let is_ours =
+            // A background job that reads from its terminal is stopped with SIGTTIN, so read only while in the foreground.
+            let is_foreground =
                 || rustix::termios::tcgetpgrp(&stdin).is_ok_and(|group| group == rustix::process::getpgrp());
-            if stdin.is_terminal() && !is_ours() {
+            if stdin.is_terminal() && !is_foreground() {
                 std::thread::sleep(Duration::from_millis(500));
             } else if !matches!(stdin.lock().skip_until(b'\n'), Ok(1..)) || sender.blocking_send(()).is_err()
             {

@@ -1,4 +1,4 @@
-//! `ui --phone`: a link that admits one browser, as a QR code.
+//! `stratavore ui --phone`: creates a one-time link that logs a phone's browser in to the cluster's web page, and prints it as a QR code.
 
 use std::process::ExitCode;
 
@@ -14,7 +14,7 @@ use crate::token::{new_secret, sha256};
 use crate::view::json::{self, Object};
 use crate::{client, filter, view};
 
-/// White on black whatever the terminal's theme: some cameras do not read a code whose colours are swapped.
+/// The code is drawn white on black regardless of the terminal's theme, because some cameras cannot read an inverted code.
 const COLOURS: anstyle::Style = anstyle::AnsiColor::BrightWhite
     .on_default()
     .bg_color(Some(anstyle::Color::Ansi(anstyle::AnsiColor::Black)));
@@ -26,7 +26,7 @@ pub(super) async fn run(app: &App, name: &str) -> Result<ExitCode> {
         let request = CreateDeviceLinkRequest { request_id, name: name.to_owned(), secret_sha256 };
         client::users(channel).create_device_link(request).await
     };
-    // Often only one node has the section.
+    // Often only one node has the `web` section in its configuration. If this node has none, try the next: `forget` drops the connection.
     let mut others = app.target()?.endpoints.iter().skip(1);
     let answer = loop {
         match client.mutate("admit a telephone", None, &call).await {

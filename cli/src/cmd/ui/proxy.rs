@@ -1,5 +1,5 @@
-//! Forwards a browser's requests to a node. Plain ones share the command line's connection, and are resent to the next node when it
-//! breaks; each WebSocket has a connection of its own.
+//! The local proxy of `stratavore ui`, which forwards a browser's requests to a node. Ordinary requests share this program's connection
+//! to the cluster, and are sent again through the next node if it breaks. Each WebSocket gets its own connection.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -26,24 +26,24 @@ use crate::client::{Client, Dialer, Once};
 
 type Response = http::Response<Body>;
 
-/// As the node's.
+/// The maximum size of a request body. Nodes have the same limit.
 const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Time for any node to answer: covers a restart, or failover to the next one.
+/// How long a request is retried: long enough for a node to restart, or for a switch to the next node.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Cookies and origins are this proxy's business, and end here.
-const PASSED_ON: [&str; 6] =
+/// The request headers that are forwarded. Cookies and origins are checked by this proxy, and never reach a node.
+const FORWARDED_HEADERS: [&str; 6] =
     ["accept", "accept-encoding", "content-type", "idempotency-key", "if-none-match", "last-event-id"];
-const OF_WEBSOCKETS: [&str; 4] = ["connection", "upgrade", "sec-websocket-key", "sec-websocket-version"];
+const WEBSOCKET_HEADERS: [&str; 4] = ["connection", "upgrade", "sec-websocket-key", "sec-websocket-version"];
 
-const UNREACHED: Refusal = Refusal {
+const UNREACHABLE: Refusal = Refusal {
     status: StatusCode::SERVICE_UNAVAILABLE,
     reason: "unreachable",
     message: "no node of the cluster answers",
     next: "wait a moment, or run `stratavore doctor`",
 };
-const REMOVED: Refusal = Refusal {
+const IDENTITY_REMOVED: Refusal = Refusal {
     status: StatusCode::UNAUTHORIZED,
     reason: "identity_removed",
     message: "the cluster does not accept your certificate",
@@ -59,20 +59,22 @@ const TOO_LARGE: Refusal = Refusal {
 #[derive(Debug)]
 pub(super) struct Proxy<'a> {
     pub(super) client: &'a Client,
-    /// Speaks HTTP/1.1, as WebSockets do.
-    pub(super) sockets: Dialer,
+    /// Opens the HTTP/1.1 connections that WebSockets need.
+    pub(super) websocket_dialer: Dialer,
+    /// Decides which browsers may use the proxy.
     pub(super) gate: Gate,
+    /// With `--files`, the directory that the page's files are served from.
     pub(super) files: Option<PathBuf>,
 }
 
-fn whole(media_type: &'static str, bytes: impl Into<Bytes>) -> Response {
+fn uncached_response(media_type: &'static str, bytes: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Body::new(Full::new(bytes.into())));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-fn refused(Refusal { status, reason, message, next }: Refusal) -> Response {
+fn refusal_response(Refusal { status, reason, message, next }: Refusal) -> Response {
     let code = match status {
         StatusCode::UNAUTHORIZED => "UNAUTHENTICATED",
         StatusCode::FORBIDDEN => "PERMISSION_DENIED",
@@ -80,12 +82,13 @@ fn refused(Refusal { status, reason, message, next }: Refusal) -> Response {
         _ => "INVALID_ARGUMENT",
     };
     let error = json!({"code": code, "reason": reason, "message": message, "next_step": next, "field": ""});
-    let mut response = whole("application/json", json!({ "error": error }).to_string());
+    let mut response = uncached_response("application/json", json!({ "error": error }).to_string());
     *response.status_mut() = status;
     response
 }
 
-fn onward<B>(parts: &Parts, headers: &[&'static str], body: B) -> Request<B> {
+/// Builds the request for the node, with only the named headers.
+fn forwarded_request<B>(parts: &Parts, headers: &[&'static str], body: B) -> Request<B> {
     let mut request = Request::new(body);
     *request.method_mut() = parts.method.clone();
     *request.uri_mut() = parts.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
@@ -98,26 +101,26 @@ fn onward<B>(parts: &Parts, headers: &[&'static str], body: B) -> Request<B> {
 }
 
 impl Proxy<'_> {
-    pub(super) async fn converse(&self, stream: TcpStream, from: SocketAddr) {
+    pub(super) async fn handle_connection(&self, stream: TcpStream, from: SocketAddr) {
         stream.set_nodelay(true).ok();
         let service = service_fn(move |request| async move {
-            Ok::<_, Infallible>(Box::pin(self.answer(request, from)).await.unwrap_or_else(refused))
+            Ok::<_, Infallible>(Box::pin(self.handle_request(request, from)).await.unwrap_or_else(refusal_response))
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new());
         builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok();
     }
 
-    async fn answer(&self, request: Request<Incoming>, from: SocketAddr) -> Result<Response, Refusal> {
+    async fn handle_request(&self, request: Request<Incoming>, from: SocketAddr) -> Result<Response, Refusal> {
         let (mut parts, body) = request.into_parts();
         Gate::check_host(&parts)?;
         if matches!(parts.method, Method::GET | Method::HEAD) && is_file(parts.uri.path()) {
-            let of_node = self.forward(&parts, Bytes::new()).await?;
+            let node_response = self.forward(&parts, Bytes::new()).await?;
             return Ok(self
                 .files
                 .as_ref()
-                .and_then(|files| from_directory(files, &parts, &of_node))
-                .unwrap_or(of_node));
+                .and_then(|files| from_directory(files, &parts, &node_response))
+                .unwrap_or(node_response));
         }
         Gate::check_origin(&parts)?;
         let is_login = parts.method == Method::POST && parts.uri.path() == "/api/v1/login";
@@ -126,20 +129,20 @@ impl Proxy<'_> {
         }
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|_| TOO_LARGE)?.to_bytes();
         if is_login {
-            let asked: Value = serde_json::from_slice(&body).unwrap_or_default();
-            let (cookie, key) = self.gate.login(asked["secret"].as_str().unwrap_or_default(), from)?;
-            let mut response = whole("application/json", json!({ "key": key }).to_string());
+            let login: Value = serde_json::from_slice(&body).unwrap_or_default();
+            let (cookie, key) = self.gate.login(login["secret"].as_str().unwrap_or_default(), from)?;
+            let mut response = uncached_response("application/json", json!({ "key": key }).to_string());
             response.headers_mut().extend(cookie.parse().map(|cookie| (header::SET_COOKIE, cookie)));
             return Ok(response);
         }
         if parts.method == Method::POST && parts.uri.path() == "/api/v1/logout" {
             self.gate.logout(&parts);
-            return Ok(whole("application/json", "{}"));
+            return Ok(uncached_response("application/json", "{}"));
         }
         if parts.headers.contains_key(header::UPGRADE) {
-            return tokio::time::timeout(TIMEOUT, self.upgrade(parts)).await.ok().flatten().ok_or(UNREACHED);
+            return tokio::time::timeout(TIMEOUT, self.upgrade(parts)).await.ok().flatten().ok_or(UNREACHABLE);
         }
-        // So that a change happens once, however often it is sent.
+        // The key makes the node apply a change only once, even if `forward` sends it again.
         if let Ok(id) = HeaderValue::from_str(&Uuid::new_v4().to_string()) {
             parts.headers.entry("idempotency-key").or_insert(id);
         }
@@ -148,10 +151,10 @@ impl Proxy<'_> {
 
     async fn forward(&self, parts: &Parts, body: Bytes) -> Result<Response, Refusal> {
         let send = async |channel: Channel| {
-            let answer = channel.oneshot(onward(parts, &PASSED_ON, Body::new(Full::new(body.clone())))).await;
+            let answer = channel.oneshot(forwarded_request(parts, &FORWARDED_HEADERS, Body::new(Full::new(body.clone())))).await;
             answer.map(tonic::Response::new).map_err(|error| Status::from_error(error.into()))
         };
-        // Counted from the first failure: a request may have waited long for news.
+        // The timeout counts from the first failure, because a long-polling request may have been open for a long time before that.
         let mut failed_at = None;
         loop {
             match self.client.once(&send).await {
@@ -161,9 +164,9 @@ impl Proxy<'_> {
                     }
                     return Ok(response);
                 }
-                Err(Once::Fatal(_)) => return Err(REMOVED),
+                Err(Once::Fatal(_)) => return Err(IDENTITY_REMOVED),
                 Err(_) if failed_at.get_or_insert_with(Instant::now).elapsed() > TIMEOUT => {
-                    return Err(UNREACHED);
+                    return Err(UNREACHABLE);
                 }
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
@@ -171,11 +174,11 @@ impl Proxy<'_> {
     }
 
     async fn upgrade(&self, mut parts: Parts) -> Option<Response> {
-        let stream = self.sockets.dial(self.client.first_endpoint()).await.ok()?;
+        let stream = self.websocket_dialer.dial(self.client.first_endpoint()).await.ok()?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection.with_upgrades());
-        let mut request = onward(&parts, &OF_WEBSOCKETS, Full::<Bytes>::default());
+        let mut request = forwarded_request(&parts, &WEBSOCKET_HEADERS, Full::<Bytes>::default());
         request.headers_mut().insert(header::HOST, HeaderValue::from_static("stratavore"));
         let mut response = sender.send_request(request).await.ok()?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -190,7 +193,7 @@ impl Proxy<'_> {
     }
 }
 
-/// Whether it may be one of the page's files, which need no admission. In doubt it is not.
+/// Whether the path can only name a static file of the page. Such files are served without a login, so any unusual path returns false.
 fn is_file(path: &str) -> bool {
     let is_plain = |name: &str| {
         !name.starts_with('.')
@@ -202,8 +205,8 @@ fn is_file(path: &str) -> bool {
             && path.strip_prefix('/').is_some_and(|path| path.split('/').all(is_plain)))
 }
 
-/// A file of `--files`, under the node's rules for pages.
-fn from_directory(directory: &Path, parts: &Parts, of_node: &Response) -> Option<Response> {
+/// Serves a file from the `--files` directory, with the content security policy that the node sent for the same path.
+fn from_directory(directory: &Path, parts: &Parts, node_response: &Response) -> Option<Response> {
     let name = parts.uri.path().strip_prefix('/').filter(|name| !name.is_empty()).unwrap_or("index.html");
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
@@ -212,8 +215,8 @@ fn from_directory(directory: &Path, parts: &Parts, of_node: &Response) -> Option
         Some("svg") => "image/svg+xml",
         _ => "application/octet-stream",
     };
-    let mut response = whole(media_type, std::fs::read(directory.join(name)).ok()?);
-    let policy = of_node.headers().get(header::CONTENT_SECURITY_POLICY)?;
+    let mut response = uncached_response(media_type, std::fs::read(directory.join(name)).ok()?);
+    let policy = node_response.headers().get(header::CONTENT_SECURITY_POLICY)?;
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy.clone());
     Some(response)
 }
@@ -223,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_way_to_the_api_or_out_of_the_directory_passes_for_a_file() {
+    fn paths_to_the_api_or_out_of_the_directory_are_not_files() {
         assert!(["/", "/app.js", "/fonts/a-b.woff2"].into_iter().all(is_file));
         for path in
             ["/api/v1/whoami", "//api/v1/whoami", "/./api/v1/whoami", "/a/../b", "/%61pi/v1/whoami", "*"]

@@ -1,38 +1,42 @@
-//! Computes the output for a terminal that is lent to a runner. Pure: snapshots, output and notices in, bytes out.
+//! Computes the bytes that `stratavore attach` writes to the user's terminal. Its inputs are snapshots (full pictures of the runner's
+//! screen), the runner's output, and overlays that cover the last rows. It does no I/O.
 //!
-//! An emulator mirrors the runner's screen. While the window has that screen's size the output passes through, and the mirror
-//! says what a notice has covered and what a detach must undo. An observer's window of another size is painted from the mirror.
+//! A terminal emulator, the mirror, keeps a copy of the runner's screen. If the user's window has the same size, the output is passed
+//! through, and the mirror is needed only to restore the rows under an overlay and to undo modes on detach. That is always so for the
+//! driver, the user who types, because the runner's terminal follows their window. For an observer with another window size, the visible
+//! part is painted from the mirror.
 
 use stratavore_screen::{DEFAULT_SIZE, ERASE, Position, Screen, Size};
 
 use super::queries::QueryFilter;
 use super::raw::{self, TerminalState};
 
-/// This many bytes scroll fewer lines than the mirror keeps.
+/// Output is fed to the mirror in pieces of this size, so that one piece cannot overflow the mirror's scrollback.
 const FEED_BYTES: usize = 1024;
 
-/// Lines that have scrolled off a painted screen wait for the next frame, up to this much.
+/// While painting, lines that scroll off the screen are buffered until the next frame. This much of them forces a frame.
 const SCROLLED_BYTES_MAX: usize = 256 * 1024;
 
-/// See the module.
+/// The state of the user's terminal during an attachment.
 #[derive(Debug)]
 pub(crate) struct Display {
     mirror: Screen,
     filter: QueryFilter,
     window: Option<Size>,
-    drives: bool,
-    /// The first snapshot has come.
+    is_driver: bool,
+    /// The first snapshot has been drawn.
     drawn: bool,
+    /// Set while the screen is painted from the mirror; `None` while output is passed through.
     viewport: Option<Viewport>,
-    /// What is drawn over the last rows: `said`, else `question`.
+    /// The text over the last rows: `notice` if there is one, and otherwise `question`.
+    overlay: String,
     notice: String,
-    said: String,
     question: String,
-    /// A notice covers output that has passed through.
+    /// The overlay is currently drawn on top of output that was passed through.
     covered: bool,
-    /// The terminal has rewrapped its lines, perhaps not as the mirror has.
-    drifted: bool,
-    /// Queries that wait for the end of a sequence in the output.
+    /// The window was resized, and the terminal may have rewrapped its lines differently from the mirror.
+    may_differ_from_mirror: bool,
+    /// Queries for the terminal. They are held back while the output is in the middle of an escape sequence or a character.
     queries: Vec<u8>,
     out: Vec<u8>,
 }
@@ -40,6 +44,7 @@ pub(crate) struct Display {
 /// The part of the runner's screen that is painted.
 #[derive(Debug, Default)]
 struct Viewport {
+    /// The position on the runner's screen that appears in the window's top left corner.
     corner: Position,
     /// Lines waiting to be written to the terminal's scrollback.
     scrolled: Vec<u8>,
@@ -52,21 +57,21 @@ impl Display {
             mirror: Screen::new(DEFAULT_SIZE),
             filter: QueryFilter::default(),
             window: None,
-            drives: false,
+            is_driver: false,
             drawn: false,
             viewport: None,
+            overlay: String::new(),
             notice: String::new(),
-            said: String::new(),
             question: String::new(),
             covered: false,
-            drifted: false,
+            may_differ_from_mirror: false,
             queries: Vec::new(),
             out: Vec::new(),
         }
     }
 
-    /// What is to be written now.
-    pub(crate) fn take(&mut self) -> Vec<u8> {
+    /// Takes the bytes that must be written to the terminal now.
+    pub(crate) fn take_output(&mut self) -> Vec<u8> {
         if !self.mirror.is_mid_sequence() {
             self.out.append(&mut self.queries);
         }
@@ -78,33 +83,33 @@ impl Display {
         self.drawn.then(|| self.mirror.size())
     }
 
-    /// Whether a notice would cover the line that is being written.
+    /// Whether the cursor is in the last row, which an overlay would cover.
     pub(crate) fn is_on_last_row(&self) -> bool {
         self.mirror.cursor().row + 1 == self.mirror.size().rows
     }
 
-    /// Takes the window's size, and whether the runner's terminal follows it.
-    pub(crate) fn fit(&mut self, window: Option<Size>, drives: bool) {
+    /// Sets the size of the user's window, and whether this user is the driver.
+    pub(crate) fn fit(&mut self, window: Option<Size>, is_driver: bool) {
         let resized = std::mem::replace(&mut self.window, window) != window;
-        self.drives = drives;
+        self.is_driver = is_driver;
         if !self.drawn {
             return;
         }
-        self.drifted |= resized;
-        if let Some(window) = window.filter(|_| drives) {
+        self.may_differ_from_mirror |= resized;
+        if let Some(window) = window.filter(|_| is_driver) {
             self.mirror.resize(window);
         }
         let was_painted = self.viewport.is_some();
-        self.choose_way(self.mirror.size());
+        self.choose_mode(self.mirror.size());
         if self.viewport.is_none() && (was_painted || (resized && self.covered)) {
             self.redraw();
         }
     }
 
-    /// Whether a screen of this size passes through, or is painted.
-    fn choose_way(&mut self, size: Size) {
+    /// Decides whether a runner's screen of this size is passed through or painted.
+    fn choose_mode(&mut self, size: Size) {
         self.write_scrolled();
-        if self.drives || self.window.is_none_or(|window| window == size) {
+        if self.is_driver || self.window.is_none_or(|window| window == size) {
             self.viewport = None;
             return;
         }
@@ -117,26 +122,26 @@ impl Display {
         self.viewport.get_or_insert_default().painted = false;
     }
 
-    /// Draws a whole screen; further pieces of a large one are [`Self::output`]. The first one moves what the terminal showed,
-    /// and then `scrollback`, into the terminal's own.
+    /// Draws a snapshot. Further pieces of a large one go to [`Self::output`]. Before the first snapshot, the terminal's current content
+    /// and then `scrollback` are moved into the terminal's scrollback.
     pub(crate) fn snapshot(&mut self, data: &[u8], size: Size, scrollback: &[u8]) {
         if !std::mem::replace(&mut self.drawn, true) {
             self.scroll_away(scrollback);
         }
-        self.choose_way(size);
+        self.choose_mode(size);
         self.mirror.resize(size);
         self.mirror.clear_scrollback();
-        (self.filter, self.covered, self.drifted) = (QueryFilter::default(), false, false);
+        (self.filter, self.covered, self.may_differ_from_mirror) = (QueryFilter::default(), false, false);
         self.output(data);
         // The window has changed while the snapshot was in flight.
-        if let Some(window) = self.window.filter(|window| self.drives && *window != size) {
+        if let Some(window) = self.window.filter(|window| self.is_driver && *window != size) {
             self.mirror.resize(window);
-            self.drifted = true;
+            self.may_differ_from_mirror = true;
         }
     }
 
-    /// Puts a line below the output so far, and moves both into the scrollback: the next snapshot does not continue from there. The
-    /// alternate screen has no scrollback in which something could be missed.
+    /// Marks skipped output: writes `text` below the output so far, and scrolls both into the scrollback before the next snapshot
+    /// replaces the screen. The alternate screen has no scrollback, so it needs no mark.
     pub(crate) fn mark_gap(&mut self, text: &str) {
         if !self.mirror.is_alternate() {
             let (row, away) = (self.mirror.cursor().row + 1, "\n".repeat(self.mirror.size().rows.into()));
@@ -146,7 +151,7 @@ impl Display {
         }
     }
 
-    /// Takes the runner's output.
+    /// Processes output of the runner.
     pub(crate) fn output(&mut self, data: &[u8]) {
         let Some(viewport) = &mut self.viewport else {
             self.uncover();
@@ -164,34 +169,34 @@ impl Display {
         }
     }
 
-    /// Asks the terminal something.
-    pub(crate) fn ask(&mut self, query: &[u8]) {
+    /// Queues a query for the user's terminal.
+    pub(crate) fn queue_query(&mut self, query: &[u8]) {
         self.queries.extend_from_slice(query);
     }
 
-    /// Shows a notice in the last row until the next one; an empty one takes it away.
+    /// Shows a notice in the last row, in place of the previous one. An empty text removes it.
     pub(crate) fn set_notice(&mut self, text: &str) {
-        self.said = text.replace('\n', " ");
-        self.renew_notice();
+        self.notice = text.replace('\n', " ");
+        self.update_overlay();
     }
 
-    /// Shows these lines in the last rows whenever there is no notice.
+    /// Shows an agent's question in the last rows whenever there is no notice.
     pub(crate) fn set_question(&mut self, lines: &str) {
         lines.clone_into(&mut self.question);
-        self.renew_notice();
+        self.update_overlay();
     }
 
     pub(crate) fn has_question(&self) -> bool {
         !self.question.is_empty()
     }
 
-    fn renew_notice(&mut self) {
-        let text = if self.said.is_empty() { &self.question } else { &self.said }.clone();
-        if self.notice == text {
+    fn update_overlay(&mut self) {
+        let text = if self.notice.is_empty() { &self.question } else { &self.notice }.clone();
+        if self.overlay == text {
             return;
         }
         self.uncover();
-        self.notice = text;
+        self.overlay = text;
         if let Some(viewport) = &mut self.viewport {
             viewport.painted = false;
         }
@@ -202,11 +207,11 @@ impl Display {
     pub(crate) fn is_stale(&self) -> bool {
         match &self.viewport {
             Some(viewport) => !viewport.painted,
-            None => self.drawn && !self.notice.is_empty() && !self.covered && !self.mirror.is_mid_sequence(),
+            None => self.drawn && !self.overlay.is_empty() && !self.covered && !self.mirror.is_mid_sequence(),
         }
     }
 
-    /// Draws what the output does not: the viewport, and a notice that was removed for the output.
+    /// Paints the viewport, or draws the overlay again after it was removed to let output pass.
     pub(crate) fn paint(&mut self) {
         if !self.is_stale() {
             return;
@@ -214,20 +219,20 @@ impl Display {
         self.write_scrolled();
         if let (Some(Viewport { corner, painted, .. }), Some(window)) = (&mut self.viewport, self.window) {
             let (cursor, size) = (self.mirror.cursor(), self.mirror.size());
-            corner.row = follow(corner.row, cursor.row, window.rows, size.rows);
-            corner.col = follow(corner.col, cursor.col, window.cols, size.cols);
+            corner.row = scroll_to_cursor(corner.row, cursor.row, window.rows, size.rows);
+            corner.col = scroll_to_cursor(corner.col, cursor.col, window.cols, size.cols);
             *painted = true;
-            return self.out.extend(self.mirror.part(*corner, window, &self.notice));
+            return self.out.extend(self.mirror.part(*corner, window, &self.overlay));
         }
-        if self.drifted {
+        if self.may_differ_from_mirror {
             self.redraw();
         }
-        self.out.extend(self.mirror.last_rows(self.notice.lines().count(), &self.notice));
+        self.out.extend(self.mirror.last_rows(self.overlay.lines().count(), &self.overlay));
         self.covered = true;
     }
 
-    /// How the runner's program has left the terminal.
-    pub(crate) fn left(&self) -> TerminalState {
+    /// The modes that the runner's program has set in the user's terminal, which a detach must undo.
+    pub(crate) fn terminal_state(&self) -> TerminalState {
         match self.viewport {
             Some(_) => TerminalState::default(),
             None => TerminalState {
@@ -238,21 +243,22 @@ impl Display {
         }
     }
 
+    /// Removes the overlay by redrawing the rows under it.
     fn uncover(&mut self) {
         if std::mem::take(&mut self.covered) {
-            self.out.extend(self.mirror.last_rows(self.notice.lines().count(), ""));
+            self.out.extend(self.mirror.last_rows(self.overlay.lines().count(), ""));
         }
     }
 
     fn redraw(&mut self) {
-        (self.filter, self.covered, self.drifted) = (QueryFilter::default(), false, false);
+        (self.filter, self.covered, self.may_differ_from_mirror) = (QueryFilter::default(), false, false);
         self.filter.push(&self.mirror.snapshot(), &mut self.out);
     }
 
     fn write_scrolled(&mut self) {
         let lines = self.viewport.as_mut().map(|viewport| std::mem::take(&mut viewport.scrolled));
         if let Some(lines) = lines.filter(|lines| !lines.is_empty()) {
-            // Whatever draws the screen next ends the synchronized output.
+            // Begin synchronized output to avoid flicker. The next paint or snapshot ends it.
             self.out.extend_from_slice(b"\x1b[?2026h");
             self.out.extend_from_slice(ERASE);
             self.scroll_away(&lines);
@@ -262,15 +268,16 @@ impl Display {
     /// Prints lines, and scrolls them off the screen with everything above them.
     fn scroll_away(&mut self, lines: &[u8]) {
         self.out.extend_from_slice(lines);
-        let is_open = lines.last().is_some_and(|last| *last != b'\n');
-        let rows = self.window.map_or(0, |window| window.rows - 1) + u16::from(is_open);
+        let ends_mid_line = lines.last().is_some_and(|last| *last != b'\n');
+        let rows = self.window.map_or(0, |window| window.rows - 1) + u16::from(ends_mid_line);
         self.out.extend(b"\r\n".repeat(rows.into()));
     }
 }
 
-/// The start of a window of `length` cells that shows cell `at` of `whole`, moved as little as possible.
-fn follow(begin: u16, at: u16, length: u16, whole: u16) -> u16 {
-    begin.clamp((at + 1).saturating_sub(length), at).min(whole.saturating_sub(length))
+/// Scrolls along one axis. Returns the new start of a window of `length` cells, moved as little as possible from `begin` so that it
+/// contains the `cursor` and stays within `total` cells.
+fn scroll_to_cursor(begin: u16, cursor: u16, length: u16, total: u16) -> u16 {
+    begin.clamp((cursor + 1).saturating_sub(length), cursor).min(total.saturating_sub(length))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use ratatui::style::Style;
 use ratatui::text::Line;
 use stratavore_adapter::Kind;
 
-use super::{Lines, choice, title_line, wrapped};
+use super::{Lines, selectable_line, title_line, wrapped};
 use crate::cmd::session_args::Workspace;
 use crate::cmd::top::form::{Field, Form, Phase};
 use crate::cmd::top::list::Tone;
@@ -24,7 +24,7 @@ pub(super) fn draw(form: &mut Form, width: usize, height: usize) -> (Lines, Stri
     let mut notes = wrapped(&form.problem, Tone::Bad, width, height / 4);
     if notes.is_empty() && !form.is_program_installed() {
         let warning = "No host reports this program. The session waits in the queue until one has it.";
-        notes = wrapped(warning, Tone::Care, width, height / 4);
+        notes = wrapped(warning, Tone::Warning, width, height / 4);
     }
     let (mut rows, mut focus_end) = (Lines::new(), 0);
     for field in form.fields() {
@@ -32,7 +32,7 @@ pub(super) fn draw(form: &mut Form, width: usize, height: usize) -> (Lines, Stri
         let (label, values) = label_and_rows(form, field, width - 2 - LABEL_CELLS);
         for (at, value) in values.iter().enumerate() {
             let text = format!("{:<LABEL_CELLS$}{value}", if at == 0 { label } else { "" });
-            rows.push(choice(&text, Style::new(), at == 0 && field == form.focus));
+            rows.push(selectable_line(&text, Style::new(), at == 0 && field == form.focus));
         }
         if field == form.focus {
             focus_end = rows.len();

@@ -1,5 +1,5 @@
-//! Draws the state as a screen. Drawing also settles what depends on the available space: how far things scroll, and whether a question
-//! is visible.
+//! Draws the state of the `top` dashboard into a ratatui buffer. Drawing also updates the parts of the state that depend on the window:
+//! the scroll positions, and the time at which a question first became visible.
 
 mod form;
 
@@ -14,17 +14,17 @@ use unicode_width::UnicodeWidthStr;
 
 use super::chart::Chart;
 use super::data::Group;
-use super::dialog::{Ask, Dialog, Phase};
-use super::list::{Row, Tab, Tone, asks};
+use super::dialog::{QuestionDialog, Dialog, Phase};
+use super::list::{Row, Tab, Tone, question_topic};
 use super::state::State;
 use super::text::{cell, cut, wrap};
 use crate::term::visible::escape_invisible;
 use crate::view::time;
 
-/// Data that has not been confirmed for this long is marked stale, even if nothing has failed yet.
+/// The data is marked stale if no node has confirmed it for this long, even if no call has failed.
 const STALE_MS: i64 = 10_000;
 
-/// The last column keeps so many cells, and no other one gets more than its maximum.
+/// Columns are dropped until the last one has `LAST_COLUMN_MIN` cells. Every other column gets at most `COLUMN_MAX`.
 const LAST_COLUMN_MIN: usize = 20;
 const COLUMN_MAX: usize = 32;
 
@@ -45,102 +45,102 @@ const fn style(tone: Tone) -> Style {
     match tone {
         Tone::Plain => Style::new(),
         Tone::Good => Style::new().fg(Color::Green),
-        Tone::Care => Style::new().fg(Color::Yellow).bold(),
+        Tone::Warning => Style::new().fg(Color::Yellow).bold(),
         Tone::Bad => Style::new().fg(Color::Red),
-        Tone::Quiet => Style::new().dim(),
+        Tone::Dim => Style::new().dim(),
     }
 }
 
-/// At most `most` lines; the last one shows when there would be more.
-fn wrapped(text: &str, tone: Tone, width: usize, most: usize) -> Lines {
+/// Wraps text into at most `lines_max` lines. If the text is longer, the last line ends with an ellipsis.
+fn wrapped(text: &str, tone: Tone, width: usize, lines_max: usize) -> Lines {
     let mut rows = wrap(&escape_invisible(text), width);
-    if rows.len() > most {
-        let rest = rows.split_off(most.saturating_sub(1)).concat();
+    if rows.len() > lines_max {
+        let rest = rows.split_off(lines_max.saturating_sub(1)).concat();
         rows.push(cut(&format!("{rest}…"), width));
     }
     rows.into_iter().map(|row| Line::styled(row, style(tone))).collect()
 }
 
 fn is_stale(state: &State) -> bool {
-    state.trouble.is_some() || state.confirmed.is_some_and(|(at, _)| state.now_ms - at > STALE_MS)
+    state.connection_error.is_some() || state.confirmed.is_some_and(|(at, _)| state.now_ms - at > STALE_MS)
 }
 
 fn too_small(state: &State) -> Lines {
     let stale = if is_stale(state) { " (stale)" } else { "" };
-    let text = format!("{} waiting{stale}. Too small; q quits.", state.count(Group::Waits));
+    let text = format!("{} waiting{stale}. Too small; q quits.", state.count(Group::Waiting));
     wrap(&text, state.size.0).into_iter().map(Line::from).collect()
 }
 
 fn screen(state: &mut State) -> Lines {
     let (width, height) = state.size;
     let mut lines = vec![summary(state)];
-    let mut foot = Lines::new();
+    let mut footer = Lines::new();
     // Notices must leave space for the content.
-    let most = (height / 8).min(3);
-    if let Some(trouble) = &state.trouble {
-        lines.extend(wrapped(&format!("reconnecting: {trouble}"), Tone::Bad, width, most));
+    let lines_max = (height / 8).min(3);
+    if let Some(connection_error) = &state.connection_error {
+        lines.extend(wrapped(&format!("reconnecting: {connection_error}"), Tone::Bad, width, lines_max));
     }
     match &state.notice {
-        Some(Ok(done)) => foot.extend(wrapped(done, Tone::Good, width, most)),
-        Some(Err(problem)) => foot.extend(wrapped(problem, Tone::Bad, width, most + 1)),
+        Some(Ok(done)) => footer.extend(wrapped(done, Tone::Good, width, lines_max)),
+        Some(Err(problem)) => footer.extend(wrapped(problem, Tone::Bad, width, lines_max + 1)),
         None => {}
     }
-    let room = height.saturating_sub(lines.len() + foot.len() + 1);
+    let free_rows = height.saturating_sub(lines.len() + footer.len() + 1);
     let (body, keys) = match &mut state.dialog {
         Some(Dialog::Pager { title, text, .. }) => {
             let rows: Lines =
-                text.fit(width, room.saturating_sub(1)).iter().cloned().map(Line::from).collect();
+                text.fit(width, free_rows.saturating_sub(1)).iter().cloned().map(Line::from).collect();
             (
                 [vec![title_line(title, &text.position(), width)], rows].concat(),
                 "Esc back  ↑↓ scroll  G end".into(),
             )
         }
-        Some(Dialog::Ask(ask)) => question(ask, width, room, state.now_ms),
+        Some(Dialog::Question(dialog)) => question(dialog, width, free_rows, state.now_ms),
         Some(Dialog::Move { entry, hosts, at }) => {
             let title = title_line(&format!("move {} from {} to", entry.name, entry.host), "", width);
             let keys = "Enter after its turn  ! now, interrupting it  Esc back";
-            ([vec![title], host_choices(hosts, *at, room.saturating_sub(1))].concat(), keys.into())
+            ([vec![title], host_choices(hosts, *at, free_rows.saturating_sub(1))].concat(), keys.into())
         }
         Some(Dialog::Kill(entry)) => {
             let text =
                 format!("Kill {} of project {}, with all its processes? [y/N]", entry.name, entry.project);
-            let asked = wrapped(&text, Tone::Care, width, 3);
-            let body = list(state, room.saturating_sub(asked.len()));
-            foot.extend(asked);
+            let confirmation = wrapped(&text, Tone::Warning, width, 3);
+            let body = list(state, free_rows.saturating_sub(confirmation.len()));
+            footer.extend(confirmation);
             (body, "y kills it  any other key does not".into())
         }
-        Some(Dialog::Launch) => form::draw(&mut state.form, width, room),
-        None if state.tab == Tab::Budgets => (budgets(state, room), list_keys(state)),
-        None => (list(state, room), list_keys(state)),
+        Some(Dialog::Launch) => form::draw(&mut state.form, width, free_rows),
+        None if state.tab == Tab::Budgets => (budgets(state, free_rows), list_keys(state)),
+        None => (list(state, free_rows), list_keys(state)),
     };
     lines.extend(body);
-    lines.resize(height.saturating_sub(foot.len() + 1), Line::default());
-    lines.extend(foot);
+    lines.resize(height.saturating_sub(footer.len() + 1), Line::default());
+    lines.extend(footer);
     lines.push(Line::styled(cut(&keys, width), Style::new().bold()));
     lines
 }
 
-/// Who is waiting and how old that data is; the other counts as far as they fit.
+/// The first line. It always shows how many sessions wait for an answer and how old the data is, and the other counts as far as they fit.
 fn summary(state: &State) -> Line<'static> {
     let width = state.size.0;
     let age = match state.confirmed.map(|(at, node)| (time::span(state.now_ms - at), node)) {
-        None => Span::styled("connecting", style(Tone::Care)),
+        None => Span::styled("connecting", style(Tone::Warning)),
         Some((age, _)) if is_stale(state) => {
             Span::styled(format!("STALE: {age} old"), style(Tone::Bad).reversed())
         }
         Some((age, node)) if width >= 70 => {
-            Span::styled(format!("{age} old, node {node}"), style(Tone::Quiet))
+            Span::styled(format!("{age} old, node {node}"), style(Tone::Dim))
         }
-        Some((age, _)) => Span::styled(format!("{age} old"), style(Tone::Quiet)),
+        Some((age, _)) => Span::styled(format!("{age} old"), style(Tone::Dim)),
     };
     let counts = [
-        (state.count(Group::Waits), "waiting", Tone::Care),
+        (state.count(Group::Waiting), "waiting", Tone::Warning),
         (state.data.alarms.len(), "alarms", Tone::Bad),
         (state.count(Group::Failed), "failed", Tone::Bad),
-        (state.count(Group::Works), "working", Tone::Good),
+        (state.count(Group::Working), "working", Tone::Good),
         (state.count(Group::Idle), "idle", Tone::Plain),
         (state.count(Group::Queued), "queued", Tone::Plain),
-        (state.count(Group::Rests), "resting", Tone::Quiet),
+        (state.count(Group::Resting), "resting", Tone::Dim),
     ];
     let mut line = Line::default();
     for (at, (count, word, tone)) in counts.into_iter().enumerate().filter(|_| state.confirmed.is_some()) {
@@ -171,22 +171,22 @@ fn tabs(state: &State) -> Line<'static> {
     }
     let position = format!("{}/{}", state.selection().map_or(0, |at| at + 1), state.rows.len());
     if let Some(gap) = state.size.0.checked_sub(line.width() + position.len() + 1) {
-        line.push_span(Span::styled(format!(" {}{position}", " ".repeat(gap)), style(Tone::Quiet)));
+        line.push_span(Span::styled(format!(" {}{position}", " ".repeat(gap)), style(Tone::Dim)));
     }
     line
 }
 
-fn list(state: &mut State, room: usize) -> Lines {
+fn list(state: &mut State, free_rows: usize) -> Lines {
     let width = state.size.0;
     let mut lines = vec![tabs(state)];
     if state.tab == Tab::Cluster {
         let alarms = state.data.alarms.iter().map(|alarm| format!("alarm: {alarm}\n"));
-        lines.extend(wrapped(&alarms.collect::<String>(), Tone::Bad, width, room / 2));
+        lines.extend(wrapped(&alarms.collect::<String>(), Tone::Bad, width, free_rows / 2));
     }
     if state.tab == Tab::Audit {
         match &state.data.audit_note {
-            Some(Ok(note)) => lines.extend(wrapped(note, Tone::Care, width, room / 4)),
-            Some(Err(problem)) => lines.extend(wrapped(problem, Tone::Bad, width, room / 4)),
+            Some(Ok(note)) => lines.extend(wrapped(note, Tone::Warning, width, free_rows / 4)),
+            Some(Err(problem)) => lines.extend(wrapped(problem, Tone::Bad, width, free_rows / 4)),
             None => {}
         }
     }
@@ -195,28 +195,28 @@ fn list(state: &mut State, room: usize) -> Lines {
             Some((_, why)) => why,
             None if state.confirmed.is_none() => "",
             None if state.tab == Tab::Audit && !matches!(state.data.audit_note, Some(Ok(_))) => "",
-            None if state.filter.is_empty() => state.tab.when_empty(),
+            None if state.filter.is_empty() => state.tab.empty_text(),
             None => "Nothing matches the filter; Esc clears it.",
         };
-        lines.extend(wrapped(&format!("\n{text}"), Tone::Plain, width, room));
+        lines.extend(wrapped(&format!("\n{text}"), Tone::Plain, width, free_rows));
         return lines;
     }
-    let height = room.saturating_sub(lines.len() + 1);
+    let height = free_rows.saturating_sub(lines.len() + 1);
     state.scroll(height);
-    let seen = || state.rows.iter().enumerate().skip(state.top).take(height);
-    let heads: Vec<String> = state.tab.heads().iter().map(|&head| head.into()).collect();
-    let cells: Vec<_> = seen().map(|(_, row)| row.cells(state.tab, state.now_ms)).collect();
-    let columns = columns(&heads, &cells, width - 2);
-    lines.push(Line::styled(format!("  {}", aligned(&heads, &columns)), style(Tone::Quiet)));
-    lines.extend(seen().zip(&cells).map(|((at, row), cells)| {
-        choice(&aligned(cells, &columns), style(row.tone()), state.selection() == Some(at))
+    let visible_rows = || state.rows.iter().enumerate().skip(state.scroll_offset).take(height);
+    let headers: Vec<String> = state.tab.headers().iter().map(|&head| head.into()).collect();
+    let cells: Vec<_> = visible_rows().map(|(_, row)| row.cells(state.tab, state.now_ms)).collect();
+    let columns = columns(&headers, &cells, width - 2);
+    lines.push(Line::styled(format!("  {}", aligned(&headers, &columns)), style(Tone::Dim)));
+    lines.extend(visible_rows().zip(&cells).map(|((at, row), cells)| {
+        selectable_line(&aligned(cells, &columns), style(row.tone()), state.selection() == Some(at))
     }));
     lines
 }
 
 /// The list of budgets, and below it the chart of spending per day.
-fn budgets(state: &mut State, room: usize) -> Lines {
-    let (width, height) = (state.size.0, (room / 2).min(CHART_ROWS_MAX));
+fn budgets(state: &mut State, free_rows: usize) -> Lines {
+    let (width, height) = (state.size.0, (free_rows / 2).min(CHART_ROWS_MAX));
     let selected = match state.selected_row() {
         Some(Row::Budget(budget)) => Some(&**budget),
         _ => None,
@@ -229,14 +229,15 @@ fn budgets(state: &mut State, room: usize) -> Lines {
         Some(Err(problem)) => wrapped(problem, Tone::Bad, width, height),
         _ => Lines::new(),
     };
-    let list_rows = room.saturating_sub(chart.len());
+    let list_rows = free_rows.saturating_sub(chart.len());
     let mut lines = list(state, list_rows);
     lines.resize(list_rows, Line::default());
     lines.extend(chart);
     lines
 }
 
-fn choice(text: &str, style: Style, is_chosen: bool) -> Line<'static> {
+/// One line of a list, marked and highlighted if it is selected.
+fn selectable_line(text: &str, style: Style, is_chosen: bool) -> Line<'static> {
     if is_chosen {
         Line::styled(format!("> {text}"), style.reversed())
     } else {
@@ -244,10 +245,10 @@ fn choice(text: &str, style: Style, is_chosen: bool) -> Line<'static> {
     }
 }
 
-/// The columns that fit, each with its width. The last one gets the rest.
-fn columns(heads: &[String], rows: &[Vec<String>], width: usize) -> Vec<(usize, usize)> {
-    let last = heads.len() - 1;
-    let widest = |at: usize| rows.iter().map(|row| row[at].width()).fold(heads[at].len(), usize::max);
+/// Returns the index and the width of each column that fits. The last column gets the remaining width.
+fn columns(headers: &[String], rows: &[Vec<String>], width: usize) -> Vec<(usize, usize)> {
+    let last = headers.len() - 1;
+    let widest = |at: usize| rows.iter().map(|row| row[at].width()).fold(headers[at].len(), usize::max);
     let mut columns: Vec<_> = (0..last).map(|at| (at, widest(at).min(COLUMN_MAX).min(width / 2))).collect();
     let used = |columns: &[(usize, usize)]| columns.iter().map(|(_, width)| width + 2).sum::<usize>();
     while columns.len() > 2 && used(&columns) + widest(last).min(LAST_COLUMN_MIN) > width {
@@ -265,17 +266,18 @@ fn aligned(cells: &[String], columns: &[(usize, usize)]) -> String {
     columns.iter().map(padded).collect::<Vec<_>>().join("  ")
 }
 
+/// The key hints for the bottom line, which depend on the selected row.
 fn list_keys(state: &State) -> String {
     let filter = cell(&state.filter);
     if state.is_filtering {
         return format!("/{filter}▏  Enter keeps it  Esc clears it");
     }
-    let own = match state.selected_row() {
-        Some(Row::Work(work)) if work.question.is_some() => "a answer  Enter attach  l logs  K kill  ",
-        Some(Row::Work(work)) if work.group == Group::Queued => "e explain  K kill  ",
-        Some(Row::Work(work)) if work.entry.is_live => "Enter attach  l logs  e explain  m move  K kill  ",
-        Some(Row::Work(work)) if work.entry.session.is_empty() => "l logs  e explain  ",
-        Some(Row::Work(_)) => "r resume  c conversation  l logs  ",
+    let row_keys = match state.selected_row() {
+        Some(Row::Item(item)) if item.question.is_some() => "a answer  Enter attach  l logs  K kill  ",
+        Some(Row::Item(item)) if item.group == Group::Queued => "e explain  K kill  ",
+        Some(Row::Item(item)) if item.entry.is_live => "Enter attach  l logs  e explain  m move  K kill  ",
+        Some(Row::Item(item)) if item.entry.session.is_empty() => "l logs  e explain  ",
+        Some(Row::Item(_)) => "r resume  c conversation  l logs  ",
         Some(Row::Question(_)) => "Enter answer  o observe  c conversation  ",
         Some(Row::Host(_)) => "Enter what runs there  ",
         Some(Row::Audit(_)) => "Enter details  ",
@@ -283,57 +285,58 @@ fn list_keys(state: &State) -> String {
         _ => "",
     };
     let filter = if filter.is_empty() { String::new() } else { format!("/{filter}  Esc clears  ") };
-    format!("? keys  {filter}{own}n new  / filter  q quit")
+    format!("? keys  {filter}{row_keys}n new  / filter  q quit")
 }
 
-fn host_choices(hosts: &[Rc<Host>], chosen: usize, room: usize) -> Lines {
+fn host_choices(hosts: &[Rc<Host>], chosen: usize, free_rows: usize) -> Lines {
     let line = |(at, host): (usize, &Rc<Host>)| {
         let text = format!("{}  ({} of {} slots used)", cell(&host.name), host.slots_used, host.slots);
-        choice(&text, Style::new(), at == chosen)
+        selectable_line(&text, Style::new(), at == chosen)
     };
-    hosts.iter().enumerate().skip((chosen + 1).saturating_sub(room)).take(room).map(line).collect()
+    hosts.iter().enumerate().skip((chosen + 1).saturating_sub(free_rows)).take(free_rows).map(line).collect()
 }
 
-fn question(ask: &mut Ask, width: usize, room: usize, now_ms: i64) -> (Lines, String) {
-    if ask.phase == Phase::Loaded {
-        ask.phase = Phase::Shown { since_ms: now_ms };
+/// Returns the lines of a question dialog and its key hints.
+fn question(dialog: &mut QuestionDialog, width: usize, free_rows: usize, now_ms: i64) -> (Lines, String) {
+    if dialog.phase == Phase::Loaded {
+        dialog.phase = Phase::Shown { since_ms: now_ms };
     }
-    let question = Rc::clone(&ask.question);
-    let mut below = wrapped(&ask.problem, Tone::Bad, width, room / 4);
-    let half = (room / 2).saturating_sub(below.len()).max(1);
-    if let Some(typed) = &ask.typed {
+    let question = Rc::clone(&dialog.question);
+    let mut below = wrapped(&dialog.problem, Tone::Bad, width, free_rows / 4);
+    let half = (free_rows / 2).saturating_sub(below.len()).max(1);
+    if let Some(typed) = &dialog.typed {
         let label = if question.kind == "options" { "Your answer" } else { "Deny, because" };
         let rows = wrap(&escape_invisible(&format!("{label}: {typed}▏")), width);
         below.extend(rows[rows.len().saturating_sub(half)..].iter().cloned().map(Line::from));
-    } else if ask.phase != Phase::Gone {
-        let first = (ask.chosen.unwrap_or(0) + 1).saturating_sub(half);
+    } else if dialog.phase != Phase::Gone {
+        let first = (dialog.chosen.unwrap_or(0) + 1).saturating_sub(half);
         below.extend(question.choices.iter().enumerate().skip(first).take(half).map(|(at, label)| {
-            choice(
+            selectable_line(
                 &cut(&format!("{} {}", at + 1, cell(label)), width - 2),
                 Style::new(),
-                ask.chosen == Some(at),
+                dialog.chosen == Some(at),
             )
         }));
     }
-    let height = room.saturating_sub(below.len() + 2).max(1);
-    let text: Lines = ask.text.fit(width, height).iter().cloned().map(Line::from).collect();
+    let height = free_rows.saturating_sub(below.len() + 2).max(1);
+    let text: Lines = dialog.text.fit(width, height).iter().cloned().map(Line::from).collect();
     let waited = time::span(now_ms - question.asked_at_unix_ms);
     let title =
-        format!("{} asks: {} ({}, for {waited})", question.session_name, asks(&question), question.project);
-    // Blank lines must not make a long command look as if it had ended.
-    let rule = match ask.text.rows_below() {
-        0 => Line::styled("─".repeat(width), style(Tone::Quiet)),
-        more => Line::styled(format!("{:─<width$}", format!("── ↓ {more} more to read ")), style(Tone::Care)),
+        format!("{} asks: {} ({}, for {waited})", question.session_name, question_topic(&question), question.project);
+    // The rule below the text says when more follows, so that blank lines cannot hide the rest of a long command.
+    let rule = match dialog.text.rows_below() {
+        0 => Line::styled("─".repeat(width), style(Tone::Dim)),
+        more => Line::styled(format!("{:─<width$}", format!("── ↓ {more} more to read ")), style(Tone::Warning)),
     };
-    let lines = [vec![title_line(&title, &ask.text.position(), width)], text, vec![rule], below].concat();
-    let keys = match ask.phase {
+    let lines = [vec![title_line(&title, &dialog.text.position(), width)], text, vec![rule], below].concat();
+    let keys = match dialog.phase {
         Phase::Gone => "Esc back".into(),
         Phase::Sending => "sending…".into(),
-        _ if !ask.is_ready(now_ms) => "reading…  Esc back".into(),
-        _ if ask.typed.is_some() => "Enter sends it  Esc back to the choices".into(),
+        _ if !dialog.is_ready(now_ms) => "reading…  Esc back".into(),
+        _ if dialog.typed.is_some() => "Enter sends it  Esc back to the choices".into(),
         _ => {
             let choose = match question.choices.len() {
-                _ if ask.chosen.is_some() => "Enter sends it  ".into(),
+                _ if dialog.chosen.is_some() => "Enter sends it  ".into(),
                 0 => String::new(),
                 count => format!("1-{} choose  ", count.min(9)),
             };
