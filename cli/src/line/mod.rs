@@ -90,14 +90,18 @@ pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocati
     let trailing_globals = Globals::from_arg_matches(&typed)?;
     let mut smart = SmartArgs::from_arg_matches(&typed)?;
     smart.new |= !smart.is_bare(&typed) || globals.god.is_some() || trailing_globals.god.is_some();
-    Ok(Invocation { globals: globals.merged(trailing_globals, &typed), action: Action::Smart(Box::new(smart)) })
+    Ok(Invocation {
+        globals: globals.merged(trailing_globals, &typed),
+        action: Action::Smart(Box::new(smart)),
+    })
 }
 
 /// Moves `--global` to directly after `quotas set`. It takes the place of the positional project argument, but users may type it
 /// anywhere.
 fn move_global_flag(mut line: Vec<OsString>) -> Vec<OsString> {
     let options = &line[..line.iter().position(|word| word == "--").unwrap_or(line.len())];
-    let first = options.windows(2).position(|words| words[0] == "quotas" && words[1] == "set").map(|at| at + 2);
+    let first =
+        options.windows(2).position(|words| words[0] == "quotas" && words[1] == "set").map(|at| at + 2);
     let typed = options.iter().position(|word| word == "--global");
     if let Some((first, typed)) = first.zip(typed).filter(|(first, typed)| first < typed) {
         line[first..=typed].rotate_right(1);

@@ -210,7 +210,8 @@ pub(crate) fn refuse_reserved(name: &str) -> Result<(), Failure> {
 /// planned command.
 // RENAME: start_command_for
 pub(crate) fn reached_by(project: &str) -> String {
-    let is_command = PLANNED_COMMANDS.contains(&project) || super::command_names().iter().any(|name| name == project);
+    let is_command =
+        PLANNED_COMMANDS.contains(&project) || super::command_names().iter().any(|name| name == project);
     format!("stratavore {}{project}", if is_command { "launch " } else { "" })
 }
 

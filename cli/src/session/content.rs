@@ -43,7 +43,13 @@ pub(crate) struct Content {
 pub(crate) async fn read(app: &App, session: &Session, with_files: bool) -> Result<Content> {
     let store = Store::new(app, "read the session");
     let end = conversation::ends(&store, &session.id).await?.pop();
-    collect_records(&store, Records::until(&store, &session.id, end).await?, end.unwrap_or_default(), with_files).await
+    collect_records(
+        &store,
+        Records::until(&store, &session.id, end).await?,
+        end.unwrap_or_default(),
+        with_files,
+    )
+    .await
 }
 
 /// Like [`read`], but first asks the session's host to checkpoint the current files. If the host cannot, the user is told how old the
@@ -76,7 +82,10 @@ pub(crate) async fn late(app: &App, session: &Session) -> Result<Vec<Content>> {
     let mut all = Vec::new();
     for end in ends {
         let resume_offset = parts.iter().find(|part| part.epoch == end.epoch).map_or(0, |part| part.offset);
-        all.push(collect_records(&store, Records::of(&session.id, vec![end]).skipping(resume_offset), end, false).await?);
+        all.push(
+            collect_records(&store, Records::of(&session.id, vec![end]).skipping(resume_offset), end, false)
+                .await?,
+        );
     }
     all.retain(|content| !content.said.is_empty() || !content.marks.is_empty());
     Ok(all)
@@ -89,7 +98,12 @@ pub(crate) async fn until(app: &App, session: &Session, end: Point) -> Result<Co
     collect_records(&store, Records::until(&store, &session.id, Some(end)).await?, end, false).await
 }
 
-async fn collect_records(store: &Store<'_>, mut records: Records, end: Point, with_files: bool) -> Result<Content> {
+async fn collect_records(
+    store: &Store<'_>,
+    mut records: Records,
+    end: Point,
+    with_files: bool,
+) -> Result<Content> {
     let (mut content, mut turn) = (Content { end, ..Content::default() }, 1);
     while let Some(record) = records.next(store).await? {
         match record {

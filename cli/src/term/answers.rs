@@ -47,7 +47,8 @@ impl Answers {
                 }
                 _ => {
                     rest.append(&mut self.held);
-                    if byte == 0x1b && !self.pending.is_empty() { &mut self.held } else { &mut rest }.push(byte);
+                    if byte == 0x1b && !self.pending.is_empty() { &mut self.held } else { &mut rest }
+                        .push(byte);
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Makes every character of a text visible. `top` and `attach` use this for the text of an agent's question, because a user must be
+//! Makes every character of a text visible. `top`, `attach` and `acp` use this for an agent's question, because a user must be
 //! able to read everything that they approve.
 
 /// Replaces each character that a terminal would execute or hide with its Rust escape, such as `\u{1b}`. Newlines and tabs are kept.

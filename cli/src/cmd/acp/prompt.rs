@@ -226,7 +226,11 @@ fn why_blocked(session: &Session) -> String {
 }
 
 fn check_finished(turn: &Turn, session: &Session) -> Result<()> {
-    if session.state == "failed" || !turn.has_happened(session) { Err(unfinished_turn(session)) } else { Ok(()) }
+    if session.state == "failed" || !turn.has_happened(session) {
+        Err(unfinished_turn(session))
+    } else {
+        Ok(())
+    }
 }
 
 fn unfinished_turn(session: &Session) -> Failure {

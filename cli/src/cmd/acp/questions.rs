@@ -20,6 +20,7 @@ use crate::app::App;
 use crate::client;
 use crate::errors::Result;
 use crate::filter::one_line;
+use crate::term::visible::escape_invisible;
 
 const TITLE_CHARS_MAX: usize = 120;
 
@@ -107,13 +108,15 @@ impl<'a> Questions<'a> {
                 false => format!("{full_text}\n[The rest cannot be shown: {}]", response.problem),
             };
         }
+        let full_text = escape_invisible(&full_text);
         let mut title: String =
             one_line(&format!("{}: {full_text}", question.tool)).chars().take(TITLE_CHARS_MAX + 1).collect();
         if title.chars().count() > TITLE_CHARS_MAX {
             title.pop();
             title.push('…');
         }
-        let (kind, content) = (kind_of(&question.tool), vec![ToolCallContent::from(text::fenced(&full_text))]);
+        let (kind, content) =
+            (kind_of(&question.tool), vec![ToolCallContent::from(text::fenced(&full_text))]);
         let call = ToolCall::new(question.id.clone(), title.clone()).kind(kind).content(content.clone());
         view.send(SessionUpdate::ToolCall(call));
         let fields = ToolCallUpdateFields::new().title(title).kind(kind).content(content);

@@ -40,7 +40,8 @@ pub(super) fn message(blocks: &[ContentBlock], cwd: &Path) -> Result<String> {
                 let EmbeddedResourceResource::TextResourceContents(file) = &embedded.resource else {
                     return Err(refused("it holds a file that is no text", "leave that out"));
                 };
-                attached += &format!("\n\n{} in the editor:\n{}", relative_path(&file.uri, cwd), fenced(&file.text));
+                attached +=
+                    &format!("\n\n{} in the editor:\n{}", relative_path(&file.uri, cwd), fenced(&file.text));
                 relative_path(&file.uri, cwd)
             }
             _ => return Err(refused("images and sounds are not passed on", "leave them out")),

@@ -168,7 +168,11 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    async fn handle_next_event(&mut self, resized: &mut Signal, continued: &mut Signal) -> Result<Option<End>> {
+    async fn handle_next_event(
+        &mut self,
+        resized: &mut Signal,
+        continued: &mut Signal,
+    ) -> Result<Option<End>> {
         self.send_pending();
         self.screen.flush()?;
         if self.detach_deadline.is_some() && self.unsent() == 0 {
@@ -329,7 +333,9 @@ impl<'a> Attachment<'a> {
         match step {
             AttachAction::Ready(ready) => self.on_ready(&ready)?,
             AttachAction::Draw { snapshot, skipped } => self.draw(&snapshot, skipped),
-            AttachAction::Ask(query) => self.screen.display.queue_query(&self.answers.register_query(query.id, &query.data)),
+            AttachAction::Ask(query) => {
+                self.screen.display.queue_query(&self.answers.register_query(query.id, &query.data))
+            }
             AttachAction::Show { data, stderr, lost } => {
                 if lost > 0 && self.options.raw {
                     view::tell(&format!(
@@ -356,8 +362,10 @@ impl<'a> Attachment<'a> {
         self.fit();
         let size = snapshot.size.map_or(stratavore_screen::DEFAULT_SIZE, screen_size);
         // The window may have changed before we listened for changes.
-        self.resize =
-            self.size().filter(|window| self.progress.is_driver() && screen_size(*window) != size).or(self.resize);
+        self.resize = self
+            .size()
+            .filter(|window| self.progress.is_driver() && screen_size(*window) != size)
+            .or(self.resize);
         self.screen.display.snapshot(&snapshot.data, size, &snapshot.scrollback);
         if let Some(greeting) = self.greeting.take() {
             self.show_notice_as(Notice::Greeting { until: Instant::now() + GREETING_DURATION }, &greeting);
@@ -394,7 +402,8 @@ impl<'a> Attachment<'a> {
         }
         // If the driver has resized the runner's terminal meanwhile, reopen the stream to get a full screen of the new size.
         let sizes = ready.size.map(screen_size).zip(self.screen.display.size());
-        if !ready.driver && sizes.is_some_and(|(now, drawn)| now != drawn) && self.progress.request_snapshot() {
+        if !ready.driver && sizes.is_some_and(|(now, drawn)| now != drawn) && self.progress.request_snapshot()
+        {
             self.wire.reopen();
         }
         if std::mem::take(&mut self.may_have_lost_input) {
@@ -422,7 +431,8 @@ impl<'a> Attachment<'a> {
         keyboard.take_digit().into_iter().for_each(|at| self.questions.answer(at));
         self.key_timeout_at = keyboard.is_waiting().then(|| Instant::now() + DETACH_KEY_TIMEOUT);
         // An observer has no other use for Ctrl-C.
-        if (self.options.observe && typed.forward.contains(&0x03)) || (typed.detach && self.detach_deadline.is_some())
+        if (self.options.observe && typed.forward.contains(&0x03))
+            || (typed.detach && self.detach_deadline.is_some())
         {
             return Some(End::Detached);
         }
@@ -430,7 +440,10 @@ impl<'a> Attachment<'a> {
         if typed.forward.first().is_some_and(|first| *first != 0x1b) {
             self.end_greeting();
             if !self.progress.is_driver() && self.screen.is_lent() && self.notice.is_none() {
-                self.show_notice(&format!("you watch; to type: stratavore attach {} --steal", self.options.runner));
+                self.show_notice(&format!(
+                    "you watch; to type: stratavore attach {} --steal",
+                    self.options.runner
+                ));
             }
         }
         self.forward(&typed.forward);
@@ -481,7 +494,8 @@ impl<'a> Attachment<'a> {
         if self.unsent() == 0 || self.keyboard.is_none() {
             self.stalled_input = None;
         } else {
-            self.stalled_input.get_or_insert_with(|| StalledInput { since: Instant::now(), is_reported: false });
+            self.stalled_input
+                .get_or_insert_with(|| StalledInput { since: Instant::now(), is_reported: false });
         }
     }
 

@@ -149,14 +149,20 @@ async fn only_or_newest(app: &App) -> Result<String> {
 
 /// Attaches until the runner ends or the user detaches. On a terminal this follows the runner through restarts. Raw output ends with the
 /// start that it was opened for.
-async fn attach_across_restarts(app: &App, mut options: AttachOptions, detach_keys: Option<&str>) -> Result<ExitCode> {
+async fn attach_across_restarts(
+    app: &App,
+    mut options: AttachOptions,
+    detach_keys: Option<&str>,
+) -> Result<ExitCode> {
     let name = options.runner.clone();
     if !options.raw {
         // Errors are ignored here, because the attach call reports them.
         let request = || GetRunnerRequest { runner: name.clone(), read: Some(ReadOptions { stale: true }) };
         let lookup = app.client()?.once(async |channel| client::runners(channel).get_runner(request()).await);
-        let runner =
-            Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, lookup)).await.ok().and_then(|answer| answer.ok()?.runner);
+        let runner = Box::pin(tokio::time::timeout(LOOKUP_TIMEOUT, lookup))
+            .await
+            .ok()
+            .and_then(|answer| answer.ok()?.runner);
         options.questions_of = match &runner {
             Some(runner) => next_start::has_session(runner).then(|| runner.id.clone()),
             None => Some(name.clone()),
@@ -248,7 +254,8 @@ async fn attach_to_start(
         ..options.clone()
     });
     let size = raw::window_size();
-    let (wire, first) = Wire::open(app.client()?, &format!("attach to {name}"), progress.open_request(size)).await?;
+    let (wire, first) =
+        Wire::open(app.client()?, &format!("attach to {name}"), progress.open_request(size)).await?;
     let greeting = (!options.raw && greet)
         .then(|| format!("attached to {name}; detach: {}", describe_keys(detach_keys)));
     if let Some(greeting) = &greeting {

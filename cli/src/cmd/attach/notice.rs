@@ -6,13 +6,9 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Notice {
     /// Says how to detach. It also disappears when the user types or the runner writes much output.
-    Greeting {
-        until: Instant,
-    },
+    Greeting { until: Instant },
     /// Any other notice.
-    Timed {
-        until: Instant,
-    },
+    Timed { until: Instant },
     /// Says that the connection is lost. It stays until the connection is back.
     Lost,
 }

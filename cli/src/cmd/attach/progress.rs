@@ -293,7 +293,10 @@ mod tests {
         assert!(progress.open_request(None).steal);
         progress.on_message(ready(true));
         progress.typing.push(b"abc");
-        progress.on_message(message(Message::Driver(AttachDriver { driver: false, driver_name: "bob".to_owned() })));
+        progress.on_message(message(Message::Driver(AttachDriver {
+            driver: false,
+            driver_name: "bob".to_owned(),
+        })));
         let lost_input = LostInput::Replaced { by: "bob".to_owned(), bytes: 3 };
         assert_eq!((progress.take_lost_input(), progress.take_lost_input()), (Some(lost_input), None));
         let again = progress.open_request(None);

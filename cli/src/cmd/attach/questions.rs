@@ -63,7 +63,10 @@ async fn watch_questions(client: &Client, session: String, sender: &mpsc::Sender
         {
             Ok(mut stream) => {
                 while let Ok(Some(update)) = stream.message().await {
-                    let first = update.questions.into_iter().find(|question| question.hidden && question.state == "open");
+                    let first = update
+                        .questions
+                        .into_iter()
+                        .find(|question| question.hidden && question.state == "open");
                     sender.send(Update::Asked(first.map(Box::new))).await.ok();
                 }
             }
@@ -74,7 +77,11 @@ async fn watch_questions(client: &Client, session: String, sender: &mpsc::Sender
     }
 }
 
-async fn send_answers(client: &Client, mut typed: mpsc::Receiver<(String, String)>, sender: &mpsc::Sender<Update>) {
+async fn send_answers(
+    client: &Client,
+    mut typed: mpsc::Receiver<(String, String)>,
+    sender: &mpsc::Sender<Update>,
+) {
     while let Some((question, choice)) = typed.recv().await {
         let answer = AnswerQuestionRequest { question, choice, through: "cli".into(), ..Default::default() };
         let call = async |channel, request_id| {

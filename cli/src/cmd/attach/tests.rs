@@ -192,7 +192,8 @@ async fn a_terminal_gets_one_snapshot_and_then_resumes_from_its_offset() {
 #[tokio::test]
 async fn a_refusal_is_reported_without_retries() {
     let fixture = set_up(true).await;
-    let refused = Wire::open(&fixture.client, "attach", Progress::new(options(false, false)).open_request(None)).await;
+    let refused =
+        Wire::open(&fixture.client, "attach", Progress::new(options(false, false)).open_request(None)).await;
     assert_eq!(refused.unwrap_err().exit(), Exit::Conflict);
     let stolen = AttachOptions { steal: true, ..options(false, false) };
     assert!(Wire::open(&fixture.client, "attach", Progress::new(stolen).open_request(None)).await.is_ok());

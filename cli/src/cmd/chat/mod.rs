@@ -91,7 +91,12 @@ pub(super) async fn get_with_retries(app: &App, name: &str) -> Result<Session> {
 
 /// Sends a message to a session that is not busy, which begins a turn. A session without a runner is resumed first; with `no_queue` the
 /// resume is refused if it would have to wait in the queue.
-pub(super) async fn send_message(app: &App, session: &Session, message: &str, no_queue: bool) -> Result<Turn> {
+pub(super) async fn send_message(
+    app: &App,
+    session: &Session,
+    message: &str,
+    no_queue: bool,
+) -> Result<Turn> {
     if session::kind(session) == Kind::Command {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
             .cause("it is a plain command")

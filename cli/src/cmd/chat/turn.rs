@@ -46,8 +46,9 @@ impl Turn {
             return false;
         }
         let (summary, idle) = (summary(session), now - *self.idle_since.get_or_insert(now));
-        let is_stored =
-            summary.checkpoint_turn >= summary.turns || summary.checkpoint.is_empty() || !summary.problem.is_empty();
+        let is_stored = summary.checkpoint_turn >= summary.turns
+            || summary.checkpoint.is_empty()
+            || !summary.problem.is_empty();
         !session.live
             || idle >= TIMEOUT
             || if summary.turns >= self.number {
@@ -87,7 +88,10 @@ mod tests {
             assert!(!turn.is_over(&early, now), "{early:?}");
         }
         assert!(turn.is_over(&session_in("idle", 2, 2), now) && turn.has_happened(&session_in("idle", 2, 2)));
-        assert!(turn.is_over(&session_in("resting", 1, 1), now) && !turn.has_happened(&session_in("resting", 1, 1)));
+        assert!(
+            turn.is_over(&session_in("resting", 1, 1), now)
+                && !turn.has_happened(&session_in("resting", 1, 1))
+        );
     }
 
     #[test]

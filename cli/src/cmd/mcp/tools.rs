@@ -146,9 +146,14 @@ impl<'a> Tools<'a> {
             Files::Empty => "--workspace=scratch",
         };
         let limit = arguments.token_limit.map(|limit| limit.to_string());
+        let value_options = [
+            ("name", arguments.name),
+            ("agent", arguments.agent),
+            ("model", arguments.model),
+            ("token-limit", limit),
+        ];
         let value_options =
-            [("name", arguments.name), ("agent", arguments.agent), ("model", arguments.model), ("token-limit", limit)];
-        let value_options = value_options.into_iter().filter_map(|(option, value)| Some(format!("--{option}={}", value?)));
+            value_options.into_iter().filter_map(|(option, value)| Some(format!("--{option}={}", value?)));
         let options: Vec<_> = value_options.chain([files.into(), "--no-queue".into()]).collect();
         let started =
             Box::pin(chat::start(self.app, chat::launch_args(&project, &options)?, &arguments.prompt)).await;
@@ -174,8 +179,9 @@ impl<'a> Tools<'a> {
                 .cause(cause)
                 .next("call wait_for_session first; only a person answers its questions"));
         }
-        let turn =
-            Box::pin(chat::send_message(self.app, &session, &arguments.message, true)).await.map_err(with_tool_advice)?;
+        let turn = Box::pin(chat::send_message(self.app, &session, &arguments.message, true))
+            .await
+            .map_err(with_tool_advice)?;
         self.track_turn(&session, turn);
         let session = Box::pin(chat::get_with_retries(self.app, &session.id)).await?;
         Box::pin(self.wait_after_sending(session, arguments.wait_seconds)).await
@@ -203,7 +209,11 @@ impl<'a> Tools<'a> {
     /// suspended for lack of budget or capacity.
     fn is_newly_blocked(&self, session: &Session) -> bool {
         let is_blocked = matches!(session.state.as_str(), "waiting" | "parked");
-        let blocker =             if is_blocked { session.state.clone() + &session::summary(session).detail } else { String::new() };
+        let blocker = if is_blocked {
+            session.state.clone() + &session::summary(session).detail
+        } else {
+            String::new()
+        };
         let mut pending = self.pending.borrow_mut();
         let before =
             std::mem::replace(&mut pending.entry(session.id.clone()).or_default().reported, blocker.clone());
@@ -233,15 +243,17 @@ impl<'a> Tools<'a> {
         let session = session::get(self.app, &arguments.session).await?;
         let content = Box::pin(content::read(self.app, &session, false)).await?;
         let mut bytes_left = TEXT_BYTES_MAX;
-        let newest = content.said.iter().rev().take(arguments.last.unwrap_or(20).min(1000)).map_while(|message| {
-            let text = (bytes_left > 0).then(|| truncate(&message.text, bytes_left))?;
-            bytes_left = bytes_left.saturating_sub(text.len());
-            Some(json!({"turn": message.turn, "role": message.role, "text": text}))
-        });
+        let newest =
+            content.said.iter().rev().take(arguments.last.unwrap_or(20).min(1000)).map_while(|message| {
+                let text = (bytes_left > 0).then(|| truncate(&message.text, bytes_left))?;
+                bytes_left = bytes_left.saturating_sub(text.len());
+                Some(json!({"turn": message.turn, "role": message.role, "text": text}))
+            });
         let mut messages: Vec<_> = newest.collect();
         messages.reverse();
         let earlier = content.said.len() - messages.len();
-        let mut read = json!({"session": session_json(&session), "messages": messages, "earlier_messages": earlier});
+        let mut read =
+            json!({"session": session_json(&session), "messages": messages, "earlier_messages": earlier});
         if arguments.diff == Some(true) {
             read["diff"] = Box::pin(self.diff(&session, &content)).await?;
         }
@@ -275,7 +287,8 @@ impl<'a> Tools<'a> {
             page_token: String::new(),
         };
         let (all, _) = session::list(self.app, request).await?;
-        let shown: Vec<_> = all.iter().take(arguments.limit.unwrap_or(50).min(500)).map(session_json).collect();
+        let shown: Vec<_> =
+            all.iter().take(arguments.limit.unwrap_or(50).min(500)).map(session_json).collect();
         Ok(json!({"total": all.len(), "sessions": shown}))
     }
 
@@ -330,7 +343,11 @@ fn session_json(session: &Session) -> Value {
 
 /// The agent's last reply since the last message to it.
 fn last_answer(messages: &[TranscriptMessage]) -> Option<String> {
-    let last = messages.iter().rev().take_while(|message| message.role != "person").find(|message| message.role == "agent");
+    let last = messages
+        .iter()
+        .rev()
+        .take_while(|message| message.role != "person")
+        .find(|message| message.role == "agent");
     last.map(|message| truncate(&message.text, TEXT_BYTES_MAX))
 }
 

@@ -114,7 +114,8 @@ async fn to_directory(app: &App, session: &Session, content: &Content, dir: &Pat
     fs::write(dir.join("conversation.txt"), view::session::transcript(&content.said, true))
         .map_err(write_failure)?;
     // The file names come from a host, so they must not point outside the directory.
-    let stays_inside = |name: &str| Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+    let stays_inside =
+        |name: &str| Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
     for (name, text) in content.files.iter().filter(|(name, _)| stays_inside(name)) {
         let path = dir.join("transcripts").join(name);
         path.parent()

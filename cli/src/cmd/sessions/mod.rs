@@ -123,7 +123,8 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
             text += &view::session::transcript(&late, false);
         }
         item["transcript"] = json!(messages);
-        item["late"] = late.iter().map(|message| json!({"role": message.role, "text": message.text})).collect();
+        item["late"] =
+            late.iter().map(|message| json!({"role": message.role, "text": message.text})).collect();
     }
     match app.output() {
         Output::Table => view::print(&text),

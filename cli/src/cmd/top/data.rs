@@ -81,7 +81,10 @@ impl Entry {
         let is_live = !view::runner::is_ended(runner);
         Self {
             runner: runner.id.clone(),
-            session: spec.and_then(|spec| spec.session.as_ref()).map(|session| session.id.clone()).unwrap_or_default(),
+            session: spec
+                .and_then(|spec| spec.session.as_ref())
+                .map(|session| session.id.clone())
+                .unwrap_or_default(),
             name: cell(&runner.name),
             project: cell(&runner.project),
             host: cell(&runner.host),

@@ -66,7 +66,9 @@ impl Dialog {
                     now,
                 }));
             }
-            (Self::Move { hosts, at, .. }, _) => *at = index_after_key(*at, key, page, hosts.len()).unwrap_or(*at),
+            (Self::Move { hosts, at, .. }, _) => {
+                *at = index_after_key(*at, key, page, hosts.len()).unwrap_or(*at)
+            }
             (Self::Pager { text, .. }, _) => text.scroll(key, page),
         }
         KeyResult::Stay(None)

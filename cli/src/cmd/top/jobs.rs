@@ -39,9 +39,10 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
             let response = Box::pin(response).await.map(Box::new).map_err(describe);
             Message::Question { id, response }
         }
-        Effect::Answer { id, choice, text } => {
-            Message::Answered { outcome: Box::pin(answer(feed, &id, choice, text)).await.map_err(describe), id }
-        }
+        Effect::Answer { id, choice, text } => Message::Answered {
+            outcome: Box::pin(answer(feed, &id, choice, text)).await.map_err(describe),
+            id,
+        },
         Effect::Kill { runner, name } => Message::Done(kill(feed, runner, &name).await.map_err(describe)),
         Effect::Move { session, host, now } => {
             let show_progress = |text: &str| drop(feed.sender.try_send(Message::Done(Ok(text.to_owned()))));
@@ -70,7 +71,11 @@ async fn explanation(feed: Feed<'_>, runner: &str) -> Result<String> {
 async fn conversation(feed: Feed<'_>, id: &str) -> Result<String> {
     let session = session::get(feed.app, id).await?;
     let messages = content::read(feed.app, &session, false).await?.said;
-    Ok(if messages.is_empty() { "nothing has been said".into() } else { view::session::transcript(&messages, true) })
+    Ok(if messages.is_empty() {
+        "nothing has been said".into()
+    } else {
+        view::session::transcript(&messages, true)
+    })
 }
 
 /// Streams a runner's log into the pager until the command ends, and returns the line that says so. After a lost connection it reads the

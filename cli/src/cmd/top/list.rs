@@ -184,11 +184,15 @@ impl Row {
                     item.description().into(),
                 ]
             }
-            Self::Question(question) => {
-                [&question.session_name, &age(question.asked_at_unix_ms), question_topic(question), &question.project, &question.text]
-                    .map(cell)
-                    .into()
-            }
+            Self::Question(question) => [
+                &question.session_name,
+                &age(question.asked_at_unix_ms),
+                question_topic(question),
+                &question.project,
+                &question.text,
+            ]
+            .map(cell)
+            .into(),
             Self::Host(host) => host_cells(host),
             Self::Budget(budget) => {
                 let amount = |amount| view::spending::amount(budget, amount);
@@ -315,7 +319,8 @@ pub(super) fn items(data: &Data, now_ms: i64) -> Vec<ListItem> {
             *known = session;
         }
     }
-    let oldest_questions: HashMap<&str, _> = data.questions.iter().rev().map(|question| (question.runner.as_str(), question)).collect();
+    let oldest_questions: HashMap<&str, _> =
+        data.questions.iter().rev().map(|question| (question.runner.as_str(), question)).collect();
     let item = |entry: &Rc<Entry>| {
         let question = oldest_questions.get(entry.runner.as_str()).copied().cloned();
         let group = match entry.group {
@@ -323,7 +328,12 @@ pub(super) fn items(data: &Data, now_ms: i64) -> Vec<ListItem> {
             Group::Failed if !entry.is_live && now_ms - entry.since_ms > RECENT_MS => Group::Resting,
             group => group,
         };
-        ListItem { entry: Rc::clone(entry), question, session: data.sessions.get(&entry.session).cloned(), group }
+        ListItem {
+            entry: Rc::clone(entry),
+            question,
+            session: data.sessions.get(&entry.session).cloned(),
+            group,
+        }
     };
     let mut items: Vec<ListItem> = newest.into_values().map(item).collect();
     let rank = |item: &ListItem| match item.group {

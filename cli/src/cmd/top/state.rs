@@ -6,10 +6,12 @@ use std::rc::Rc;
 use stratavore_proto::v1::{GetStatusResponse, HostState, Question};
 
 use super::data::{Data, Entry, Group};
-use super::dialog::{QuestionDialog, Dialog, FIELD_BYTES_MAX, KeyResult, Pager, Phase, edit, index_after_key};
+use super::dialog::{
+    Dialog, FIELD_BYTES_MAX, KeyResult, Pager, Phase, QuestionDialog, edit, index_after_key,
+};
 use super::form::Form;
 use super::keys::Key;
-use super::list::{self, Row, Tab, ListItem};
+use super::list::{self, ListItem, Row, Tab};
 use super::message::{Content, Effect, LaunchFailure, Launched, Message, Outcome};
 
 /// The smallest usable window, as columns and rows. In a smaller one users could not read what they confirm, so only the keys that quit
@@ -139,7 +141,11 @@ impl State {
 
     fn update_status(&mut self, mut status: GetStatusResponse) {
         self.node = status.answered_by;
-        if status.quorum && self.connection_error.is_none() && self.confirmed.is_some() && !self.data.is_loading_snapshot() {
+        if status.quorum
+            && self.connection_error.is_none()
+            && self.confirmed.is_some()
+            && !self.data.is_loading_snapshot()
+        {
             self.confirmed = Some((self.now_ms, self.node));
         }
         status.hosts.sort_by(|a, b| (a.name.len(), &a.name).cmp(&(b.name.len(), &b.name)));
@@ -149,13 +155,15 @@ impl State {
     }
 
     fn update_questions(&mut self, questions: Vec<Question>) {
-        self.data.questions = questions.into_iter().filter(|question| question.state == "open").map(Rc::new).collect();
+        self.data.questions =
+            questions.into_iter().filter(|question| question.state == "open").map(Rc::new).collect();
         if let Some(Dialog::Question(dialog)) = &mut self.dialog
             && !matches!(dialog.phase, Phase::Sending | Phase::Gone)
             && !self.data.questions.iter().any(|open| open.id == dialog.question.id)
         {
             dialog.phase = Phase::Gone;
-            dialog.problem = "It is no longer open: it was answered elsewhere, or its session went on.".into();
+            dialog.problem =
+                "It is no longer open: it was answered elsewhere, or its session went on.".into();
         }
     }
 
@@ -243,7 +251,8 @@ impl State {
     /// Scrolls until the cursor is within the `height` visible rows.
     pub(super) fn scroll(&mut self, height: usize) {
         let offset_min = (self.cursor + 1).saturating_sub(height);
-        self.scroll_offset = self.scroll_offset.min(self.cursor).min(self.rows.len().saturating_sub(height)).max(offset_min);
+        self.scroll_offset =
+            self.scroll_offset.min(self.cursor).min(self.rows.len().saturating_sub(height)).max(offset_min);
     }
 
     pub(super) fn count(&self, group: Group) -> usize {
@@ -309,9 +318,13 @@ impl State {
                 self.filter.clear();
                 self.rebuild_rows();
             }
-            Key::Char(digit @ '1'..='7') => self.switch_tab(tab(*digit as usize - '1' as usize), String::new()),
+            Key::Char(digit @ '1'..='7') => {
+                self.switch_tab(tab(*digit as usize - '1' as usize), String::new())
+            }
             Key::Tab | Key::Right => self.switch_tab(tab(self.tab as usize + 1), String::new()),
-            Key::BackTab | Key::Left => self.switch_tab(tab(self.tab as usize + Tab::ALL.len() - 1), String::new()),
+            Key::BackTab | Key::Left => {
+                self.switch_tab(tab(self.tab as usize + Tab::ALL.len() - 1), String::new())
+            }
             Key::Char('n') => {
                 let project = match self.selected_row() {
                     Some(Row::Item(item)) => Some(item.entry.project.clone()),
@@ -324,7 +337,9 @@ impl State {
             Key::Char('u') if self.tab == Tab::Budgets => self.is_chart_unit_switched ^= true,
             Key::Char('w') => {
                 let oldest = self.data.questions.first().cloned();
-                return Ok(self.open_question(oldest.ok_or_else(|| self.why_no_question("no question is open"))?));
+                return Ok(
+                    self.open_question(oldest.ok_or_else(|| self.why_no_question("no question is open"))?)
+                );
             }
             Key::Enter => return self.act_on_selection('\n'),
             Key::Char(letter) if "oTaelcsrmK".contains(*letter) => return self.act_on_selection(*letter),
@@ -366,7 +381,8 @@ impl State {
             |words: &[&str]| Ok(Some(Effect::Command(words.iter().map(|&word| word.into()).collect())));
         match letter {
             'a' => {
-                Err(self.why_no_question(&format!("{name} has no open question; w finds one, Enter attaches")))
+                Err(self
+                    .why_no_question(&format!("{name} has no open question; w finds one, Enter attaches")))
             }
             'e' => Ok(self.open_pager_for(Content::Explanation, "explain", &entry)),
             'l' => Ok(self.open_pager_for(Content::Logs, "logs of", &entry)),

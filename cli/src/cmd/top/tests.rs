@@ -21,7 +21,11 @@ fn set_runners(state: &mut State, names: &[&str]) {
     };
     state.update(Message::RunnersBegin);
     let runners = names.iter().map(runner).collect();
-    state.update(Message::Runners(WatchRunnersResponse { runners, snapshot_end: true, ..Default::default() }));
+    state.update(Message::Runners(WatchRunnersResponse {
+        runners,
+        snapshot_end: true,
+        ..Default::default()
+    }));
 }
 
 /// Sets the open questions, oldest first. Each is given as its id and the name of its runner.

@@ -113,7 +113,8 @@ impl Gate {
     /// The credentials in a request, as `COOKIE.KEY`. The key may be in the query, because a WebSocket cannot set headers.
     fn credentials(&self, parts: &Parts) -> String {
         let name = format!("stratavore-{}=", self.port);
-        let cookie = header_text(parts, header::COOKIE).split(';').find_map(|pair| pair.trim().strip_prefix(&name));
+        let cookie =
+            header_text(parts, header::COOKIE).split(';').find_map(|pair| pair.trim().strip_prefix(&name));
         let in_query =
             parts.uri.query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("key=")));
         format!(

@@ -72,7 +72,8 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
                 .next("choose another --port")
         })?;
     let websocket_dialer = app.target()?.dialer()?.with_protocol(stratavore_certs::tls::ALPN_HTTP1);
-    let proxy = Proxy { client, websocket_dialer, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
+    let proxy =
+        Proxy { client, websocket_dialer, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
     let link = show_link(app, &proxy.gate)?;
     view::tell("the link admits one browser; Enter prints another, Ctrl-C ends the page");
     if !args.no_open {

@@ -104,14 +104,20 @@ impl Proxy<'_> {
     pub(super) async fn handle_connection(&self, stream: TcpStream, from: SocketAddr) {
         stream.set_nodelay(true).ok();
         let service = service_fn(move |request| async move {
-            Ok::<_, Infallible>(Box::pin(self.handle_request(request, from)).await.unwrap_or_else(refusal_response))
+            Ok::<_, Infallible>(
+                Box::pin(self.handle_request(request, from)).await.unwrap_or_else(refusal_response),
+            )
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new());
         builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok();
     }
 
-    async fn handle_request(&self, request: Request<Incoming>, from: SocketAddr) -> Result<Response, Refusal> {
+    async fn handle_request(
+        &self,
+        request: Request<Incoming>,
+        from: SocketAddr,
+    ) -> Result<Response, Refusal> {
         let (mut parts, body) = request.into_parts();
         Gate::check_host(&parts)?;
         if matches!(parts.method, Method::GET | Method::HEAD) && is_file(parts.uri.path()) {
@@ -140,7 +146,11 @@ impl Proxy<'_> {
             return Ok(uncached_response("application/json", "{}"));
         }
         if parts.headers.contains_key(header::UPGRADE) {
-            return tokio::time::timeout(TIMEOUT, self.upgrade(parts)).await.ok().flatten().ok_or(UNREACHABLE);
+            return tokio::time::timeout(TIMEOUT, self.upgrade(parts))
+                .await
+                .ok()
+                .flatten()
+                .ok_or(UNREACHABLE);
         }
         // The key makes the node apply a change only once, even if `forward` sends it again.
         if let Ok(id) = HeaderValue::from_str(&Uuid::new_v4().to_string()) {
@@ -151,7 +161,9 @@ impl Proxy<'_> {
 
     async fn forward(&self, parts: &Parts, body: Bytes) -> Result<Response, Refusal> {
         let send = async |channel: Channel| {
-            let answer = channel.oneshot(forwarded_request(parts, &FORWARDED_HEADERS, Body::new(Full::new(body.clone())))).await;
+            let answer = channel
+                .oneshot(forwarded_request(parts, &FORWARDED_HEADERS, Body::new(Full::new(body.clone()))))
+                .await;
             answer.map(tonic::Response::new).map_err(|error| Status::from_error(error.into()))
         };
         // The timeout counts from the first failure, because a long-polling request may have been open for a long time before that.

@@ -14,7 +14,7 @@ use unicode_width::UnicodeWidthStr;
 
 use super::chart::Chart;
 use super::data::Group;
-use super::dialog::{QuestionDialog, Dialog, Phase};
+use super::dialog::{Dialog, Phase, QuestionDialog};
 use super::list::{Row, Tab, Tone, question_topic};
 use super::state::State;
 use super::text::{cell, cut, wrap};
@@ -128,9 +128,7 @@ fn summary(state: &State) -> Line<'static> {
         Some((age, _)) if is_stale(state) => {
             Span::styled(format!("STALE: {age} old"), style(Tone::Bad).reversed())
         }
-        Some((age, node)) if width >= 70 => {
-            Span::styled(format!("{age} old, node {node}"), style(Tone::Dim))
-        }
+        Some((age, node)) if width >= 70 => Span::styled(format!("{age} old, node {node}"), style(Tone::Dim)),
         Some((age, _)) => Span::styled(format!("{age} old"), style(Tone::Dim)),
     };
     let counts = [
@@ -321,12 +319,18 @@ fn question(dialog: &mut QuestionDialog, width: usize, free_rows: usize, now_ms:
     let height = free_rows.saturating_sub(below.len() + 2).max(1);
     let text: Lines = dialog.text.fit(width, height).iter().cloned().map(Line::from).collect();
     let waited = time::span(now_ms - question.asked_at_unix_ms);
-    let title =
-        format!("{} asks: {} ({}, for {waited})", question.session_name, question_topic(&question), question.project);
+    let title = format!(
+        "{} asks: {} ({}, for {waited})",
+        question.session_name,
+        question_topic(&question),
+        question.project
+    );
     // The rule below the text says when more follows, so that blank lines cannot hide the rest of a long command.
     let rule = match dialog.text.rows_below() {
         0 => Line::styled("─".repeat(width), style(Tone::Dim)),
-        more => Line::styled(format!("{:─<width$}", format!("── ↓ {more} more to read ")), style(Tone::Warning)),
+        more => {
+            Line::styled(format!("{:─<width$}", format!("── ↓ {more} more to read ")), style(Tone::Warning))
+        }
     };
     let lines = [vec![title_line(&title, &dialog.text.position(), width)], text, vec![rule], below].concat();
     let keys = match dialog.phase {
