@@ -1,4 +1,5 @@
-//! One invocation: its global flags, its cluster and the connection to that cluster.
+//! [`App`] holds the state of one run of the command line: the global flags, the selected cluster and the client for it. Every
+//! command receives it. A cluster is selected by a context, which is a saved login (node addresses, certificate and key).
 
 use std::cell::{Cell, OnceCell};
 
@@ -9,7 +10,7 @@ use crate::client::{self, Client, Route};
 use crate::context::{LOCAL, Target, resolve};
 use crate::errors::Result;
 
-/// The state that every command works with; nothing is read or dialled before it is needed.
+/// The state that every command works with. It reads the context and connects only when a command first needs them.
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) globals: Globals,
@@ -19,7 +20,6 @@ pub(crate) struct App {
 }
 
 impl App {
-    /// An invocation with these global flags.
     pub(crate) fn new(globals: Globals) -> Self {
         Self {
             globals,
@@ -29,15 +29,15 @@ impl App {
         }
     }
 
-    /// How to print.
+    /// Whether results are printed as tables or as JSON.
     pub(crate) fn output(&self) -> Output {
         self.globals.output()
     }
 
-    /// The selected cluster.
+    /// Returns the selected cluster, and reads its context on the first call.
     ///
     /// # Errors
-    /// When there is no such context, or it cannot be read.
+    /// Fails when there is no such context, or it cannot be read.
     pub(crate) fn target(&self) -> Result<&Target> {
         match self.target.get() {
             Some(target) => Ok(target),
@@ -48,28 +48,31 @@ impl App {
         }
     }
 
-    /// Inside a runner, act as that runner even if the host's user has a login. Before the first call.
+    /// Makes calls from inside a runner use that runner's identity, even if the host's user has a login. Call this before the
+    /// first [`Self::client`].
     pub(crate) fn prefer_runner_access(&self) {
         self.prefers_runner_access.set(true);
     }
 
-    /// The access of the runner that calls are made as: used inside a runner, when no cluster is named and there is no login.
+    /// Returns the runner's credentials if calls should go through the host's agent under the runner's identity. That is the case
+    /// when this process is inside a runner, no flag selects a cluster, and either there is no login or
+    /// [`Self::prefer_runner_access`] was called.
     pub(crate) fn runner_access(&self) -> Option<Access> {
         let Globals { context, cluster, config, .. } = &self.globals;
         let has_no_login = || self.target().is_err_and(|failure| failure.is_no_context());
-        let is_unnamed = context.is_none() && cluster.is_empty() && config.is_none();
-        client::runner_access().filter(|_| is_unnamed && (self.prefers_runner_access.get() || has_no_login()))
+        let no_cluster_flag = context.is_none() && cluster.is_empty() && config.is_none();
+        client::runner_access().filter(|_| no_cluster_flag && (self.prefers_runner_access.get() || has_no_login()))
     }
 
-    /// The cluster and the connection to it, if the command needed them.
-    pub(crate) fn used(&self) -> Option<(&Target, &Client)> {
+    /// Returns the cluster and its client if the command has used both.
+    pub(crate) fn target_and_client_if_used(&self) -> Option<(&Target, &Client)> {
         self.target.get().zip(self.client.get())
     }
 
-    /// The connection to it, not dialled before its first call.
+    /// Returns the client for the selected cluster. The client connects at its first call.
     ///
     /// # Errors
-    /// As [`Self::target`], or when its certificates do not parse.
+    /// Fails in the same cases as [`Self::target`], and when the context's certificates do not parse.
     pub(crate) fn client(&self) -> Result<&Client> {
         match self.client.get() {
             Some(client) => Ok(client),
@@ -81,7 +84,7 @@ impl App {
                 let target = self.target()?;
                 let client = Client::new(target.dialer()?, self.globals.timeout, self.globals.debug);
                 let next = if target.name == LOCAL { "stratavore up" } else { "" };
-                Ok(self.client.get_or_init(|| client.with_unreached_next(next)))
+                Ok(self.client.get_or_init(|| client.with_unreachable_advice(next)))
             }
         }
     }

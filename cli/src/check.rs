@@ -1,4 +1,4 @@
-//! One finding of `doctor`.
+//! The result of one check that `stratavore doctor` runs.
 
 use serde::Serialize;
 
@@ -11,27 +11,28 @@ pub(crate) enum CheckStatus {
     Fail,
 }
 
-/// One check.
+/// The result of one check: what was checked, what was found, and what the user should do about it.
 #[derive(Debug, Serialize)]
 pub(crate) struct Check {
     pub(crate) name: String,
     pub(crate) verdict: CheckStatus,
     pub(crate) detail: String,
+    /// The suggested next step.
     pub(crate) next: Option<String>,
 }
 
 impl Check {
-    /// All is well.
+    /// A check that passed.
     pub(crate) fn ok(name: impl Into<String>, detail: impl Into<String>) -> Self {
         Self { name: name.into(), verdict: CheckStatus::Ok, detail: detail.into(), next: None }
     }
 
-    /// It works, but is degraded.
+    /// A check that found something that works only in part.
     pub(crate) fn warn(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
         Self { name: name.into(), verdict: CheckStatus::Warn, detail: detail.into(), next: Some(next.into()) }
     }
 
-    /// It does not work.
+    /// A check that found something broken.
     pub(crate) fn fail(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
         Self { name: name.into(), verdict: CheckStatus::Fail, detail: detail.into(), next: Some(next.into()) }
     }

@@ -1,27 +1,29 @@
-//! Detects a request that was refused for clock skew. A request id carries this machine's time; a cluster whose time differs by more
-//! than a day refuses it, and reports its own time.
+//! Detects that the cluster refused a request because this machine's clock is wrong. A request id (a UUIDv7) contains this
+//! machine's time. If that differs from the cluster's time by more than a day, the cluster refuses the request and reports its
+//! own time.
 
 use stratavore_proto::CLUSTER_TIME;
 use tonic::Status;
 use tonic_types::StatusExt;
 
-/// The cluster's time in Unix milliseconds, if `status` refuses a request for the time in its id.
+/// Returns the cluster's time in Unix milliseconds if `status` refuses a request because of the time in its id.
 #[must_use]
+// RENAME: cluster_time_from_refusal
 pub fn told_by(status: &Status) -> Option<u64> {
     let info = status.get_details_error_info()?;
-    let by_id = info.metadata.get("field").is_some_and(|field| field == "request_id");
-    let by_time = info.reason == "request_id_expired"
-        // Skew in the other direction was refused as a bad argument, which the first release explained only in the message.
+    let is_about_id = info.metadata.get("field").is_some_and(|field| field == "request_id");
+    let is_about_time = info.reason == "request_id_expired"
+        // Nodes of the first release refuse an id from the future as a bad argument, and give the reason only in the message.
         || (info.reason == "bad_argument" && status.message().contains("the cluster's future"));
     match info.metadata.get(CLUSTER_TIME) {
         Some(time) => time.parse().ok(),
-        None if by_id && by_time => date(status),
+        None if is_about_id && is_about_time => date_header_ms(status),
         None => None,
     }
 }
 
-/// The clock of the node that answered: the first release reports no other time.
-fn date(status: &Status) -> Option<u64> {
+/// Reads the answering node's clock from the HTTP `date` header. Nodes of the first release report their time in no other way.
+fn date_header_ms(status: &Status) -> Option<u64> {
     let date = status.metadata().get("date")?.to_str().ok()?;
     let parsed = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok()?;
     u64::try_from(parsed.as_millisecond()).ok()
@@ -36,22 +38,22 @@ mod tests {
 
     use super::*;
 
-    fn refusal(code: Code, reason: &str, message: &str, more: &[(&str, &str)]) -> Status {
+    fn refusal(code: Code, reason: &str, message: &str, entries: &[(&str, &str)]) -> Status {
         let metadata: HashMap<_, _> =
-            more.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+            entries.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let details = ErrorDetails::with_error_info(reason, "stratavore", metadata);
         Status::with_error_details(code, message, details)
     }
 
     #[test]
     fn the_time_is_read_from_the_refusal() {
-        let told = [("field", "request_id"), (CLUSTER_TIME, "1700000000123")];
-        let status = refusal(Code::FailedPrecondition, "request_id_expired", "x", &told);
+        let metadata = [("field", "request_id"), (CLUSTER_TIME, "1700000000123")];
+        let status = refusal(Code::FailedPrecondition, "request_id_expired", "x", &metadata);
         assert_eq!(told_by(&status), Some(1_700_000_000_123));
     }
 
     #[test]
-    fn a_node_of_the_first_release_tells_its_own_time() {
+    fn the_date_header_is_used_for_a_node_of_the_first_release() {
         let field = [("field", "request_id")];
         let future = "the request id was made more than 24 hours in the cluster's future";
         for (code, reason, message) in [
@@ -66,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn other_refusals_are_about_no_clock() {
+    fn other_refusals_are_not_taken_for_clock_skew() {
         let mut status =
             refusal(Code::InvalidArgument, "bad_argument", "it is not a uuid", &[("field", "request_id")]);
         status.metadata_mut().insert("date", "Tue, 14 Nov 2023 22:13:20 GMT".parse().unwrap());

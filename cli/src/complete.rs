@@ -1,4 +1,5 @@
-//! Names for shell completion: fetched from the cluster, quickly or not at all.
+//! Supplies the candidates for shell tab completion. Most are names that must be fetched from the cluster. If the cluster does
+//! not answer quickly, nothing is offered.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -18,20 +19,20 @@ use crate::errors::Result;
 use crate::keys as key_names;
 use crate::{client, filter, read, view};
 
-/// After this long the user has continued typing. `--timeout` on the line gives a distant cluster more.
-const TIMEOUT: Duration = Duration::from_millis(300);
+/// The time allowed for connecting; after that the user has probably typed on. A `--timeout` on the command line overrides it.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A node that is connected gets longer, since its list may have ten thousand names.
+/// The time allowed for the answer once connected. It is longer, because a list may have ten thousand names.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 const DESCRIPTION_CHARS_MAX: usize = 80;
 
-/// Nobody chooses among more.
+/// The most paths that are offered.
 const PATHS_MAX: usize = 1000;
 
 /// Names of projects.
 pub(crate) fn projects() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let projects = read::projects(app, "", true).await?;
         Ok(projects.into_iter().map(|project| (project.name, project.path)).collect())
     })
@@ -39,7 +40,7 @@ pub(crate) fn projects() -> ArgValueCompleter {
 
 /// Names of live runners.
 pub(crate) fn runners() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let (runners, _) = read::runners(app, &RunnerFilter::default(), true).await?;
         Ok(runners.into_iter().map(|runner| (runner.name, runner.id)).collect())
     })
@@ -47,15 +48,15 @@ pub(crate) fn runners() -> ArgValueCompleter {
 
 /// Names of sessions.
 pub(crate) fn sessions() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let (sessions, _) = crate::session::list(app, Default::default()).await?;
         Ok(sessions.into_iter().map(|session| (session.name, session.state)).collect())
     })
 }
 
-/// Names of one's notification channels.
+/// Names of the user's notification channels.
 pub(crate) fn channels() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let request = stratavore_proto::v1::ListChannelsRequest::default();
         let call = async |channel| client::notify(channel).list_channels(request).await;
         let channels = app.client()?.read("list the channels", call).await?.channels;
@@ -65,15 +66,15 @@ pub(crate) fn channels() -> ArgValueCompleter {
 
 /// Names of hosts.
 pub(crate) fn hosts() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let hosts = read::hosts(app, false, true).await?.hosts;
         Ok(hosts.into_iter().map(|host| (host.name, host.id)).collect())
     })
 }
 
-/// Ids of open questions.
+/// Ids of the open questions that coding agents have asked.
 pub(crate) fn questions() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let call =
             async |channel| client::inbox(channel).list_questions(ListQuestionsRequest::default()).await;
         let open = app.client()?.read("list the questions", call).await?.questions;
@@ -86,7 +87,7 @@ pub(crate) fn questions() -> ArgValueCompleter {
 
 /// Names of people.
 pub(crate) fn users() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let call = async |channel| client::users(channel).list_users(ListUsersRequest {}).await;
         let users = app.client()?.read("list the users", call).await?.users;
         Ok(users
@@ -98,7 +99,7 @@ pub(crate) fn users() -> ArgValueCompleter {
 
 /// Ids of schedules.
 pub(crate) fn schedules() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let call =
             async |channel| client::schedules(channel).list_schedules(ListSchedulesRequest::default()).await;
         let schedules = app.client()?.read("list the schedules", call).await?.schedules;
@@ -108,7 +109,7 @@ pub(crate) fn schedules() -> ArgValueCompleter {
 
 /// Ids of tokens.
 pub(crate) fn tokens() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let call = async |channel| client::tokens(channel).list_tokens(ListTokensRequest::default()).await;
         let tokens = app.client()?.read("list the tokens", call).await?.tokens;
         Ok(tokens.into_iter().map(|token| (token.id, token.state)).collect())
@@ -117,14 +118,14 @@ pub(crate) fn tokens() -> ArgValueCompleter {
 
 /// Names of secrets.
 pub(crate) fn secrets() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let call = async |channel| client::secrets(channel).list_secrets(ListSecretsRequest::default()).await;
         let secrets = app.client()?.read("list the secrets", call).await?.secrets;
         Ok(secrets.into_iter().map(|secret| (secret.name, secret.project)).collect())
     })
 }
 
-/// What `help` knows.
+/// The commands and topics that `help` accepts.
 pub(crate) fn topics() -> ArgValueCompleter {
     ArgValueCompleter::new(|typed: &OsStr| {
         let names = crate::line::command_names().into_iter().chain(["exit-codes".to_owned()]);
@@ -134,13 +135,13 @@ pub(crate) fn topics() -> ArgValueCompleter {
 
 /// Ids of nodes.
 pub(crate) fn nodes() -> ArgValueCompleter {
-    offer(async |app| {
+    cluster_completer(async |app| {
         let status = read::status(app.client()?, true, client::READ_TIMEOUT).await?;
         Ok(status.nodes.into_iter().map(|node| (node.id.to_string(), node.address)).collect())
     })
 }
 
-/// Names of contexts.
+/// Names of contexts (saved logins to clusters).
 pub(crate) fn contexts() -> ArgValueCompleter {
     ArgValueCompleter::new(|typed: &OsStr| {
         let names = contexts_file(&Globals::default())
@@ -152,14 +153,14 @@ pub(crate) fn contexts() -> ArgValueCompleter {
     })
 }
 
-/// Names of keys.
+/// Names of keyboard keys, for `send --key`.
 pub(crate) fn keys() -> ArgValueCompleter {
     ArgValueCompleter::new(|typed: &OsStr| {
         candidates(typed, key_names::names().map(|name| (name.to_owned(), String::new())).collect())
     })
 }
 
-/// Files and directories for every argument that is a path.
+/// Adds completion of files and directories to every argument that is a path.
 pub(crate) fn with_paths(grammar: clap::Command) -> clap::Command {
     let is_path = |arg: &clap::Arg| arg.get_value_hint() == clap::ValueHint::AnyPath;
     grammar
@@ -167,7 +168,8 @@ pub(crate) fn with_paths(grammar: clap::Command) -> clap::Command {
         .mut_subcommands(with_paths)
 }
 
-/// Unlike clap's own, this looks only at the files that it offers, however large the directory is.
+/// Completes a path. Unlike clap's completer, this calls `stat` only on the files that it offers, so it stays fast in a large
+/// directory.
 fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
     let typed = typed.to_string_lossy();
     let (dir, start) = typed.split_at(typed.rfind('/').map_or(0, |at| at + 1));
@@ -178,34 +180,36 @@ fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
     names.retain(|name| name.starts_with(start) && !(start.is_empty() && name.starts_with('.')));
     names.sort_unstable();
     if names.len() > PATHS_MAX {
-        // The last one is kept: the shell inserts the common prefix of all candidates.
+        // Keep the last name. The shell inserts the common prefix of all candidates, and that prefix must not grow when names are
+        // dropped.
         names.drain(PATHS_MAX - 1..names.len() - 1);
     }
     let offer = |name: String| format!("{dir}{name}{}", if place.join(&name).is_dir() { "/" } else { "" });
     names.into_iter().map(offer).map(CompletionCandidate::new).collect()
 }
 
+/// Pairs of a candidate and its description.
 type Names = Vec<(String, String)>;
 
-fn offer(ask: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static) -> ArgValueCompleter {
-    ArgValueCompleter::new(move |typed: &OsStr| candidates(typed, asked(&ask).unwrap_or_default()))
+fn cluster_completer(fetch: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static) -> ArgValueCompleter {
+    ArgValueCompleter::new(move |typed: &OsStr| candidates(typed, fetch_names(&fetch).unwrap_or_default()))
 }
 
-/// The cluster's answer if it comes in time; otherwise `None`, silently.
-fn asked(ask: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
+/// Runs `fetch` against the cluster. Returns `None`, without a message, if it fails or takes too long.
+fn fetch_names(fetch: &impl AsyncFn(&App) -> Result<Names>) -> Option<Names> {
     let app = App::new(typed_globals());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let limit = |default| app.globals.timeout.unwrap_or(default);
     let names = runtime.block_on(async {
         let connected = app.client().ok()?.once(async |_| Ok(tonic::Response::new(())));
-        tokio::time::timeout(limit(TIMEOUT), connected).await.ok()?.ok()?;
-        tokio::time::timeout(limit(ANSWER_TIMEOUT), ask(&app)).await.ok()?.ok()
+        tokio::time::timeout(limit(CONNECT_TIMEOUT), connected).await.ok()?.ok()?;
+        tokio::time::timeout(limit(ANSWER_TIMEOUT), fetch(&app)).await.ok()?.ok()
     });
     runtime.shutdown_background();
     names
 }
 
-/// `--context` and `--cluster` as far as they have been typed; else the environment's.
+/// Reads the options that select a cluster from the line being completed, or else from the environment.
 fn typed_globals() -> Globals {
     let words: Vec<String> = std::env::args().skip_while(|word| word != "--").skip(1).collect();
     let value = |flag: &str| {
@@ -229,29 +233,29 @@ fn candidates(typed: &OsStr, names: Names) -> Vec<CompletionCandidate> {
     let matching = names.into_iter().filter(|(name, _)| name.starts_with(typed));
     matching
         .map(|(name, help)| {
-            CompletionCandidate::new(name).help((!help.is_empty()).then(|| described(&help).into()))
+            CompletionCandidate::new(name).help((!help.is_empty()).then(|| safe_description(&help).into()))
         })
         .collect()
 }
 
-/// The shell prints a description as it is, and it may be anybody's text.
-fn described(text: &str) -> String {
+/// Sanitises and shortens a description. The shell prints it unfiltered, and it may contain text from other users.
+fn safe_description(text: &str) -> String {
     filter::one_line(text).chars().take(DESCRIPTION_CHARS_MAX).collect()
 }
 
-/// Projects are offered beside the commands: `stratavore PROJECT`.
+/// Offers the project names next to the command names, because `stratavore PROJECT` is also valid.
 pub(crate) fn with_projects(mut grammar: clap::Command) -> clap::Command {
-    let names = std::env::args_os().nth(1).is_some_and(|word| word == "--") && first_word_is_typed();
-    if names {
-        let app_names = asked(&async |app: &App| {
+    let completes_first_word = std::env::args_os().nth(1).is_some_and(|word| word == "--") && is_first_word();
+    if completes_first_word {
+        let project_names = fetch_names(&async |app: &App| {
             let projects = read::projects(app, "", true).await?;
             Ok(projects.into_iter().map(|project| (project.name, project.path)).collect())
         });
-        for (name, path) in app_names.unwrap_or_default() {
+        for (name, path) in project_names.unwrap_or_default() {
             if grammar.find_subcommand(&name).is_none() {
                 // The grammar needs `'static` names; this process ends with the completion.
                 let name: &'static str = name.leak();
-                grammar = grammar.subcommand(clap::Command::new(name).about(described(&path)));
+                grammar = grammar.subcommand(clap::Command::new(name).about(safe_description(&path)));
             }
         }
     }
@@ -259,7 +263,7 @@ pub(crate) fn with_projects(mut grammar: clap::Command) -> clap::Command {
 }
 
 /// Whether the word being completed is the one after the program's name.
-fn first_word_is_typed() -> bool {
+fn is_first_word() -> bool {
     std::env::args_os().skip_while(|word| word != "--").skip(1).count() == 2
 }
 
@@ -268,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_begins_as_typed_is_offered() {
+    fn only_names_with_the_typed_prefix_are_offered() {
         let names = vec![("demo-1".to_owned(), "x".to_owned()), ("other".to_owned(), String::new())];
         let offered = candidates(OsStr::new("de"), names);
         assert_eq!(offered.len(), 1);

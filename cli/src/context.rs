@@ -1,4 +1,6 @@
-//! Selects the cluster and the identity to use. The context file is read once, and only by commands that need it.
+//! Selects the cluster and the identity that a command uses. Both come from a context, which is a saved login: the nodes'
+//! addresses (endpoints), the cluster's CA, and the user's certificate and key. The contexts file is read once, and only by
+//! commands that need it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,12 +17,12 @@ use crate::errors::{Exit, Failure, Result};
 /// Name of the context of the cluster that `up` starts.
 pub(crate) const LOCAL: &str = "local";
 
-/// A cluster, and who we are there.
+/// The selected cluster, with the user's identity in it.
 #[derive(Debug)]
 pub(crate) struct Target {
     /// Name of the context, or of its file.
     pub(crate) name: String,
-    /// Where the context was read.
+    /// The file that the context was read from.
     pub(crate) file: PathBuf,
     pub(crate) context: Context,
     /// The context's endpoints, or those of `--cluster`.
@@ -28,16 +30,16 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// A target from a context that is already read.
+    /// Creates a target from a context that has already been read.
     pub(crate) fn new(name: String, file: PathBuf, context: Context) -> Self {
         let endpoints = context.endpoints.clone();
         Self { name, file, context, endpoints }
     }
 
-    /// Our identity and the CA we trust.
+    /// Parses the user's certificate and key, and the CA to trust.
     ///
     /// # Errors
-    /// When the context's certificates do not parse or do not belong together.
+    /// Fails when the context's certificates do not parse or do not belong together.
     pub(crate) fn credentials(&self) -> Result<Credentials> {
         let Context { ca, certificate, key, .. } = &self.context;
         Credentials::from_pem(ca, certificate, key).map_err(|error| {
@@ -47,10 +49,10 @@ impl Target {
         })
     }
 
-    /// How to reach it.
+    /// Returns a dialer that connects to the cluster's nodes.
     ///
     /// # Errors
-    /// As [`Self::credentials`], or an invalid endpoint.
+    /// Fails in the same cases as [`Self::credentials`], and when an endpoint is invalid.
     pub(crate) fn dialer(&self) -> Result<Dialer> {
         if self.endpoints.is_empty() {
             return Err(Failure::usage(format!("context {} names no endpoint", self.name))
@@ -68,10 +70,10 @@ impl Target {
     }
 }
 
-/// The contexts file: `--config`, else the user's.
+/// Returns the path of the contexts file: `--config` if given, else the user's default.
 ///
 /// # Errors
-/// When there is no home directory to look in.
+/// Fails when there is no home directory to look in.
 pub(crate) fn contexts_file(globals: &Globals) -> Result<PathBuf> {
     match &globals.config {
         Some(file) => Ok(file.clone()),
@@ -83,14 +85,14 @@ pub(crate) fn contexts_file(globals: &Globals) -> Result<PathBuf> {
     }
 }
 
-/// The cluster that the global flags mean.
+/// Returns the cluster that the global flags select.
 ///
 /// # Errors
-/// When there is no such context, or its file cannot be read.
+/// Fails when there is no such context, or its file cannot be read.
 pub(crate) fn resolve(globals: &Globals) -> Result<Target> {
     let file = contexts_file(globals)?;
     let resolved =
-        context::resolve(globals.context.as_deref(), &file).map_err(|error| unresolved(globals, &error))?;
+        context::resolve(globals.context.as_deref(), &file).map_err(|error| resolve_failure(globals, &error))?;
     let mut target = Target::new(resolved.name, resolved.path, resolved.context);
     if !globals.cluster.is_empty() {
         target.endpoints.clone_from(&globals.cluster);
@@ -98,7 +100,7 @@ pub(crate) fn resolve(globals: &Globals) -> Result<Target> {
     Ok(target)
 }
 
-fn unresolved(globals: &Globals, error: &ContextError) -> Failure {
+fn resolve_failure(globals: &Globals, error: &ContextError) -> Failure {
     let what = globals.context.as_ref().map(|name| format!("cannot use context {name}"));
     let unusable = |exit, next: String| {
         let what = what.clone().unwrap_or_else(|| "cannot use the contexts file".to_owned());
@@ -134,10 +136,10 @@ fn unresolved(globals: &Globals, error: &ContextError) -> Failure {
     failure.cause(chain(error)).next(next)
 }
 
-/// HOST:PORT, the host an address or a name.
+/// Checks that an endpoint has the form HOST:PORT, where HOST is an address or a name.
 ///
 /// # Errors
-/// A usage failure that names the endpoint.
+/// Returns a usage failure that names the endpoint.
 pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
     let port =
         endpoint.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
@@ -149,21 +151,21 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<()> {
     }
 }
 
-/// The one context of a file such as a node's admin.yaml.
+/// Reads the context from a standalone file, such as a node's admin.yaml.
 ///
 /// # Errors
-/// When the file holds none, or more than one without a current one.
+/// Fails when the file has no context, or has several and none is marked as current.
 pub(crate) fn read_single(file: &Path) -> Result<Context> {
-    // A path always counts as a file, whatever its name.
+    // `context::resolve` treats any text with a slash as a file, so make the path absolute.
     let path = std::path::absolute(file)?;
-    let resolved = context::resolve(path.to_str(), &path).map_err(|error| failed(&error))?;
-    // Certificates that do not belong together are refused now, not at the first call.
+    let resolved = context::resolve(path.to_str(), &path).map_err(|error| contexts_failure(&error))?;
+    // Check now that the certificates belong together, instead of failing at the first call.
     Target::new(resolved.name, resolved.path, resolved.context.clone()).credentials()?;
     Ok(resolved.context)
 }
 
-/// A contexts file that cannot be used.
-pub(crate) fn failed(error: &ContextError) -> Failure {
+/// Converts an error about the contexts file into a failure with a next step.
+pub(crate) fn contexts_failure(error: &ContextError) -> Failure {
     let (exit, next) = match error {
         ContextError::Unknown { .. } | ContextError::MissingFile { .. } => {
             (Exit::NotFound, "stratavore context list")
@@ -202,7 +204,7 @@ mod tests {
         }
     }
 
-    fn written(dir: &Path) {
+    fn write_two_contexts(dir: &Path) {
         let mut contexts = context::Contexts::load(&dir.join("contexts.yaml")).unwrap();
         for name in ["a", "b"] {
             let context = Context {
@@ -219,9 +221,9 @@ mod tests {
     }
 
     #[test]
-    fn the_current_context_a_named_one_and_other_endpoints() {
+    fn flags_override_the_current_context_and_its_endpoints() {
         let dir = tempfile::tempdir().unwrap();
-        written(dir.path());
+        write_two_contexts(dir.path());
         assert_eq!(resolve(&globals(dir.path(), None, &[])).unwrap().endpoints, ["a:1"]);
         assert_eq!(resolve(&globals(dir.path(), Some("b"), &[])).unwrap().endpoints, ["b:1"]);
         let elsewhere = resolve(&globals(dir.path(), Some("b"), &["x:2", "y:3"])).unwrap();
@@ -232,12 +234,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_or_missing_context_is_said_with_a_next_step() {
+    fn an_unknown_or_missing_context_is_reported_with_a_next_step() {
         let dir = tempfile::tempdir().unwrap();
         let none = resolve(&globals(dir.path(), None, &[])).unwrap_err();
         assert!(none.is_no_context());
         assert!(none.render().contains("next: stratavore up"), "{}", none.render());
-        written(dir.path());
+        write_two_contexts(dir.path());
         let unknown = resolve(&globals(dir.path(), Some("c"), &[])).unwrap_err();
         assert_eq!(unknown.exit(), Exit::NotFound);
         assert!(unknown.render().contains("context c"), "{}", unknown.render());

@@ -1,5 +1,6 @@
-//! Errors as a user reads them: three lines (`error:`, `cause:`, `next:`) and an exit code. The cluster's refusals arrive as google.rpc
-//! details and are converted to this form only here.
+//! The error type of all commands. A [`Failure`] is printed as three lines (`error:`, `cause:`, `next:`) and has an exit code.
+//! When the cluster refuses a request, it sends a gRPC status with `google.rpc` error details; only this module converts those
+//! into failures.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -54,51 +55,51 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// A failed command: the three lines of every program, and what only the command line needs to know of them.
+/// The failure of a command. It is boxed to keep `Result` small.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failure(Box<Lines>);
+pub(crate) struct Failure(Box<FailureData>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Lines {
+struct FailureData {
     text: failure::Failure<Exit>,
-    /// The machine-readable refusal reason: the cluster's, or one of our own ([`NO_CONTEXT`]), else empty.
+    /// The machine-readable reason: the one that the cluster sent, or [`NO_CONTEXT`], or empty.
     reason: String,
-    /// Nothing is printed: the reader of our output went away, or the user interrupted.
+    /// Whether to print nothing. This is set when stdout was closed by its reader, or when the user interrupted.
     silent: bool,
 }
 
-/// The reason of failures that mean: there is no context to work with.
+/// The reason of a failure that means that the user has no context (saved login to a cluster).
 const NO_CONTEXT: &str = "no_context";
 
 /// What every command returns.
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
-    /// A failure with its first line; cause and next step follow by [`Self::cause`] and [`Self::next`].
+    /// Creates a failure with its `error:` line. Add the other two lines with [`Self::cause`] and [`Self::next`].
     pub(crate) fn new(exit: Exit, error: impl Into<String>) -> Self {
         failure::Failure::new(exit, error, "", "").into()
     }
 
-    /// A wrong command line.
+    /// Creates a failure for a wrong command line.
     pub(crate) fn usage(error: impl Into<String>) -> Self {
         Self::new(Exit::Usage, error)
     }
 
-    /// The user pressed Ctrl-C: exit 130 with no message.
+    /// Creates the failure for Ctrl-C, which has exit code 130 and prints nothing.
     pub(crate) fn interrupted() -> Self {
         let mut failure = Self::new(Exit::Interrupted, "interrupted");
         failure.0.silent = true;
         failure
     }
 
-    /// There is no context to work with.
+    /// Creates a failure with the reason [`NO_CONTEXT`].
     pub(crate) fn no_context(error: impl Into<String>) -> Self {
         let mut failure = Self::new(Exit::NotFound, error);
         NO_CONTEXT.clone_into(&mut failure.0.reason);
         failure
     }
 
-    /// Whether there is no context to work with.
+    /// Whether the command failed because the user has no context.
     pub(crate) fn is_no_context(&self) -> bool {
         self.0.reason == NO_CONTEXT
     }
@@ -125,22 +126,22 @@ impl Failure {
         &self.0.reason
     }
 
-    /// A refusal of the cluster while `doing` something (`"launch in demo"`).
-    pub(crate) fn from_status(status: &Status, doing: &str) -> Self {
+    /// Converts a refusal by the cluster. `operation` completes the line "cannot …", as in `"launch in demo"`.
+    pub(crate) fn from_status(status: &Status, operation: &str) -> Self {
         let detail = Detail::of(status);
         let exit = exit_of(status.code());
-        let mut failure = Self::new(exit, format!("cannot {doing}"));
+        let mut failure = Self::new(exit, format!("cannot {operation}"));
         failure.0.text.cause = match (status.message(), detail.field.as_str()) {
             ("", _) => default_message(status.code()).to_owned(),
             (message, "") => message.to_owned(),
             // Naming the field helps only for an invalid argument.
-            (message, field) if status.code() != Code::InvalidArgument || names(message, field) => {
+            (message, field) if status.code() != Code::InvalidArgument || mentions_field(message, field) => {
                 message.to_owned()
             }
             (message, field) => format!("{message} (field {field})"),
         };
         failure.0.text.next =
-            if detail.next_step.is_empty() { next_for(&detail.reason).to_owned() } else { detail.next_step };
+            if detail.next_step.is_empty() { default_next_step(&detail.reason).to_owned() } else { detail.next_step };
         failure.0.reason = detail.reason;
         failure
     }
@@ -155,13 +156,14 @@ impl Failure {
             out.push_str(label);
             out.push_str(": ");
             let text = filter::one_line(text);
-            out.push_str(&if label == "error" { text } else { program::hinted(&text) });
+            out.push_str(&if label == "error" { text } else { program::adapt_suggestions(&text) });
             out.push('\n');
         }
         out
     }
 
-    /// The same on one line, for where there is no room for three.
+    /// Renders the failure on a single line.
+    // RENAME: render_one_line
     pub(crate) fn sentence(&self) -> String {
         self.render().trim_start_matches("error: ").trim_end().replace("\ncause: ", ": ").replace('\n', "; ")
     }
@@ -176,12 +178,12 @@ impl Failure {
 
 impl From<failure::Failure<Exit>> for Failure {
     fn from(text: failure::Failure<Exit>) -> Self {
-        Self(Box::new(Lines { text, reason: String::new(), silent: false }))
+        Self(Box::new(FailureData { text, reason: String::new(), silent: false }))
     }
 }
 
 impl From<io::Error> for Failure {
-    /// A reader that closed our output is no error: `stratavore runners | head -1`.
+    /// Treats a closed pipe as success, so that `stratavore runners | head -1` reports no error.
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             let mut failure = Self::new(Exit::Ok, "output closed");
@@ -192,8 +194,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Whether a message names a field of the wire, as such or as the option people type.
-fn names(message: &str, field: &str) -> bool {
+/// Whether a message already mentions a request field, by its protobuf name or by the name of its option.
+fn mentions_field(message: &str, field: &str) -> bool {
     let last = field.rsplit('.').next().unwrap_or(field);
     message.contains(field) || message.contains(&last.replace('_', "-"))
 }
@@ -237,7 +239,7 @@ fn exit_of(code: Code) -> Exit {
 }
 
 /// The next step for a refusal that came without one.
-fn next_for(reason: &str) -> &'static str {
+fn default_next_step(reason: &str) -> &'static str {
     match reason {
         "driver_taken" => "repeat with --steal to take over, or with --observe to watch",
         "no_terminal" => "stratavore logs",
@@ -319,12 +321,12 @@ mod tests {
     fn the_field_is_named_when_the_message_does_not() {
         let failure = Failure::from_status(&refusal(Code::InvalidArgument, "bad_name", "", "path"), "x");
         assert!(failure.render().contains("(field path)"));
-        assert!(names("--on-disconnect stop comes later", "spec.on_disconnect"));
+        assert!(mentions_field("--on-disconnect stop comes later", "spec.on_disconnect"));
         assert!(failure.render().ends_with("next: stratavore --help\n"));
     }
 
     #[test]
-    fn no_field_is_named_where_it_cures_nothing() {
+    fn the_field_is_named_only_for_an_invalid_argument() {
         let failure = Failure::from_status(&refusal(Code::AlreadyExists, "project_exists", "", "path"), "x");
         assert!(!failure.render().contains("field"));
     }
@@ -350,14 +352,14 @@ mod tests {
     }
 
     #[test]
-    fn hostile_text_cannot_leave_its_line() {
+    fn control_characters_cannot_add_lines_to_an_error() {
         let failure = Failure::new(Exit::Generic, "a\nnext: rm -rf /\x1b[2J").cause("b\r").next("c");
         assert_eq!(failure.render().lines().count(), 3);
         assert!(!failure.render().contains('\x1b'));
     }
 
     #[test]
-    fn a_closed_pipe_is_success_without_a_word() {
+    fn a_closed_pipe_is_a_silent_success() {
         let failure = Failure::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert_eq!((failure.exit(), failure.render()), (Exit::Ok, String::new()));
     }

@@ -1,29 +1,29 @@
-//! Runner output made safe for a terminal: printable text, newline, tab and colour (SGR) pass, nothing else does.
+//! Makes a runner's output safe to print on a terminal. Only printable text, newlines, tabs and colour sequences (SGR) pass.
 //!
-//! A pure state machine over bytes, so that a sequence cut anywhere between two chunks is recognised all the same.
-//! Control strings (OSC, DCS, APC, PM, SOS) are dropped whole, in their 7-bit and their C1 form, because some
-//! terminals answer or execute them. A carriage return that does not end a line becomes a newline, so that a
-//! progress bar stays readable.
+//! The filter is a state machine over bytes, so it recognises a sequence even if it is split between two chunks. Control strings
+//! (OSC, DCS, APC, PM, SOS) are dropped whole, in both their 7-bit and their C1 form, because some terminals answer or execute
+//! them. A carriage return that does not end a line becomes a newline, so that a progress bar stays readable.
 
 /// Longest SGR sequence that is passed on; real ones are under 30 bytes.
 const SGR_BYTES_MAX: usize = 64;
 
-/// A control string longer than this was never meant as one (or never ends): the text after it is shown again.
+/// A control string longer than this is assumed to be unterminated, and the text after this limit is shown again.
 const STRING_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Ground,
     Escape,
-    /// After ESC and an intermediate (charset selection and the like): one final byte follows.
+    /// After ESC and an intermediate byte, as in charset selection. One final byte follows.
     EscapeIntermediate,
     Csi,
-    /// A CSI too long or malformed: skipped up to its final byte.
+    /// Inside a CSI sequence that is too long or malformed. It is skipped up to its final byte.
     CsiIgnored,
-    /// OSC: ends with BEL or ST, and, being one line by nature, with a newline.
+    /// Inside an OSC string, which ends with BEL or ST. A newline also ends it, because real ones have only one line.
     Osc,
-    /// DCS, APC, PM, SOS: ends with ST or with the line, so that a stray one hides no more than that.
-    Text,
+    /// Inside a DCS, APC, PM or SOS string, which ends with ST. A newline also ends it, so that a stray one hides only the rest
+    /// of its line.
+    OtherString,
 }
 
 /// The filter of one output stream.
@@ -57,16 +57,16 @@ impl LogFilter {
     /// Filters the next chunk into `out`.
     pub fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
         for &byte in chunk {
-            for unit in self.utf8.push(byte).into_iter().flatten() {
-                self.unit(unit, out);
+            for ch in self.utf8.push(byte).into_iter().flatten() {
+                self.process(ch, out);
             }
         }
     }
 
-    /// Ends the stream: an incomplete character is shown as such, and a colour still on is switched off.
+    /// Ends the stream. An incomplete character becomes U+FFFD, and a colour that is still on is switched off.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
         if self.utf8.take_incomplete() {
-            self.unit(char::REPLACEMENT_CHARACTER, out);
+            self.process(char::REPLACEMENT_CHARACTER, out);
         }
         if self.sgr_active {
             out.extend_from_slice(b"\x1b[0m");
@@ -76,38 +76,38 @@ impl LogFilter {
         self.sgr.clear();
     }
 
-    fn unit(&mut self, unit: char, out: &mut Vec<u8>) {
-        // ESC, CAN and SUB end whatever was going on, in every state (as a terminal does).
-        match unit {
+    fn process(&mut self, ch: char, out: &mut Vec<u8>) {
+        // As in a real terminal, ESC, CAN, SUB and these C1 controls abort the current sequence in every state.
+        match ch {
             '\x1b' => return self.enter(State::Escape),
             '\x18' | '\x1a' => return self.enter(State::Ground),
             '\u{9b}' => return self.enter(State::Csi),
             '\u{9d}' => return self.enter(State::Osc),
-            '\u{90}' | '\u{98}' | '\u{9e}' | '\u{9f}' => return self.enter(State::Text),
+            '\u{90}' | '\u{98}' | '\u{9e}' | '\u{9f}' => return self.enter(State::OtherString),
             '\u{9c}' => return self.enter(State::Ground),
             _ => {}
         }
         match self.state {
-            State::Ground => self.ground(unit, out),
-            State::Escape => self.escape(unit, out),
-            State::EscapeIntermediate => match unit {
+            State::Ground => self.ground(ch, out),
+            State::Escape => self.escape(ch, out),
+            State::EscapeIntermediate => match ch {
                 '\x20'..='\x2f' => {}
-                '\0'..='\x1f' => self.ground(unit, out),
+                '\0'..='\x1f' => self.ground(ch, out),
                 _ => self.enter(State::Ground),
             },
-            State::Csi => self.csi(unit, out),
-            State::CsiIgnored => match unit {
+            State::Csi => self.csi(ch, out),
+            State::CsiIgnored => match ch {
                 '\x40'..='\x7e' => self.enter(State::Ground),
-                '\0'..='\x1f' => self.ground(unit, out),
+                '\0'..='\x1f' => self.ground(ch, out),
                 _ => {}
             },
-            State::Osc | State::Text => match unit {
+            State::Osc | State::OtherString => match ch {
                 '\x07' if self.state == State::Osc => self.enter(State::Ground),
                 '\n' => {
                     self.enter(State::Ground);
-                    self.ground(unit, out);
+                    self.ground(ch, out);
                 }
-                _ => self.swallow(),
+                _ => self.skip_string_char(),
             },
         }
     }
@@ -118,28 +118,28 @@ impl LogFilter {
         self.string_bytes = 0;
     }
 
-    fn swallow(&mut self) {
+    fn skip_string_char(&mut self) {
         self.string_bytes += 1;
         if self.string_bytes > STRING_BYTES_MAX {
             self.enter(State::Ground);
         }
     }
 
-    fn escape(&mut self, unit: char, out: &mut Vec<u8>) {
-        match unit {
+    fn escape(&mut self, ch: char, out: &mut Vec<u8>) {
+        match ch {
             '[' => self.enter(State::Csi),
             ']' => self.enter(State::Osc),
-            'P' | 'X' | '^' | '_' => self.enter(State::Text),
+            'P' | 'X' | '^' | '_' => self.enter(State::OtherString),
             '\x20'..='\x2f' => self.enter(State::EscapeIntermediate),
-            // Terminals execute controls inside a sequence and then go on with it.
-            '\0'..='\x1f' => self.ground(unit, out),
+            // Terminals execute a control character inside a sequence, and then continue the sequence.
+            '\0'..='\x1f' => self.ground(ch, out),
             _ => self.enter(State::Ground),
         }
     }
 
-    fn csi(&mut self, unit: char, out: &mut Vec<u8>) {
-        match unit {
-            '0'..='9' | ';' | ':' if self.sgr.len() < SGR_BYTES_MAX => self.sgr.push(unit as u8),
+    fn csi(&mut self, ch: char, out: &mut Vec<u8>) {
+        match ch {
+            '0'..='9' | ';' | ':' if self.sgr.len() < SGR_BYTES_MAX => self.sgr.push(ch as u8),
             'm' => {
                 if self.colour {
                     out.extend_from_slice(b"\x1b[");
@@ -150,13 +150,13 @@ impl LogFilter {
                 self.enter(State::Ground);
             }
             '\x40'..='\x7e' => self.enter(State::Ground),
-            '\0'..='\x1f' => self.ground(unit, out),
+            '\0'..='\x1f' => self.ground(ch, out),
             _ => self.enter(State::CsiIgnored),
         }
     }
 
-    fn ground(&mut self, unit: char, out: &mut Vec<u8>) {
-        match unit {
+    fn ground(&mut self, ch: char, out: &mut Vec<u8>) {
+        match ch {
             '\n' => {
                 self.return_pending = false;
                 self.line_empty = true;
@@ -164,63 +164,64 @@ impl LogFilter {
             }
             '\r' => self.return_pending = !self.line_empty,
             '\t' => self.print('\t', out),
-            _ if is_printable(unit) => self.print(unit, out),
+            _ if is_printable(ch) => self.print(ch, out),
             _ => {}
         }
     }
 
-    fn print(&mut self, unit: char, out: &mut Vec<u8>) {
+    fn print(&mut self, ch: char, out: &mut Vec<u8>) {
         if std::mem::take(&mut self.return_pending) {
             out.push(b'\n');
         }
         self.line_empty = false;
-        out.extend_from_slice(unit.encode_utf8(&mut [0; 4]).as_bytes());
+        out.extend_from_slice(ch.encode_utf8(&mut [0; 4]).as_bytes());
     }
 }
 
-/// Neither a control (C0, DEL, C1) nor one of the marks that reorder what a reader sees.
-fn is_printable(unit: char) -> bool {
-    !unit.is_control() && !matches!(unit, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+/// Whether a character is neither a control (C0, DEL, C1) nor a bidirectional mark that reorders the displayed text.
+fn is_printable(ch: char) -> bool {
+    !ch.is_control() && !matches!(ch, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// `text` on one line without any control character: for names, commands and reasons in tables and messages.
+/// Returns `text` on one line and without control characters. It is used for names, commands and reasons in tables and messages.
 pub fn one_line(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for unit in text.trim_end().chars() {
-        match unit {
+    for ch in text.trim_end().chars() {
+        match ch {
             '\n' | '\t' => out.push(' '),
-            _ if is_printable(unit) => out.push(unit),
+            _ if is_printable(ch) => out.push(ch),
             _ => {}
         }
     }
     out
 }
 
-/// Decodes UTF-8 byte by byte; what is not UTF-8 becomes U+FFFD.
+/// Decodes UTF-8 byte by byte. Invalid bytes become U+FFFD.
 #[derive(Debug, Default)]
 struct Utf8 {
     bytes: [u8; 4],
-    have: usize,
-    want: usize,
+    len: usize,
+    expected_len: usize,
 }
 
 impl Utf8 {
-    /// At most two characters: the replacement for a broken one and the one that broke it.
+    /// Adds a byte. Returns two characters if the byte interrupts a sequence: U+FFFD for the broken sequence, and then the byte's
+    /// own character.
     fn push(&mut self, byte: u8) -> [Option<char>; 2] {
-        if self.want > 0 {
+        if self.expected_len > 0 {
             if byte & 0xc0 == 0x80 {
-                self.bytes[self.have] = byte;
-                self.have += 1;
+                self.bytes[self.len] = byte;
+                self.len += 1;
                 return [self.complete(), None];
             }
-            self.want = 0;
+            self.expected_len = 0;
             return [Some(char::REPLACEMENT_CHARACTER), self.start(byte)];
         }
         [self.start(byte), None]
     }
 
     fn start(&mut self, byte: u8) -> Option<char> {
-        self.want = match byte {
+        self.expected_len = match byte {
             0x00..=0x7f => return Some(char::from(byte)),
             0xc2..=0xdf => 2,
             0xe0..=0xef => 3,
@@ -228,21 +229,21 @@ impl Utf8 {
             _ => return Some(char::REPLACEMENT_CHARACTER),
         };
         self.bytes[0] = byte;
-        self.have = 1;
+        self.len = 1;
         None
     }
 
     fn complete(&mut self) -> Option<char> {
-        if self.have < self.want {
+        if self.len < self.expected_len {
             return None;
         }
-        self.want = 0;
-        let text = std::str::from_utf8(&self.bytes[..self.have]).ok();
+        self.expected_len = 0;
+        let text = std::str::from_utf8(&self.bytes[..self.len]).ok();
         Some(text.and_then(|t| t.chars().next()).unwrap_or(char::REPLACEMENT_CHARACTER))
     }
 
     fn take_incomplete(&mut self) -> bool {
-        std::mem::take(&mut self.want) > 0
+        std::mem::take(&mut self.expected_len) > 0
     }
 }
 
@@ -296,17 +297,17 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_not_text_are_shown_as_such() {
+    fn invalid_utf8_becomes_the_replacement_character() {
         assert_eq!(filtered(&[b"a\xffb\xc3"], true), "a\u{fffd}b\u{fffd}");
         assert_eq!(filtered(&[b"\x9b31m"], true), "\u{fffd}31m");
     }
 
     #[test]
-    fn one_line_keeps_words_apart_and_controls_out() {
+    fn one_line_replaces_line_breaks_and_removes_controls() {
         assert_eq!(one_line("a\nb\tc\x1b[31md\r\n"), "a b c[31md");
     }
 
-    /// ESC only as the start of a complete SGR; no C1, no other control but newline and tab.
+    /// Whether ESC occurs only at the start of a complete SGR sequence, and the only other controls are newline and tab.
     fn is_clean(text: &str) -> bool {
         let mut rest = text;
         while let Some(at) = rest.find(|c: char| c.is_control() && c != '\n' && c != '\t') {
@@ -320,7 +321,7 @@ mod tests {
         true
     }
 
-    /// Random bytes rarely make a sequence; these pieces make many.
+    /// Generates random bytes mixed with fragments of escape sequences, because random bytes alone rarely form a sequence.
     fn piece() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![
             any::<Vec<u8>>(),
@@ -335,7 +336,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_comes_only_colour_escapes(pieces in prop::collection::vec(piece(), 0..40)) {
+        fn only_colour_sequences_pass_for_any_input(pieces in prop::collection::vec(piece(), 0..40)) {
             let bytes = pieces.concat();
             prop_assert!(is_clean(&filtered(&[&bytes], true)));
             prop_assert!(!filtered(&[&bytes], false).contains('\x1b'));

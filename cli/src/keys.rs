@@ -1,6 +1,7 @@
-//! Names of keys and the bytes a terminal sends for them: for `send --key` and `--detach-keys`.
+//! Translates the names of keyboard keys into the bytes that a terminal sends for them. `send --key` and `attach --detach-keys`
+//! use it.
 
-/// Keys with a name, in the form an xterm sends in its normal modes.
+/// The named keys, with the bytes that xterm sends in its default modes.
 const NAMED: [(&str, &str); 34] = [
     ("enter", "\r"),
     ("return", "\r"),
@@ -43,10 +44,10 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     NAMED.iter().map(|(name, _)| *name).chain(["ctrl-c", "ctrl-d", "ctrl-z", "alt-x"])
 }
 
-/// The bytes of a key: a name, one character, `ctrl-X` (also `c-x`, `^X`) or `alt-KEY` (also `m-KEY`).
+/// Returns the bytes for a key. `key` is a name, one character, `ctrl-X` (also `c-x`, `^X`) or `alt-KEY` (also `m-KEY`).
 ///
 /// # Errors
-/// What is wrong with the name, for a person.
+/// Returns a message for the user when the key is unknown.
 pub(crate) fn bytes(key: &str) -> Result<Vec<u8>, String> {
     let lower = key.to_ascii_lowercase().replace('_', "-");
     if let Some((_, bytes)) = NAMED.iter().find(|(name, _)| *name == lower) {
@@ -59,14 +60,14 @@ pub(crate) fn bytes(key: &str) -> Result<Vec<u8>, String> {
     let stripped =
         |prefixes: &[&str]| prefixes.iter().find_map(|p| lower.strip_prefix(p).map(|_| &key[p.len()..]));
     if let Some(rest) = stripped(&["ctrl-", "c-", "^"]) {
-        return control(rest).map(|byte| vec![byte]).ok_or_else(|| unknown(key));
+        return control(rest).map(|byte| vec![byte]).ok_or_else(|| unknown_key_message(key));
     }
     if let Some(rest) = stripped(&["alt-", "meta-", "m-"]) {
         let mut bytes_with_prefix = vec![0x1b];
         bytes_with_prefix.extend(bytes(rest)?);
         return Ok(bytes_with_prefix);
     }
-    Err(unknown(key))
+    Err(unknown_key_message(key))
 }
 
 /// The control character of a key: `ctrl-a` is 1, `ctrl-]` is 29, `ctrl-space` is 0, `ctrl-?` is 127.
@@ -83,7 +84,7 @@ fn control(key: &str) -> Option<u8> {
     }
 }
 
-fn unknown(key: &str) -> String {
+fn unknown_key_message(key: &str) -> String {
     format!("\"{key}\" is no key; use enter, tab, esc, space, up, home, f5, ctrl-c, alt-x or one character")
 }
 

@@ -1,7 +1,7 @@
-//! `stratavore`: the command line of a Stratavore cluster.
+//! `stratavore`, the command line of a Stratavore cluster.
 //!
-//! `main` parses, runs one command on a single-threaded runtime, and turns its failure into three lines on stderr and an exit code.
-//! Everything is lazy: a command that needs no cluster reads no context and opens no connection.
+//! `main` parses the arguments, runs one command on a single-threaded runtime, and turns a failure into three lines on stderr and
+//! an exit code. A command that needs no cluster reads no saved login and opens no connection.
 
 mod app;
 mod args;
@@ -36,36 +36,36 @@ use crate::errors::{Exit, Failure};
 fn main() -> ExitCode {
     clap_complete::CompleteEnv::with_factory(line::for_completion).complete();
     let line = stratavore_settings::tilde::arguments();
-    program::set(&line);
+    program::record_invocation(&line);
     let invocation = match line::parse(line.clone()) {
         Ok(invocation) => invocation,
-        Err(error) => return refused(&error, &line),
+        Err(error) => return report_parse_error(&error, &line),
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&Failure::new(Exit::Generic, "cannot start").cause(error.to_string())),
+        Err(error) => return report_failure(&Failure::new(Exit::Generic, "cannot start").cause(error.to_string())),
     };
     let app = App::new(invocation.globals);
     let result = runtime.block_on(signals::interruptible(cmd::run(&app, invocation.action)));
-    // A thread that still reads stdin must not hold up the end.
+    // Do not wait for a thread that is still blocked on reading stdin.
     runtime.shutdown_background();
     match result {
         Ok(code) => code,
-        Err(failure) => failed(&failure),
+        Err(failure) => report_failure(&failure),
     }
 }
 
-fn failed(failure: &Failure) -> ExitCode {
+fn report_failure(failure: &Failure) -> ExitCode {
     failure.print();
     failure.exit().into()
 }
 
-/// Help and version are answers; everything else clap says is a wrong command line.
-fn refused(error: &clap::Error, line: &[OsString]) -> ExitCode {
+/// Handles an error from clap. clap also reports `--help` and `--version` as errors; those are printed as they are.
+fn report_parse_error(error: &clap::Error, line: &[OsString]) -> ExitCode {
     match line::usage::failure(error, line) {
-        Some(failure) => failed(&failure),
+        Some(failure) => report_failure(&failure),
         None => {
-            // If the reader of the help is gone, there is nowhere to report that.
+            // A print error is ignored, because it means that the reader has gone away.
             error.print().ok();
             if error.use_stderr() { Exit::Usage.into() } else { ExitCode::SUCCESS }
         }

@@ -1,36 +1,38 @@
-//! How this program was called, so that the commands it suggests can be pasted as they are.
+//! Adapts the commands that messages suggest, such as `stratavore doctor`, so that the user can paste them. It repeats the path
+//! by which this program was called and the options that selected the cluster.
 
 use std::ffi::OsString;
 use std::sync::OnceLock;
 
-/// The name in every text of ours.
+/// The program's name as it is written in messages.
 const NAME: &str = "stratavore";
 
 static CALLED: OnceLock<String> = OnceLock::new();
 
-/// Options that choose the cluster. A suggested command without them would go to another one.
-const CHOOSING: [&str; 3] = ["--config", "--context", "--cluster"];
+/// The options that select the cluster. A suggested command without them would go to another cluster.
+const CLUSTER_OPTIONS: [&str; 3] = ["--config", "--context", "--cluster"];
 
-/// Those of them that were typed, each preceded by a space.
-static CHOICE: OnceLock<String> = OnceLock::new();
+/// The cluster options that were typed, with their values. Each is preceded by a space.
+static TYPED_CLUSTER_OPTIONS: OnceLock<String> = OnceLock::new();
 
-/// Commands that are not about the chosen cluster.
-const UNCHOSEN: [&str; 5] = [" up", " down", " login", " context", " --"];
+/// Suggested commands that begin like this do not use the selected cluster, so the cluster options are not added to them.
+const CLUSTER_INDEPENDENT_COMMANDS: [&str; 5] = [" up", " down", " login", " context", " --"];
 
-/// Remembers the command line. A bare name is found on PATH again; a path is repeated.
-pub(crate) fn set(line: &[OsString]) {
+/// Records the program's path and the cluster options from the command line. A name without a slash was found on PATH, so the
+/// usual name is kept.
+pub(crate) fn record_invocation(line: &[OsString]) {
     let words: Vec<_> =
         line.iter().map(|word| word.to_string_lossy()).take_while(|word| word != "--").collect();
     CALLED
         .get_or_init(|| words.first().filter(|word| word.contains('/')).map_or(NAME, |word| word).to_owned());
     let typed = words.iter().enumerate().filter_map(|(at, word)| {
         let (option, value) = word.split_once('=').or_else(|| Some((word, words.get(at + 1)?)))?;
-        CHOOSING.contains(&option).then(|| format!(" {option} {}", quoted(value)))
+        CLUSTER_OPTIONS.contains(&option).then(|| format!(" {option} {}", quoted(value)))
     });
-    CHOICE.get_or_init(|| typed.collect());
+    TYPED_CLUSTER_OPTIONS.get_or_init(|| typed.collect());
 }
 
-/// A word as a shell needs it.
+/// Quotes a word for a POSIX shell, if it needs quoting.
 pub(crate) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "-_./=:,+@%^".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
@@ -39,34 +41,34 @@ pub(crate) fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// The program as it was called.
+/// Returns the name or path by which this program was called.
 pub(crate) fn called() -> &'static str {
     CALLED.get().map_or(NAME, String::as_str)
 }
 
-/// `text` with suggested commands (`stratavore VERB …`) as they must be typed here.
-pub(crate) fn hinted(text: &str) -> String {
-    hinted_as(text, &quoted(called()), CHOICE.get().map_or("", String::as_str))
+/// Rewrites each suggested command (`stratavore VERB …`) in `text` with the program's path and the cluster options.
+pub(crate) fn adapt_suggestions(text: &str) -> String {
+    adapt_suggestions_with(text, &quoted(called()), TYPED_CLUSTER_OPTIONS.get().map_or("", String::as_str))
 }
 
-fn hinted_as(text: &str, called: &str, choice: &str) -> String {
+fn adapt_suggestions_with(text: &str, called: &str, cluster_options: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find(NAME) {
         let (before, tail) = rest.split_at(at);
         let tail = &tail[NAME.len()..];
-        let begins = before.chars().next_back().is_none_or(|c| matches!(c, ' ' | '(' | '"' | '`'));
-        let goes_on = tail
+        let starts_word = before.chars().next_back().is_none_or(|c| matches!(c, ' ' | '(' | '"' | '`'));
+        let has_arguments = tail
             .strip_prefix(' ')
             .is_some_and(|t| t.starts_with(|c: char| c.is_ascii_alphabetic() || c == '-'));
         out.push_str(before);
-        out.push_str(if begins && goes_on { called } else { NAME });
-        if begins
-            && goes_on
+        out.push_str(if starts_word && has_arguments { called } else { NAME });
+        if starts_word
+            && has_arguments
             && !tail.ends_with("--help")
-            && !UNCHOSEN.iter().any(|command| tail.starts_with(command))
+            && !CLUSTER_INDEPENDENT_COMMANDS.iter().any(|command| tail.starts_with(command))
         {
-            out.push_str(choice);
+            out.push_str(cluster_options);
         }
         rest = tail;
     }
@@ -80,7 +82,7 @@ mod tests {
 
     #[test]
     fn commands_are_suggested_as_the_program_was_called() {
-        let hint = |text| hinted_as(text, "target/release/stratavore", "");
+        let hint = |text| adapt_suggestions_with(text, "target/release/stratavore", "");
         assert_eq!(hint("stratavore up"), "target/release/stratavore up");
         assert_eq!(
             hint("run stratavore doctor, (stratavore x)"),
@@ -90,6 +92,6 @@ mod tests {
             hint("stratavore-agent join; /etc/stratavore x; stratavored run"),
             "stratavore-agent join; /etc/stratavore x; stratavored run"
         );
-        assert_eq!(hinted_as("stratavore up", "stratavore", " --context a"), "stratavore up");
+        assert_eq!(adapt_suggestions_with("stratavore up", "stratavore", " --context a"), "stratavore up");
     }
 }

@@ -1,4 +1,5 @@
-//! Reads that commands share with completion and with the local cluster.
+//! Read requests to the cluster that several commands, shell completion and the local cluster share. With `stale`, a node answers
+//! from its own state without asking the leader, which also works without quorum.
 
 use std::time::Duration;
 
@@ -11,10 +12,10 @@ use crate::app::App;
 use crate::client::{self, Client};
 use crate::errors::Result;
 
-/// Asks for the projects; an empty name means all.
+/// Returns the project called `name`, or all projects if `name` is empty.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn projects(app: &App, name: &str, stale: bool) -> Result<Vec<Project>> {
     let answer = app
         .client()?
@@ -26,10 +27,11 @@ pub(crate) async fn projects(app: &App, name: &str, stale: bool) -> Result<Vec<P
     Ok(answer.projects)
 }
 
-/// Reads a project that is about to be launched in, with the same timeout as the launch itself.
+/// Reads a project just before a launch in it. It uses `mutate`, although it changes nothing, to get the same retries and timeout
+/// as the launch.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn project_for_launch(app: &App, name: &str) -> Result<Option<Project>> {
     let call = async |channel, _| {
         client::projects(channel)
@@ -39,10 +41,10 @@ pub(crate) async fn project_for_launch(app: &App, name: &str) -> Result<Option<P
     Ok(app.client()?.mutate(&format!("launch in {name}"), None, call).await?.projects.pop())
 }
 
-/// All runners of a filter, page by page, and the index of the last page.
+/// Fetches all pages of the runners that match a filter. Also returns the Raft index at which the last page was read.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn runners(app: &App, filter: &RunnerFilter, stale: bool) -> Result<(Vec<Runner>, u64)> {
     let mut runners = Vec::new();
     let mut page_token = String::new();
@@ -56,10 +58,10 @@ pub(crate) async fn runners(app: &App, filter: &RunnerFilter, stale: bool) -> Re
     }
 }
 
-/// One page of them; an empty token means the first.
+/// Fetches one page of runners. An empty `token` selects the first page.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn runners_page(
     app: &App,
     filter: &RunnerFilter,
@@ -79,10 +81,10 @@ pub(crate) async fn runners_page(
         .await
 }
 
-/// Asks for the hosts.
+/// Returns the hosts.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn hosts(app: &App, include_removed: bool, stale: bool) -> Result<ListHostsResponse> {
     app.client()?
         .read("list the hosts", async |channel| {
@@ -92,13 +94,13 @@ pub(crate) async fn hosts(app: &App, include_removed: bool, stale: bool) -> Resu
         .await
 }
 
-/// Asks one client for the status.
+/// Returns the cluster's status through the given client.
 ///
 /// # Errors
-/// As [`run`].
-pub(crate) async fn status(client: &Client, stale: bool, within: Duration) -> Result<GetStatusResponse> {
+/// Fails when the cluster refuses the request, or does not answer within `timeout`.
+pub(crate) async fn status(client: &Client, stale: bool, timeout: Duration) -> Result<GetStatusResponse> {
     client
-        .read_within(within, "read the status", async |channel| {
+        .read_within(timeout, "read the status", async |channel| {
             client::cluster(channel)
                 .get_status(GetStatusRequest { read: Some(ReadOptions { stale }), local: false })
                 .await

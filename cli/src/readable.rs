@@ -1,4 +1,5 @@
-//! Waits for a file descriptor that the runtime has no type for: a terminal, a pipe, a process.
+//! Waits asynchronously until a file descriptor is readable. It is used for descriptors that Tokio has no type for: terminals,
+//! pipes and pidfds.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -13,16 +14,15 @@ use tokio::io::unix::AsyncFd;
 pub(crate) struct Readable(AsyncFd<OwnedFd>);
 
 impl Readable {
-    /// Registers a descriptor.
+    /// Registers a descriptor with the runtime.
     ///
     /// # Errors
-    /// EPERM for what the kernel cannot wait for: regular files.
+    /// Fails with EPERM for a descriptor that epoll does not support, such as a regular file.
     pub(crate) fn new(fd: OwnedFd) -> io::Result<Self> {
-        #[expect(deprecated, reason = "its unsafe successor asks for what an OwnedFd guarantees by its type")]
+        #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd already meets its requirements")]
         AsyncFd::with_interest(fd, Interest::READABLE).map(Self)
     }
 
-    /// The descriptor.
     pub(crate) fn fd(&self) -> &OwnedFd {
         self.0.get_ref()
     }
@@ -30,7 +30,7 @@ impl Readable {
     /// Returns when a read would not block, or when the other end is gone. Cancel-safe.
     ///
     /// # Errors
-    /// When the kernel refuses to wait.
+    /// Fails when polling the descriptor fails.
     pub(crate) async fn wait(&self) -> io::Result<()> {
         loop {
             let mut guard = self.0.readable().await?;

@@ -1,5 +1,5 @@
-//! Ctrl-C, TERM and HUP end every command: gracefully when it is waiting in the runtime, by force when it is blocked, as in a write that
-//! has no reader.
+//! Makes SIGINT, SIGTERM and SIGHUP end every command. Normally the command's future is dropped, which runs its cleanup. A
+//! watchdog thread exits the process by force if the command is blocked, for example in a write to a full pipe.
 
 use std::io;
 use std::process::ExitCode;
@@ -14,19 +14,20 @@ use crate::term::raw;
 /// Time for the command to restore the terminal and remove its temporary files.
 const GRACE: Duration = Duration::from_secs(2);
 
-static LEFT_TO_COMMAND: AtomicBool = AtomicBool::new(false);
-static ASKING: AtomicBool = AtomicBool::new(false);
+static COMMAND_HANDLES_SIGNALS: AtomicBool = AtomicBool::new(false);
+static IS_PROMPTING: AtomicBool = AtomicBool::new(false);
 
 /// From now on the command handles the signals itself.
 pub(crate) fn leave_to_command() {
-    LEFT_TO_COMMAND.store(true, Ordering::Relaxed);
+    COMMAND_HANDLES_SIGNALS.store(true, Ordering::Relaxed);
 }
 
-/// During a prompt, a signal ends the program immediately.
+/// Runs a blocking prompt. While it runs, a signal ends the program without the grace period.
+// RENAME: during_prompt
 pub(crate) fn asking<T>(ask: impl FnOnce() -> T) -> T {
-    ASKING.store(true, Ordering::Relaxed);
+    IS_PROMPTING.store(true, Ordering::Relaxed);
     let answer = ask();
-    ASKING.store(false, Ordering::Relaxed);
+    IS_PROMPTING.store(false, Ordering::Relaxed);
     answer
 }
 
@@ -34,18 +35,18 @@ pub(crate) fn asking<T>(ask: impl FnOnce() -> T) -> T {
 pub(crate) async fn interruptible(command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode> {
     let mut signals = Signals::listen()
         .map_err(|error| Failure::new(Exit::Generic, "cannot listen for signals").cause(error.to_string()))?;
-    // With a full process table `kill` must still work.
-    std::thread::Builder::new().name("signals".into()).spawn(watch).ok();
+    // A failure to create the thread is ignored, because `stratavore kill` must still work when the process table is full.
+    std::thread::Builder::new().name("signals".into()).spawn(run_watchdog).ok();
     tokio::select! {
         result = command => result,
         code = signals.next() => Ok(code.into()),
     }
 }
 
-fn watch() -> io::Result<()> {
+fn run_watchdog() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let code = runtime.block_on(async { io::Result::Ok(Signals::listen()?.next().await) })?;
-    if !ASKING.load(Ordering::Relaxed) {
+    if !IS_PROMPTING.load(Ordering::Relaxed) {
         std::thread::sleep(GRACE);
     }
     raw::restore_line_mode();
@@ -63,7 +64,7 @@ impl Signals {
         ]))
     }
 
-    /// The exit code that a shell would report for it.
+    /// Waits for a signal that the command does not handle itself, and returns the exit code that a shell would report for it.
     async fn next(&mut self) -> u8 {
         let [interrupt, terminate, hangup] = &mut self.0;
         loop {
@@ -72,7 +73,7 @@ impl Signals {
                 _ = terminate.recv() => 15,
                 _ = hangup.recv() => 1,
             };
-            if !LEFT_TO_COMMAND.load(Ordering::Relaxed) {
+            if !COMMAND_HANDLES_SIGNALS.load(Ordering::Relaxed) {
                 return 128 + number;
             }
         }

@@ -1,4 +1,5 @@
-//! A new token. The secret is made here; the cluster gets its hash only.
+//! Creates tokens: single-use ones with which a node, host or person joins the cluster, and ones for REST calls. The secret is
+//! generated on this machine, and the cluster receives only its hash.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::app::App;
 use crate::client;
 use crate::errors::{Exit, Failure, Result};
 
-/// What a token admits.
+/// Who a token is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum TokenRole {
     Node,
@@ -21,7 +22,7 @@ pub(crate) enum TokenRole {
     Api,
 }
 
-/// What a new token is to admit.
+/// The properties of a token to create.
 #[derive(Debug, Clone)]
 pub(crate) struct TokenSpec {
     pub(crate) role: TokenRole,
@@ -37,13 +38,14 @@ impl TokenSpec {
     }
 }
 
-/// Makes a token and registers its hash.
+/// Creates a join token and registers its hash. The token contains a pin (a hash of the CA's public key), by which the joining
+/// machine recognises the cluster.
 ///
 /// # Errors
-/// The cluster's refusal.
-pub(crate) async fn create(app: &App, wanted: TokenSpec) -> Result<(JoinToken, v1::CreateTokenResponse)> {
+/// Fails when the cluster refuses the request or cannot be reached.
+pub(crate) async fn create(app: &App, spec: TokenSpec) -> Result<(JoinToken, v1::CreateTokenResponse)> {
     let credentials = app.target()?.credentials()?;
-    let (role, wire) = match wanted.role {
+    let (role, proto_role) = match spec.role {
         TokenRole::Node => (Role::Node, v1::Role::Node),
         TokenRole::Host => (Role::Host, v1::Role::Host),
         TokenRole::User => (Role::User, v1::Role::User),
@@ -53,35 +55,35 @@ pub(crate) async fn create(app: &App, wanted: TokenSpec) -> Result<(JoinToken, v
         .pin()
         .and_then(|pin| JoinToken::generate(role, credentials.cluster(), pin))
         .map_err(|error| Failure::new(Exit::Generic, "cannot make a token").cause(error.to_string()))?;
-    let ttl_ms = wanted.ttl_ms();
+    let ttl_ms = spec.ttl_ms();
     let answer = app
         .client()?
-        .mutate("create a token", wanted.request_id, async |channel, request_id| {
+        .mutate("create a token", spec.request_id, async |channel, request_id| {
             let request = CreateTokenRequest {
                 request_id,
-                role: wire.into(),
+                role: proto_role.into(),
                 ttl_ms,
-                labels: wanted.labels.iter().cloned().collect(),
+                labels: spec.labels.iter().cloned().collect(),
                 token_id: token.id().to_owned(),
                 secret_sha256: token.secret_hash().to_vec().into(),
                 pins_answer: true,
-                roles: wanted.roles.clone(),
+                roles: spec.roles.clone(),
             };
             client::tokens(channel).create_token(request).await
         })
         .await?;
-    if wanted.roles.is_some() && answer.token.as_ref().is_none_or(|token| token.roles.is_none()) {
-        // The token's secret is discarded, so it cannot be used.
+    if spec.roles.is_some() && answer.token.as_ref().is_none_or(|token| token.roles.is_none()) {
+        // The node has registered a token with all rights. Its secret is discarded here, so nobody can use it.
         return Err(Failure::new(Exit::Conflict, "cannot create a token with a role")
             .cause("this node knows no roles, and would give all rights")
             .next("update every node, then run stratavore cluster finalize"));
     }
-    // The cluster may have another CA than the one this context knows.
+    // Prefer the pin from the response, because the cluster may have replaced the CA that this machine knows.
     let pin = <[u8; 32]>::try_from(&answer.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);
     Ok((token.pinning(pin), answer))
 }
 
-/// 64 hexadecimal digits, of which 244 bits are random.
+/// Returns a secret of 64 hexadecimal digits, of which 244 bits are random.
 pub(crate) fn new_secret() -> String {
     format!("{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple())
 }
@@ -93,20 +95,20 @@ pub(crate) fn sha256(secret: &str) -> [u8; 32] {
 /// Makes a token for REST calls and registers its hash.
 ///
 /// # Errors
-/// The cluster's refusal.
-pub(crate) async fn create_for_api(app: &App, wanted: TokenSpec) -> Result<(String, v1::TokenInfo)> {
+/// Fails when the cluster refuses the request or cannot be reached.
+pub(crate) async fn create_for_api(app: &App, spec: TokenSpec) -> Result<(String, v1::TokenInfo)> {
     let token = format!("sva1.{}", new_secret());
     let request = CreateTokenRequest {
         role: v1::Role::Api.into(),
-        ttl_ms: wanted.ttl_ms(),
-        labels: wanted.labels.into_iter().collect(),
+        ttl_ms: spec.ttl_ms(),
+        labels: spec.labels.into_iter().collect(),
         secret_sha256: sha256(&token).to_vec().into(),
-        roles: wanted.roles,
+        roles: spec.roles,
         ..Default::default()
     };
     let call = async |channel, request_id| {
         client::tokens(channel).create_token(CreateTokenRequest { request_id, ..request.clone() }).await
     };
-    let answer = app.client()?.mutate("create a token", wanted.request_id, call).await?;
+    let answer = app.client()?.mutate("create a token", spec.request_id, call).await?;
     Ok((token, answer.token.unwrap_or_default()))
 }

@@ -1,4 +1,5 @@
-//! The Postgres programs, run as a user that they accept.
+//! Builds the commands that run the installed Postgres programs. Postgres refuses to run as root, so for root the commands switch
+//! to the `postgres` user.
 
 use std::io;
 use std::os::unix::fs::chown;
@@ -6,39 +7,42 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Missing, installed};
+use crate::{Missing, newest_program_dir};
 
-/// The installed Postgres. A server's files are in `data` below the directory that its commands are given.
+/// The installed Postgres programs. Each command takes a `directory`; the server keeps its files in `directory/data`.
 #[derive(Debug)]
 pub struct Postgres {
     programs: PathBuf,
-    /// User and group of `postgres`, used when we are root, which Postgres refuses.
+    /// The uid and gid of the `postgres` user if this process is root, otherwise `None`.
     owner: Option<(u32, u32)>,
 }
 
 impl Postgres {
+    /// Finds the newest installed version.
+    ///
     /// # Errors
-    /// When the programs are missing or, for root, their user is.
+    /// Fails when the programs are missing, or when this process is root and there is no `postgres` user.
     pub fn find() -> Result<Self, Missing> {
-        let programs = installed(Path::new("/usr/lib/postgresql"), "bin", "initdb", "postgresql")?;
-        Ok(Self { programs, owner: rustix::process::getuid().is_root().then(owner).transpose()? })
+        let programs = newest_program_dir(Path::new("/usr/lib/postgresql"), "bin", "initdb", "postgresql")?;
+        Ok(Self { programs, owner: rustix::process::getuid().is_root().then(postgres_uid_and_gid).transpose()? })
     }
 
-    /// Whether it runs as another user, who must be able to reach its directory.
+    /// Whether the commands run as another user. If so, that user needs access to the server's directory.
     #[must_use]
     pub const fn changes_user(&self) -> bool {
         self.owner.is_some()
     }
 
-    /// Gives a file or directory to the user that it runs as.
+    /// Makes the user that Postgres runs as the owner of a file or directory.
     ///
     /// # Errors
-    /// File system errors.
+    /// Fails when the file system reports an error.
+    // RENAME: chown_to_server_user
     pub fn give(&self, path: &Path) -> io::Result<()> {
         self.owner.map_or(Ok(()), |(uid, gid)| chown(path, Some(uid), Some(gid)))
     }
 
-    /// One of its programs.
+    /// Builds a command that runs the Postgres program named `program` in `directory`.
     #[must_use]
     pub fn command(&self, program: &str, directory: &Path) -> Command {
         let mut command = Command::new(self.programs.join(program));
@@ -49,7 +53,7 @@ impl Postgres {
         command
     }
 
-    /// The server.
+    /// Builds the command that runs the server on a loopback port.
     #[must_use]
     pub fn server(&self, directory: &Path, port: u16) -> Command {
         let mut command = self.command("postgres", directory);
@@ -59,7 +63,7 @@ impl Postgres {
     }
 }
 
-fn owner() -> Result<(u32, u32), Missing> {
+fn postgres_uid_and_gid() -> Result<(u32, u32), Missing> {
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let line = users.lines().find(|line| line.starts_with("postgres:")).unwrap_or_default();
     let number = |at| line.split(':').nth(at)?.parse().ok();

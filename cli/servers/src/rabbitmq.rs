@@ -1,4 +1,5 @@
-//! RabbitMQ with its own node name, cookie, home and name server (epmd).
+//! Builds the commands that run a private RabbitMQ broker. The broker has its own Erlang node name, cookie, home directory and
+//! epmd (the daemon that maps Erlang node names to ports), so it does not interfere with a system-wide RabbitMQ.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,30 +8,31 @@ use std::process::Command;
 use stratavore_settings::write::replace_private;
 use uuid::Uuid;
 
-use crate::{Missing, installed};
+use crate::{Missing, newest_program_dir};
 
-/// By default Erlang listens on all interfaces, and its idle schedulers spin on processors that others need.
+/// Makes Erlang listen on loopback only, and stops its idle schedulers from busy-waiting on CPUs that other processes need.
 const ERLANG_ARGUMENTS: &str =
     "-kernel inet_dist_use_interface {127,0,0,1} +sbwt none +sbwtdcpu none +sbwtdio none";
 
 /// The installed RabbitMQ.
 #[derive(Debug)]
 pub struct Rabbitmq {
-    /// Its own scripts; those on PATH would change the user.
+    /// The directory of RabbitMQ's own scripts. The wrappers on PATH are not used, because they switch to the `rabbitmq` user.
     programs: PathBuf,
 }
 
-/// What Erlang needs beside the port of AMQP.
+/// The name and the ports that the broker's Erlang runtime needs in addition to the AMQP port.
 #[derive(Debug)]
 pub struct ErlangNode {
-    /// The broker's stored data is keyed by it.
+    /// The Erlang node name. It must stay the same across restarts, because the broker stores its data under this name.
     pub name: String,
     pub distribution_port: u16,
     pub epmd_port: u16,
 }
 
 impl ErlangNode {
-    /// The name server. The caller starts it first: one that the broker starts stays behind as a daemon.
+    /// Builds the command that runs epmd. Start it before the broker: otherwise the broker starts its own epmd, which keeps
+    /// running after the broker has stopped.
     #[must_use]
     pub fn epmd(&self, directory: &Path) -> Command {
         let mut command = Command::new("epmd");
@@ -40,15 +42,17 @@ impl ErlangNode {
 }
 
 impl Rabbitmq {
+    /// Finds the newest installed version.
+    ///
     /// # Errors
-    /// When it is not installed.
+    /// Fails when RabbitMQ is not installed.
     pub fn find() -> Result<Self, Missing> {
         let programs =
-            installed(Path::new("/usr/lib/rabbitmq/lib"), "sbin", "rabbitmq-server", "rabbitmq-server")?;
+            newest_program_dir(Path::new("/usr/lib/rabbitmq/lib"), "sbin", "rabbitmq-server", "rabbitmq-server")?;
         Ok(Self { programs })
     }
 
-    /// Where the installed plugins are.
+    /// The directory of the installed plugins.
     #[must_use]
     pub fn plugins(&self) -> PathBuf {
         self.programs.with_file_name("plugins")
@@ -57,7 +61,7 @@ impl Rabbitmq {
     /// Writes the files of a new broker; `settings` are further lines of its `rabbitmq.conf`.
     ///
     /// # Errors
-    /// File system errors.
+    /// Fails when the file system reports an error.
     pub fn prepare(directory: &Path, port: u16, settings: &str) -> io::Result<()> {
         replace_private(&directory.join(".erlang.cookie"), Uuid::new_v4().simple().to_string().as_bytes())?;
         let text = format!("listeners.tcp.1 = 127.0.0.1:{port}\n{settings}");
@@ -65,7 +69,7 @@ impl Rabbitmq {
         replace_private(&directory.join("plugins"), b"[].\n")
     }
 
-    /// `rabbitmqctl` for the broker of a directory.
+    /// Builds a `rabbitmqctl` command for the broker that runs in `directory`.
     #[must_use]
     pub fn control(&self, directory: &Path, node: &ErlangNode) -> Command {
         let server = self.server(directory, node);
@@ -77,7 +81,7 @@ impl Rabbitmq {
         command
     }
 
-    /// The broker of a prepared directory.
+    /// Builds the command that runs the broker. [`Self::prepare`] must have written its files to `directory`.
     #[must_use]
     pub fn server(&self, directory: &Path, node: &ErlangNode) -> Command {
         let mut command = Command::new(self.programs.join("rabbitmq-server"));
@@ -91,14 +95,14 @@ impl Rabbitmq {
             .env("RABBITMQ_NODENAME", format!("{}@localhost", node.name))
             .env("RABBITMQ_DIST_PORT", node.distribution_port.to_string())
             .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", ERLANG_ARGUMENTS)
-            // By default it binds a thread to each core, and then starts no faster than the busiest core lets it.
+            // "u" means unbound. By default Erlang pins a thread to each core, so one busy core slows down the whole start.
             .env("RABBITMQ_SCHEDULER_BIND_TYPE", "u")
             .env("RABBITMQ_MNESIA_BASE", directory.join("mnesia"))
             .env("RABBITMQ_LOG_BASE", directory.join("log"))
             .env("RABBITMQ_CONF_ENV_FILE", directory.join("none"))
             .env("RABBITMQ_CONFIG_FILE", directory.join("rabbitmq.conf"))
             .env("RABBITMQ_ENABLED_PLUGINS_FILE", directory.join("plugins"))
-            // The script then becomes the broker instead of watching it, so its process id is the broker's.
+            // This makes the script `exec` the broker instead of forking it, so the child's pid is the broker's.
             .env("RABBITMQ_ALLOW_INPUT", "1");
         command
     }

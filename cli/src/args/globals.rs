@@ -1,4 +1,4 @@
-//! Flags that every command takes, before or after its name.
+//! The flags that every command accepts, before or after the command's name. A context is a saved login to a cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,14 +9,15 @@ use clap::{ArgMatches, Args, ValueEnum};
 
 use super::value;
 
-/// What a command makes of its result. [`crate::view::format`] makes the other formats of these two.
+/// The two forms in which a command can print its result. [`crate::view::format`] derives the other formats from these two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
     Table,
     Json,
 }
 
-/// What `-o` takes. Values without a text of their own keep the help of every command to one line an option.
+/// The values of `-o`. The variants have no doc comments on purpose: with them, clap would switch the help of every command to
+/// its long layout with several lines for each option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     Table,
@@ -27,7 +28,7 @@ pub(crate) enum Format {
     Csv,
 }
 
-/// What was typed; [`crate::context`] says what it means.
+/// The global flags as they were typed. [`crate::context`] resolves them to a cluster.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Globals {
@@ -61,7 +62,7 @@ pub(crate) struct Globals {
 }
 
 impl Globals {
-    /// The output format, by default for people.
+    /// Whether the command prints a table (the default) or JSON.
     pub(crate) fn output(&self) -> Output {
         match self.output {
             None | Some(Format::Table | Format::Wide) => Output::Table,
@@ -73,21 +74,21 @@ impl Globals {
         self.output == Some(Format::Csv)
     }
 
-    /// The same flags, but for another context and no other endpoints.
+    /// Returns a copy that selects the context `name` and has no `--cluster` addresses.
     #[must_use]
     pub(crate) fn with_context(&self, name: &str) -> Self {
         Self { context: Some(name.to_owned()), cluster: Vec::new(), ..self.clone() }
     }
 
-    /// `self` was typed before the project name of a smart launch, `later` after it: what was typed on the
-    /// command line beats what came from the environment, and the later of two typed values wins.
+    /// Merges the flags of `stratavore [FLAGS] PROJECT [FLAGS]`. `self` holds those before the project name; `later` and `typed`
+    /// hold those after it. A typed value overrides one from the environment, and the later of two typed values wins.
     #[must_use]
     pub(crate) fn merged(self, later: Self, typed: &ArgMatches) -> Self {
-        let newer = |id: &str| typed.value_source(id) == Some(ValueSource::CommandLine);
+        let typed_later = |id: &str| typed.value_source(id) == Some(ValueSource::CommandLine);
         Self {
-            cluster: if newer("cluster") { later.cluster } else { self.cluster },
-            context: if newer("context") { later.context } else { self.context },
-            output: if newer("output") { later.output } else { self.output },
+            cluster: if typed_later("cluster") { later.cluster } else { self.cluster },
+            context: if typed_later("context") { later.context } else { self.context },
+            output: if typed_later("output") { later.output } else { self.output },
             timeout: later.timeout.or(self.timeout),
             config: later.config.or(self.config),
             debug: self.debug || later.debug,

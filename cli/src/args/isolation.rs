@@ -1,17 +1,17 @@
-//! `--isolation`.
+//! The `--isolation` option, which chooses the Unix user that a runner runs as, and its conversions for requests and for output.
 
 use clap::ValueEnum;
 use stratavore_proto::v1;
 
-/// As which user of its host a runner runs.
+/// `Process` runs a runner as the agent's user. `User` runs it under a separate account of the person who launched it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Isolation {
     Process,
     User,
 }
 
-/// As requests have it.
-pub(crate) fn number(typed: Option<Isolation>) -> i32 {
+/// Converts the option to the value of the protobuf enum.
+pub(crate) fn to_proto(typed: Option<Isolation>) -> i32 {
     match typed {
         None => v1::Isolation::Unspecified,
         Some(Isolation::Process) => v1::Isolation::Process,
@@ -20,7 +20,7 @@ pub(crate) fn number(typed: Option<Isolation>) -> i32 {
     .into()
 }
 
-/// As JSON has it: the default is left out.
-pub(crate) fn word(isolation: v1::Isolation) -> Option<&'static str> {
+/// Returns the text for JSON output, or `None` for the default, which the output omits.
+pub(crate) fn non_default_name(isolation: v1::Isolation) -> Option<&'static str> {
     (isolation == v1::Isolation::User).then_some("user")
 }

@@ -1,13 +1,14 @@
-//! Arguments of the local cluster: of `up` and its hidden supervisor, which `local` implements.
+//! The arguments of `up`, `down` and the hidden `supervise` command, which manage a cluster on this machine. The code is in
+//! `crate::local`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-/// P21: a cluster grows to five voters; more would only slow every commit down.
+/// A cluster has at most five voting nodes, because more would only slow down every commit (rule P21 in docs/protocol.md).
 const NODES_MAX: i64 = 5;
 
-/// Each is a process with a connection of its own; a hundred pretended hosts are a benchmark, not a cluster.
+/// Each agent is a process with its own connection. More simulated hosts than this would be useful only for a benchmark.
 const AGENTS_MAX: i64 = 99;
 
 #[derive(Debug, Clone, Args)]
@@ -21,7 +22,7 @@ pub(crate) struct UpArgs {
     /// Allow an even number of nodes, although it adds no availability.
     #[arg(long)]
     pub(crate) allow_even: bool,
-    /// Logs in this terminal; Ctrl-C ends everything.
+    /// Show the logs in this terminal; Ctrl-C stops everything.
     #[arg(long)]
     pub(crate) foreground: bool,
     /// Also start a private Postgres for the history, from the installed package.
@@ -37,7 +38,7 @@ pub(crate) struct UpArgs {
     pub(crate) listen: std::net::IpAddr,
 }
 
-// Ports of the first node; without a flag, the default port, or a later one if that is taken.
+// The ports of the first node. Without a flag, `up` uses the default port, or a higher one if the default is taken.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
 pub(crate) struct PortArgs {
     /// gRPC (default 50051).

@@ -1,4 +1,4 @@
-//! The state of a runner as an argument.
+//! The runner state as a command-line value, for options such as `runners --state` and `wait --for`.
 
 use clap::ValueEnum;
 use stratavore_proto::v1;
@@ -17,8 +17,8 @@ pub(crate) enum State {
 }
 
 impl State {
-    /// The wire's word for it.
-    pub(crate) fn wire(self) -> v1::RunnerState {
+    /// Converts to the protobuf enum.
+    pub(crate) fn to_proto(self) -> v1::RunnerState {
         match self {
             Self::Pending => v1::RunnerState::Pending,
             Self::Starting => v1::RunnerState::Starting,
@@ -31,7 +31,7 @@ impl State {
         }
     }
 
-    /// Terminated or failed: the epoch is over.
+    /// Whether a runner in this state has ended.
     pub(crate) fn is_ended(self) -> bool {
         matches!(self, Self::Terminated | Self::Failed)
     }

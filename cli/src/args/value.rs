@@ -1,4 +1,4 @@
-//! Values as people type them: durations, sizes, shares of a CPU, pairs, points in time.
+//! Parsers for option values on the command line: durations, sizes, CPU amounts, key-value pairs, times and event ids.
 
 use std::env::VarError;
 use std::time::Duration;
@@ -9,7 +9,7 @@ pub(crate) use stratavore_settings::amount::{bytes, cpu_milli};
 
 use jiff::Timestamp;
 
-/// A duration: `30s`, `1h 5m`, or a bare number of seconds.
+/// Parses a duration: `30s`, `1h 5m`, or a bare number of seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     if let Ok(seconds) = text.parse::<u64>() {
         return Ok(Duration::from_secs(seconds));
@@ -17,7 +17,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|error| format!("{error}; write it like 30s, 5m or 1h30m"))
 }
 
-/// `key=value`; the value may hold further equal signs.
+/// Parses `key=value`. The value may contain further equal signs.
 pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
@@ -25,7 +25,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// An environment variable: `KEY=VALUE`, or `KEY` to pass on the current value.
+/// Parses an environment variable: `KEY=VALUE`, or `KEY` alone to pass on its value in this process.
 pub(crate) fn env_var(text: &str) -> Result<(String, String), String> {
     if text.contains('=') {
         return pair(text);
@@ -46,7 +46,7 @@ pub(crate) enum LabelChange {
     Remove(String),
 }
 
-/// See [`LabelChange`].
+/// Parses a [`LabelChange`].
 pub(crate) fn label_change(text: &str) -> Result<LabelChange, String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok(LabelChange::Set(key.to_owned(), value.to_owned())),
@@ -57,7 +57,7 @@ pub(crate) fn label_change(text: &str) -> Result<LabelChange, String> {
     }
 }
 
-/// A point in time, milliseconds since the Unix epoch: RFC 3339, or how long ago (`10m`).
+/// Parses an RFC 3339 time, or a duration that means so long ago (`10m`). Returns milliseconds since the Unix epoch.
 pub(crate) fn point_in_time(text: &str) -> Result<i64, String> {
     point_in_time_at(text, Timestamp::now())
 }
@@ -74,12 +74,13 @@ fn point_in_time_at(text: &str, now: Timestamp) -> Result<i64, String> {
     }
 }
 
-/// A point in time as the API takes it: 0 for none.
+/// Converts an optional time for a request, in which 0 means that no time was given.
 pub(crate) fn unix_ms(at: Option<i64>) -> u64 {
     at.and_then(|at| u64::try_from(at).ok()).unwrap_or(0)
 }
 
-/// A position in the event log as typed after `--since`.
+/// A position in the event log, as given to `--since` and similar options. An event id has three parts: the cluster's incarnation
+/// (a number that each restore from a backup raises), the Raft log index, and the event's ordinal within that log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EventPosition {
     /// After exactly this event.
@@ -88,7 +89,8 @@ pub(crate) enum EventPosition {
     Index(u64),
 }
 
-/// `INDEX`, or a whole event id `INCARNATION.INDEX.ORDINAL`. Two numbers would be an epoch, which is no position.
+/// Parses `INDEX` or a full event id `INCARNATION.INDEX.ORDINAL`. Two numbers are rejected: that form identifies one start of a
+/// runner, not an event.
 pub(crate) fn event_position(text: &str) -> Result<EventPosition, String> {
     const HELP: &str = "write an event id like 1.42.0, or a bare index like 42";
     let number = |part: &str| part.parse::<u64>().map_err(|_| HELP.to_owned());
@@ -103,13 +105,15 @@ pub(crate) fn event_position(text: &str) -> Result<EventPosition, String> {
     }
 }
 
-/// The name of an adapter.
+/// Parses the name of an adapter, which is the code that drives one kind of coding agent (such as `claude` or `codex`).
 pub(crate) fn agent() -> impl TypedValueParser<Value = Kind> {
     PossibleValuesParser::new(Kind::ALL.map(Kind::name))
         .map(|name| Kind::parse(&name).unwrap_or(Kind::Command))
 }
 
-/// The variable that an option may come from, unless it is empty: compose files and units pass unset variables as empty.
+/// Returns `name` for clap's `env` attribute, or `None` if that variable is set but empty. Compose files and systemd units pass
+/// unset variables as empty strings, and clap would treat those as values.
+// RENAME: env_unless_empty
 pub(crate) fn variable(name: &'static str) -> Option<&'static str> {
     std::env::var_os(name).is_none_or(|value| !value.is_empty()).then_some(name)
 }
@@ -119,14 +123,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
+    fn durations_are_parsed() {
         assert_eq!(duration("30"), Ok(Duration::from_secs(30)));
         assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
         assert!(duration("soon").is_err());
     }
 
     #[test]
-    fn sizes() {
+    fn sizes_are_parsed() {
         assert_eq!(bytes("512M"), Ok(512 << 20));
         assert_eq!(bytes("1.5GiB"), Ok(3 << 29));
         assert_eq!(bytes("100"), Ok(100));
@@ -136,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_of_a_cpu() {
+    fn cpu_amounts_are_parsed() {
         assert_eq!((cpu_milli("2"), cpu_milli("0.5"), cpu_milli("250m")), (Ok(2000), Ok(500), Ok(250)));
         for bad in ["", "0", "m", "-1", "1e30"] {
             assert!(cpu_milli(bad).is_err(), "{bad}");
@@ -144,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_and_labels() {
+    fn pairs_and_label_changes_are_parsed() {
         assert_eq!(pair("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
         assert!(pair("=b").is_err() && pair("a").is_err());
         assert_eq!(label_change("zone=a"), Ok(LabelChange::Set("zone".to_owned(), "a".to_owned())));
@@ -153,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn points_in_time() {
+    fn absolute_and_relative_times_are_parsed() {
         let now = Timestamp::from_second(1_000).unwrap();
         assert_eq!(point_in_time_at("10s", now), Ok(990_000));
         assert_eq!(point_in_time_at("1970-01-01T00:00:05Z", now), Ok(5_000));
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn event_positions() {
+    fn event_ids_and_bare_indexes_are_parsed() {
         let whole = EventPosition::Event { incarnation: 1, index: 42, ordinal: 3 };
         assert_eq!(event_position("1.42.3"), Ok(whole));
         assert_eq!(event_position("42"), Ok(EventPosition::Index(42)));

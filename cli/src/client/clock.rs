@@ -1,4 +1,5 @@
-//! Retries a change that was refused because of this machine's clock, using the cluster's time.
+//! Helpers for retrying a request that the cluster refused because this machine's clock is wrong. A request id is a UUIDv7 and so
+//! contains the time of its creation; the cluster refuses ids that are too far from its own time.
 
 use std::time::Duration;
 
@@ -7,20 +8,20 @@ use uuid::{NoContext, Timestamp, Uuid};
 
 use crate::view;
 
-/// A request id as this machine would make it if its clock showed the cluster's time.
+/// Creates a request id that contains the given time instead of this machine's.
 pub(super) fn request_id_at(unix_ms: u64) -> Uuid {
     let since = Duration::from_millis(unix_ms);
     Uuid::new_v7(Timestamp::from_unix(NoContext, since.as_secs(), since.subsec_nanos()))
 }
 
-/// Warns the user, who alone can know which clock is right.
-pub(super) fn tell(cluster_ms: u64) {
-    let own = jiff::Timestamp::now().as_millisecond();
-    let ahead = own.saturating_sub(i64::try_from(cluster_ms).unwrap_or(i64::MAX));
-    let side = if ahead < 0 { "behind" } else { "ahead of" };
-    let by = view::time::span(ahead.saturating_abs());
+/// Warns that the two clocks differ. Only the user can know which of them is right.
+pub(super) fn warn_of_skew(cluster_ms: u64) {
+    let local_ms = jiff::Timestamp::now().as_millisecond();
+    let ahead = local_ms.saturating_sub(i64::try_from(cluster_ms).unwrap_or(i64::MAX));
+    let direction = if ahead < 0 { "behind" } else { "ahead of" };
+    let difference = view::time::span(ahead.saturating_abs());
     view::tell(&format!(
-        "note: this machine's clock is {by} {side} the cluster's time: set it, or if it is right, run `stratavore cluster \
+        "note: this machine's clock is {difference} {direction} the cluster's time: set it, or if it is right, run `stratavore cluster \
          clock reset`"
     ));
 }

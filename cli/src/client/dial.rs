@@ -1,7 +1,7 @@
-//! One TLS connection to whichever node of the context answers first.
+//! Opens a TLS connection to whichever node of the cluster answers first.
 //!
-//! Endpoints are tried in order, the next one as soon as the previous has failed or been unresponsive for a moment, so that one dead
-//! node costs almost no time.
+//! The endpoints (node addresses) are tried in order. The next attempt starts as soon as the previous one has failed or has been
+//! pending for [`STAGGER`], so one dead node costs almost no time.
 
 use std::fmt;
 use std::io;
@@ -21,10 +21,11 @@ use tokio_rustls::client::TlsStream;
 /// Delay after which the next endpoint is tried in parallel with this one.
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// TCP and TLS together; a round trip around the world takes a third of a second.
+/// The limit for the TCP and TLS handshakes together. Even a round trip around the world takes only a third of a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes per socket read. TLS alone asks for 4 KiB, one call for each quarter of a record.
+/// The size of the socket's read buffer. Without a buffer, rustls reads 4 KiB at a time, which is four system calls for each TLS
+/// record.
 const READ_BYTES: usize = 64 * 1024;
 
 /// A connection to an authenticated node.
@@ -43,7 +44,7 @@ impl fmt::Debug for Dialer {
     }
 }
 
-/// Why no endpoint could be used, each with its reason.
+/// The error when no endpoint could be used. It lists each endpoint with its error.
 #[derive(Debug)]
 pub(crate) struct DialError {
     pub(crate) attempts: Vec<(String, io::Error)>,
@@ -55,7 +56,7 @@ impl fmt::Display for DialError {
             if at > 0 {
                 f.write_str("; ")?;
             }
-            write!(f, "{endpoint}: {}", words(error))?;
+            write!(f, "{endpoint}: {}", describe_error(error))?;
         }
         Ok(())
     }
@@ -64,12 +65,12 @@ impl fmt::Display for DialError {
 impl std::error::Error for DialError {}
 
 impl Dialer {
-    /// Dials `endpoints` (HOST:PORT each).
+    /// Creates a dialer for `endpoints`, each in the form HOST:PORT.
     pub(crate) fn new(endpoints: Vec<String>, tls: Arc<rustls::ClientConfig>) -> Self {
         Self { endpoints, tls }
     }
 
-    /// The same with another protocol.
+    /// Returns a copy that asks for another ALPN protocol.
     pub(crate) fn with_protocol(&self, protocol: &[u8]) -> Self {
         let mut tls = rustls::ClientConfig::clone(&self.tls);
         tls.alpn_protocols = vec![protocol.to_vec()];
@@ -81,10 +82,10 @@ impl Dialer {
         &self.endpoints
     }
 
-    /// The first connection that is established; `first` is tried first, then the others in order.
+    /// Returns the first connection that is established. It starts with the endpoint at index `first`, and wraps around.
     ///
     /// # Errors
-    /// When every endpoint failed.
+    /// Fails when every endpoint failed.
     pub(crate) async fn dial(&self, first: usize) -> Result<Connection, DialError> {
         let count = self.endpoints.len();
         let mut waiting = (0..count).map(|at| &self.endpoints[(first + at) % count]);
@@ -124,21 +125,23 @@ impl Dialer {
         };
         stream.set_nodelay(true)?;
         let stream = BufReader::with_capacity(READ_BYTES, stream);
-        // The certificate names an identity of the cluster, not a host: the verifier looks at that.
+        // A node's certificate names its identity in the cluster, not a host name. The verifier checks that identity, so the
+        // server name is a constant.
         TlsConnector::from(Arc::clone(&self.tls)).connect(tls::server_name(), stream).await
     }
 }
 
-/// Tokio's resolver panics when the process table is full, which is when `kill` is needed most.
+/// Resolves a host name on a new thread, or on this one if no thread can be created. Tokio's resolver would panic when the
+/// process table is full, and that is when the user needs `stratavore kill` most.
 async fn resolve(endpoint: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
     use std::net::ToSocketAddrs;
-    let (name, (answer, answered)) = (endpoint.to_owned(), tokio::sync::oneshot::channel());
-    std::thread::Builder::new().spawn(move || answer.send(name.to_socket_addrs())).ok();
-    answered.await.unwrap_or_else(|_| endpoint.to_socket_addrs())
+    let (name, (sender, receiver)) = (endpoint.to_owned(), tokio::sync::oneshot::channel());
+    std::thread::Builder::new().spawn(move || sender.send(name.to_socket_addrs())).ok();
+    receiver.await.unwrap_or_else(|_| endpoint.to_socket_addrs())
 }
 
-/// An I/O error for people: without "os error" and without the library's name.
-fn words(error: &io::Error) -> String {
+/// Describes an I/O error in plain words, without "os error" codes or library names.
+fn describe_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "nothing listens there".to_owned(),
         io::ErrorKind::UnexpectedEof => "closed during the TLS handshake".to_owned(),

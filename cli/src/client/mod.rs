@@ -1,4 +1,5 @@
-//! The connection to the cluster: made once, at the first call; every call is retried as its kind allows.
+//! [`Client`] is the command line's gRPC connection to the cluster. It connects at the first call, and switches to another node
+//! when one fails. Reads, mutations and streams are each retried by their own rules, which are in [`retry`].
 
 mod clock;
 mod dial;
@@ -41,42 +42,44 @@ pub(crate) use dial::{DialError, Dialer};
 pub(crate) use retry::READ_TIMEOUT;
 use retry::{Attempt, Call, Decision, Retry};
 pub(crate) use route::{Route, runner_access};
-use watched::{CloseReason, Watched};
+use watched::{CloseReason, RecordingStream};
 
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// Largest answer: the status of a cluster with 20,000 hosts is under 10 MiB.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The largest response that is accepted. The status of a cluster with 20,000 hosts is under 10 MiB.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Flow-control window of a stream: enough for a fast local terminal, little enough that a stopped viewer holds
-/// up no more than this.
+/// The HTTP/2 flow-control window of a stream. It is large enough for a fast local terminal, and it limits how much data can
+/// queue up for a client that has stopped reading.
 const WINDOW_BYTES: u32 = 1024 * 1024;
 
-/// Longest HTTP/2 frame: a full message of output goes in one, not in five.
+/// The largest HTTP/2 frame. A full message of terminal output fits into one frame of this size; with the default it would take
+/// five.
 const FRAME_BYTES: u32 = 128 * 1024;
 
-/// With further endpoints to try, an unresponsive node gets this long before the next one is tried.
+/// How long an unresponsive node is waited for when there are other nodes to try.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A stream is dropped when a node stays unresponsive for interval plus timeout.
+/// The connection is dropped when a node stays unresponsive for this interval plus [`KEEP_ALIVE_TIMEOUT`].
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a call ended without an answer.
-enum Ended {
+/// Why a call failed after all its attempts.
+enum CallError {
     Failed(Failure),
-    /// Refused at the first attempt, because of the time in its request id.
+    /// The node refused the request because the time in its request id (a UUIDv7) is too far from the cluster's. No earlier
+    /// attempt can have taken effect.
     ClockSkew {
         cluster_ms: u64,
         refusal: Failure,
     },
 }
 
-impl From<Ended> for Failure {
-    fn from(ended: Ended) -> Self {
-        match ended {
-            Ended::Failed(failure) | Ended::ClockSkew { refusal: failure, .. } => failure,
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Failed(failure) | CallError::ClockSkew { refusal: failure, .. } => failure,
         }
     }
 }
@@ -86,116 +89,119 @@ impl From<Ended> for Failure {
 pub(crate) struct Client {
     route: Route,
     channel: RefCell<Option<Channel>>,
-    /// Why the current connection was refused, if it was: with TLS 1.3 that is known only after the handshake.
-    verdict: RefCell<CloseReason>,
-    /// Which endpoint the next dial begins with.
-    first: Cell<usize>,
+    /// Why the node rejected the current connection, if it did. With TLS 1.3 the client learns this only after the handshake.
+    close_reason: RefCell<CloseReason>,
+    /// The index of the endpoint (node address) that the next connection attempt tries first.
+    first_endpoint: Cell<usize>,
     timeout: Option<Duration>,
     debug: bool,
-    unreached_next: &'static str,
-    /// The CA that the last connected node presented.
-    present_ca: RefCell<Option<CertificateDer<'static>>>,
+    unreachable_advice: &'static str,
+    /// The CA certificate that the most recently connected node presented.
+    current_ca: RefCell<Option<CertificateDer<'static>>>,
 }
 
 impl Client {
-    /// Nothing is dialled yet. `timeout` is the user's `--timeout`.
+    /// Creates a client without connecting. `timeout` is the user's `--timeout`.
     pub(crate) fn new(route: impl Into<Route>, timeout: Option<Duration>, debug: bool) -> Self {
         Self {
             route: route.into(),
             channel: RefCell::new(None),
-            verdict: RefCell::default(),
-            first: Cell::new(0),
+            close_reason: RefCell::default(),
+            first_endpoint: Cell::new(0),
             timeout,
             debug,
-            unreached_next: "",
-            present_ca: RefCell::new(None),
+            unreachable_advice: "",
+            current_ca: RefCell::new(None),
         }
     }
 
-    /// The CA that the cluster has now, if a node has been connected.
-    pub(crate) fn present_ca(&self) -> Option<CertificateDer<'static>> {
-        self.present_ca.borrow().clone()
+    /// Returns the cluster's current CA certificate, or `None` if no connection has been made yet.
+    pub(crate) fn current_ca(&self) -> Option<CertificateDer<'static>> {
+        self.current_ca.borrow().clone()
     }
 
-    /// What to suggest when no node replies.
-    pub(crate) fn with_unreached_next(self, next: &'static str) -> Self {
-        Self { unreached_next: next, ..self }
+    /// Sets the next step that the error suggests when no node replies.
+    pub(crate) fn with_unreachable_advice(self, next: &'static str) -> Self {
+        Self { unreachable_advice: next, ..self }
     }
 
-    /// Makes a read call, which `doing` describes. Retried while nodes reply "not now".
+    /// Makes a read-only call, and retries it while the nodes are temporarily unavailable. `operation` completes the error
+    /// message "cannot …".
     ///
     /// # Errors
-    /// The refusal, or exit 7 or 8.
-    pub(crate) async fn read<T>(&self, doing: &str, call: impl AsyncFn(Channel) -> Reply<T>) -> Result<T> {
-        self.run(Retry::new(Call::Read, doing, self.timeout), call).await
+    /// Fails when the cluster refuses the call, when no node replies (exit code 7), or when the time runs out (exit code 8).
+    pub(crate) async fn read<T>(&self, operation: &str, call: impl AsyncFn(Channel) -> Reply<T>) -> Result<T> {
+        self.run(Retry::new(Call::Read, operation, self.timeout), call).await
     }
 
-    /// A read call with its own time limit.
+    /// Like [`Self::read`], but gives up after `limit` at the latest.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// Fails in the same cases as [`Self::read`].
     pub(crate) async fn read_within<T>(
         &self,
         limit: Duration,
-        doing: &str,
+        operation: &str,
         call: impl AsyncFn(Channel) -> Reply<T>,
     ) -> Result<T> {
         let limit = self.timeout.map_or(limit, |timeout| timeout.min(limit));
-        self.run(Retry::new(Call::Read, doing, Some(limit)), call).await
+        self.run(Retry::new(Call::Read, operation, Some(limit)), call).await
     }
 
-    /// Makes a change. `call` gets the same request id every time, so a retry is harmless. Unless the caller chose it, an id that was
-    /// refused only for its time is replaced by one based on the cluster's clock.
+    /// Makes a call that changes the cluster's state. Every attempt passes the same request id to `call`, so the change takes
+    /// effect only once. If the cluster refuses a generated id because this machine's clock is wrong, the call is repeated with
+    /// an id that contains the cluster's time. An id that the caller supplied is never replaced.
     ///
     /// # Errors
-    /// The refusal, or exit 7 or 8.
+    /// Fails in the same cases as [`Self::read`].
     pub(crate) async fn mutate<T>(
         &self,
-        doing: &str,
+        operation: &str,
         request_id: Option<Uuid>,
         call: impl AsyncFn(Channel, String) -> Reply<T>,
     ) -> Result<T> {
-        let chosen = request_id.is_some();
-        match self.change(doing, request_id.unwrap_or_else(Uuid::now_v7), &call).await {
-            Err(Ended::ClockSkew { cluster_ms, .. }) if !chosen => {
-                clock::tell(cluster_ms);
-                Ok(self.change(doing, clock::request_id_at(cluster_ms), &call).await?)
+        let id_from_caller = request_id.is_some();
+        match self.mutate_with_id(operation, request_id.unwrap_or_else(Uuid::now_v7), &call).await {
+            Err(CallError::ClockSkew { cluster_ms, .. }) if !id_from_caller => {
+                clock::warn_of_skew(cluster_ms);
+                Ok(self.mutate_with_id(operation, clock::request_id_at(cluster_ms), &call).await?)
             }
-            ended => Ok(ended?),
+            result => Ok(result?),
         }
     }
 
-    async fn change<T>(
+    async fn mutate_with_id<T>(
         &self,
-        doing: &str,
+        operation: &str,
         request_id: Uuid,
         call: &impl AsyncFn(Channel, String) -> Reply<T>,
-    ) -> std::result::Result<T, Ended> {
+    ) -> std::result::Result<T, CallError> {
         let request_id = request_id.to_string();
         self.debug(&format!("request id {request_id}"));
-        let retry = Retry::new(Call::Mutation { request_id: request_id.clone() }, doing, self.timeout);
-        self.attempts(retry, async |channel| call(channel, request_id.clone()).await).await
+        let retry = Retry::new(Call::Mutation { request_id: request_id.clone() }, operation, self.timeout);
+        self.call_with_retries(retry, async |channel| call(channel, request_id.clone()).await).await
     }
 
-    /// Opens a response stream; `resumed` if it was open before, which gives it a longer timeout. Once it is open, the caller handles
-    /// its end.
+    /// Opens a response stream. Set `resumed` when reopening a lost stream, which is retried for longer. The caller handles
+    /// errors that occur after the stream is open.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// Fails in the same cases as [`Self::read`].
     pub(crate) async fn open<T>(
         &self,
-        doing: &str,
+        operation: &str,
         resumed: bool,
         call: impl AsyncFn(Channel) -> Reply<Streaming<T>>,
     ) -> Result<Streaming<T>> {
         let call_kind = if resumed { Call::Resume } else { Call::Read };
-        self.run(Retry::new(call_kind, doing, self.timeout), call).await
+        self.run(Retry::new(call_kind, operation, self.timeout), call).await
     }
 
-    /// One attempt on the current connection, or a new one; nothing is retried.
+    /// Makes a single attempt, and connects first if necessary.
     ///
     /// # Errors
-    /// See [`Once`].
+    /// Returns how the attempt failed.
+    // RENAME: attempt_once
     pub(crate) async fn once<T>(
         &self,
         call: impl AsyncFn(Channel) -> Reply<T>,
@@ -207,71 +213,73 @@ impl Client {
         }
     }
 
-    /// Which endpoint calls go to, for a connection of another kind to the same node.
+    /// Returns the index of the endpoint that is tried first, so that a caller can open a connection of its own to the same node.
     pub(crate) fn first_endpoint(&self) -> usize {
-        self.first.get()
+        self.first_endpoint.get()
     }
 
-    /// Classifies the status that a call or a stream ended with; a lost connection is dropped.
+    /// Classifies the error status of a call or stream. Drops the connection if it is broken, or if another node should be tried.
+    // RENAME: classify_error
     pub(crate) fn failed(&self, status: Status) -> Once {
         if is_reply(&status) {
             // Another node may be able to serve when this one cannot.
-            if self.route.has_choice() && status.code() == tonic::Code::Unavailable {
+            if self.route.has_other_endpoints() && status.code() == tonic::Code::Unavailable {
                 self.forget();
             }
             return Once::Refused(status);
         }
         self.forget();
-        match self.verdict.borrow().refusal().filter(is_final) {
-            Some(refusal) => Once::Fatal(rejected(&refusal)),
+        match self.close_reason.borrow().refusal().filter(is_permanent) {
+            Some(refusal) => Once::Fatal(identity_rejected_failure(&refusal)),
             None => Once::Broken(cause_of(&status)),
         }
     }
 
     /// Drops the connection; the next call dials again, beginning with the next endpoint.
+    // RENAME: disconnect
     pub(crate) fn forget(&self) {
         if self.channel.borrow_mut().take().is_some() {
-            self.first.set(self.first.get().wrapping_add(1));
+            self.first_endpoint.set(self.first_endpoint.get().wrapping_add(1));
         }
     }
 
     async fn run<T>(&self, retry: Retry, call: impl AsyncFn(Channel) -> Reply<T>) -> Result<T> {
-        Ok(self.attempts(retry, call).await?)
+        Ok(self.call_with_retries(retry, call).await?)
     }
 
-    async fn attempts<T>(
+    async fn call_with_retries<T>(
         &self,
         mut retry: Retry,
         call: impl AsyncFn(Channel) -> Reply<T>,
-    ) -> std::result::Result<T, Ended> {
-        retry = retry.with_unreached_next(self.unreached_next);
+    ) -> std::result::Result<T, CallError> {
+        retry = retry.with_unreachable_advice(self.unreachable_advice);
         let begin = Instant::now();
         loop {
             let left = retry.timeout().saturating_sub(begin.elapsed());
             let attempt = match tokio::time::timeout(self.attempt_timeout(left), self.once(&call)).await {
                 Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(Once::Fatal(failure))) => return Err(Ended::Failed(failure)),
+                Ok(Err(Once::Fatal(failure))) => return Err(CallError::Failed(failure)),
                 Ok(Err(Once::Refused(status))) => Attempt::Refused(status),
                 Ok(Err(Once::Broken(why))) => Attempt::Broken(why),
                 Ok(Err(Once::Unreached(why))) => Attempt::Unreached(why),
                 Err(_) => {
                     self.forget();
-                    Attempt::Overdue
+                    Attempt::TimedOut
                 }
             };
             self.debug(&format!("{attempt:?}"));
             match retry.after(attempt, begin.elapsed()) {
-                Decision::Fail(failure) => return Err(Ended::Failed(failure)),
-                Decision::Anew { cluster_ms, refusal } => {
-                    return Err(Ended::ClockSkew { cluster_ms, refusal });
+                Decision::Fail(failure) => return Err(CallError::Failed(failure)),
+                Decision::RetryWithNewId { cluster_ms, refusal } => {
+                    return Err(CallError::ClockSkew { cluster_ms, refusal });
                 }
-                Decision::Again(pause) => tokio::time::sleep(pause).await,
+                Decision::RetryAfter(pause) => tokio::time::sleep(pause).await,
             }
         }
     }
 
     fn attempt_timeout(&self, left: Duration) -> Duration {
-        if self.route.has_choice() { left.min(ATTEMPT_TIMEOUT) } else { left }
+        if self.route.has_other_endpoints() { left.min(ATTEMPT_TIMEOUT) } else { left }
     }
 
     async fn channel(&self) -> std::result::Result<Channel, Once> {
@@ -284,25 +292,26 @@ impl Client {
                 let stream = route::to_agent(access).await;
                 let stream =
                     stream.map_err(|error| Once::Unreached(format!("this host's agent: {error}")))?;
-                return Box::pin(self.speak_over(stream)).await;
+                return Box::pin(self.start_http2(stream)).await;
             }
         };
         let begin = Instant::now();
-        let stream = dialer.dial(self.first.get()).await.map_err(unconnected)?;
+        let stream = dialer.dial(self.first_endpoint.get()).await.map_err(classify_dial_error)?;
         self.debug(&format!("connected in {:?}", begin.elapsed()));
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        self.present_ca.replace(tls::present_ca(chain).map(|ca| ca.clone().into_owned()));
-        let verdict = CloseReason::default();
-        self.verdict.replace(verdict.clone());
-        Box::pin(self.speak_over(Watched::new(stream, verdict))).await
+        self.current_ca.replace(tls::present_ca(chain).map(|ca| ca.clone().into_owned()));
+        let close_reason = CloseReason::default();
+        self.close_reason.replace(close_reason.clone());
+        Box::pin(self.start_http2(RecordingStream::new(stream, close_reason))).await
     }
 
-    async fn speak_over(
+    async fn start_http2(
         &self,
         stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
     ) -> std::result::Result<Channel, Once> {
         let mut stream = Some(TokioIo::new(stream));
-        // The stream already exists; when it is lost, the next call dials again automatically.
+        // The connector hands out the existing stream once. When that stream is lost, the client drops the channel and connects
+        // again.
         let connector = tower::service_fn(move |_| {
             let stream = stream.take().ok_or_else(|| std::io::Error::from(std::io::ErrorKind::NotConnected));
             async move { stream }
@@ -327,13 +336,14 @@ impl Client {
     }
 }
 
-/// What a generated client returns.
+/// The return type of the generated gRPC client methods.
 pub(crate) type Reply<T> = std::result::Result<Response<T>, Status>;
 
 /// How a single attempt failed.
 #[derive(Debug)]
+// RENAME: AttemptError
 pub(crate) enum Once {
-    /// The node said no.
+    /// The node replied with an error.
     Refused(Status),
     /// No node could be reached; nothing was sent.
     Unreached(String),
@@ -343,9 +353,9 @@ pub(crate) enum Once {
     Fatal(Failure),
 }
 
-fn unconnected(error: DialError) -> Once {
+fn classify_dial_error(error: DialError) -> Once {
     let refused = error.attempts.iter().find_map(|(endpoint, error)| {
-        Refusal::find(error).filter(is_final).map(|refusal| untrusted(endpoint, &refusal))
+        Refusal::find(error).filter(is_permanent).map(|refusal| untrusted_node_failure(endpoint, &refusal))
     });
     match refused {
         Some(failure) => Once::Fatal(failure),
@@ -353,30 +363,31 @@ fn unconnected(error: DialError) -> Once {
     }
 }
 
-/// A node that does not know our key may only be lagging; every other refusal is permanent.
-fn is_final(refusal: &Refusal) -> bool {
+/// Whether a TLS refusal is permanent. A node that does not know our key may only be behind the other nodes, and an unclassified
+/// error may be temporary, so those two are retried.
+fn is_permanent(refusal: &Refusal) -> bool {
     !matches!(refusal, Refusal::UnknownKey | Refusal::Other(_))
 }
 
-fn untrusted(endpoint: &str, refusal: &Refusal) -> Failure {
+fn untrusted_node_failure(endpoint: &str, refusal: &Refusal) -> Failure {
     Failure::new(Exit::Permission, format!("cannot talk to the cluster at {endpoint}"))
         .cause(refusal.to_string())
         .next("stratavore context list; or ask for a token (stratavore token create --role user) and stratavore login")
 }
 
-/// The node closed an established connection because of our identity.
-fn rejected(refusal: &Refusal) -> Failure {
+/// The failure for a node that closed an established connection because it does not accept our certificate.
+fn identity_rejected_failure(refusal: &Refusal) -> Failure {
     Failure::new(Exit::Permission, "the cluster does not accept this context's identity")
         .cause(refusal.to_string())
         .next("ask for a new token (stratavore token create --role user) and run stratavore login")
 }
 
-/// Whether the node itself sent this: a status created locally from a transport failure has a source.
+/// Whether a node sent this status. A status that tonic created locally from a transport error has a source error.
 pub(crate) fn is_reply(status: &Status) -> bool {
     status.source().is_none()
 }
 
-/// The innermost cause, which is the most informative.
+/// Returns the text of the innermost source error, which is the most informative one.
 pub(crate) fn cause_of(status: &Status) -> String {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = status.source();
     let mut text = status.message().to_owned();
@@ -387,13 +398,13 @@ pub(crate) fn cause_of(status: &Status) -> String {
     text
 }
 
-/// The services, each with the bound on answers.
+/// Defines a constructor for each gRPC service client, with [`RESPONSE_BYTES_MAX`] as its size limit.
 macro_rules! services {
     ($($name:ident: $client:ident),* $(,)?) => {
         $(
             #[doc = concat!("Calls of [`", stringify!($client), "`].")]
             pub(crate) fn $name(channel: Channel) -> $client<Channel> {
-                $client::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+                $client::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
             }
         )*
     };

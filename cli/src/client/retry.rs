@@ -1,7 +1,9 @@
-//! What to do after a call that did not succeed. Pure: an attempt and the time in, a decision out.
+//! Decides whether to retry a call to the cluster after a failed attempt. [`Retry`] does no I/O and reads no clock: the client
+//! passes in the failure and the elapsed time.
 //!
-//! Exit 7 means that no node replied; a node that replied "not now" is retried until the timeout, and then it is exit 8, because the
-//! outcome of a change may be unknown.
+//! If no node ever received the request, the command fails with exit code 7 (unreachable). If a node was temporarily unavailable
+//! or its reply was lost, the call is retried until the timeout. It then fails with exit code 8, because a change may have taken
+//! effect.
 
 use std::time::Duration;
 
@@ -10,10 +12,10 @@ use tonic::{Code, Status};
 use super::clock;
 use crate::errors::{self, Exit, Failure};
 
-/// Changes: long enough for an election and a restart by the supervisor.
+/// The default timeout of a mutation. It is long enough for a leader election and for the restart of a node.
 const MUTATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Reads: long enough for an election; a user is waiting.
+/// The default timeout of a read. It is long enough for a leader election, but short because a user is waiting.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to keep trying to reopen a stream that was open; the user watching it can stop at any time.
@@ -22,11 +24,11 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 /// A read is retried for this long when no node replies: the restart of a one-node cluster takes less.
 const READ_WAIT_LIMIT: Duration = Duration::from_secs(1);
 
-/// A change is retried for this long when no node replies: a one-node cluster whose node is being restarted looks like that.
+/// A mutation is retried for this long when no node replies, because the only node of a cluster may be restarting.
 const UNREACHED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A host out of contact is usually back after its agent's restart. Time that went by for other reasons does not count:
-/// agents move after an election.
+/// How long a call is retried while the host that it needs is disconnected, which usually lasts only until the host's agent has
+/// restarted. Time lost to other errors is not counted, because agents need time to reconnect after an election.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// First pause between attempts; doubled each time.
@@ -39,15 +41,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Call {
     Read,
-    /// A stream was open and was lost.
+    /// Reopens a stream that was lost.
     Resume,
-    /// A change, with the request id that makes its repetition harmless.
+    /// Changes the cluster's state. The cluster applies a request id only once, so a retry is harmless.
     Mutation {
         request_id: String,
     },
 }
 
-/// One attempt that did not succeed.
+/// How one attempt failed.
 #[derive(Debug)]
 pub(crate) enum Attempt {
     /// The node replied with a refusal.
@@ -56,41 +58,44 @@ pub(crate) enum Attempt {
     Broken(String),
     /// The request reached no node.
     Unreached(String),
-    /// Nothing came back in time.
-    Overdue,
+    /// No reply arrived in time.
+    TimedOut,
 }
 
-/// What follows.
+/// What the client does after a failed attempt.
 #[derive(Debug)]
 pub(crate) enum Decision {
-    Again(Duration),
+    /// Retry after this pause.
+    RetryAfter(Duration),
     Fail(Failure),
-    /// Nothing has happened, and the only fault was this machine's clock: retry with a request id based on the cluster's time.
-    Anew {
+    /// The request has had no effect, and was refused only because this machine's clock is wrong. The client may retry with a
+    /// request id that contains the cluster's time.
+    RetryWithNewId {
         cluster_ms: u64,
         refusal: Failure,
     },
 }
 
-/// The attempts of one call.
+/// The retry state of one call.
 #[derive(Debug)]
 pub(crate) struct Retry {
     call: Call,
-    doing: String,
+    /// What the call does. It completes the error message "cannot …".
+    operation: String,
     timeout: Duration,
     pause: Duration,
-    /// A node received the request, or replied.
+    /// Whether any attempt may have reached a node.
     reached: bool,
-    last: String,
-    /// The end of the last attempt that failed for another reason than a host out of contact.
+    last_error: String,
+    /// The elapsed time at the last failure that was not caused by a disconnected host. [`HOST_TIMEOUT`] counts from here.
     host_awaited_since: Duration,
-    /// What to do when no node replies.
-    unreached_next: &'static str,
+    /// The next step that the error suggests when no node replies.
+    unreachable_advice: &'static str,
 }
 
 impl Retry {
-    /// `timeout` is the user's, else the default of the call's kind.
-    pub(crate) fn new(call: Call, doing: &str, timeout: Option<Duration>) -> Self {
+    /// `timeout` is the user's `--timeout`. Without it, the default for the kind of call applies.
+    pub(crate) fn new(call: Call, operation: &str, timeout: Option<Duration>) -> Self {
         let default = match call {
             Call::Read => READ_TIMEOUT,
             Call::Resume => RESUME_TIMEOUT,
@@ -98,101 +103,101 @@ impl Retry {
         };
         Self {
             call,
-            doing: doing.to_owned(),
+            operation: operation.to_owned(),
             timeout: timeout.unwrap_or(default),
             pause: PAUSE_MIN,
             reached: false,
-            last: String::new(),
+            last_error: String::new(),
             host_awaited_since: Duration::ZERO,
-            unreached_next: "",
+            unreachable_advice: "",
         }
     }
 
-    /// The next step when no node replies; empty for the general one.
-    pub(crate) fn with_unreached_next(mut self, next: &'static str) -> Self {
-        self.unreached_next = next;
+    /// Sets the next step that the error suggests when no node replies. An empty string selects the general advice.
+    pub(crate) fn with_unreachable_advice(mut self, next: &'static str) -> Self {
+        self.unreachable_advice = next;
         self
     }
 
-    /// When the whole call is over.
+    /// The time limit for all attempts together.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
     /// Decides after an attempt that ended `elapsed` after the call began.
     pub(crate) fn after(&mut self, attempt: Attempt, elapsed: Duration) -> Decision {
-        let host_is_away =
+        let host_is_disconnected =
             matches!(&attempt, Attempt::Refused(status) if errors::reason_of(status) == "host_disconnected");
-        if !host_is_away {
+        if !host_is_disconnected {
             self.host_awaited_since = elapsed;
         }
         let max_wait = match attempt {
             Attempt::Refused(status) => {
                 if !is_transient(&status) {
-                    let refusal = Failure::from_status(&status, &self.doing);
-                    // On a retry, it is unknown whether the previous attempt took effect.
+                    let refusal = Failure::from_status(&status, &self.operation);
+                    // If an earlier attempt reached a node, it may have taken effect, so the request id must not be replaced.
                     return match clock::told_by(&status).filter(|_| !self.reached) {
-                        Some(cluster_ms) => Decision::Anew { cluster_ms, refusal },
+                        Some(cluster_ms) => Decision::RetryWithNewId { cluster_ms, refusal },
                         None => Decision::Fail(refusal),
                     };
                 }
                 self.reached = true;
                 if elapsed >= self.host_awaited_since + HOST_TIMEOUT {
-                    return Decision::Fail(Failure::from_status(&status, &self.doing));
+                    return Decision::Fail(Failure::from_status(&status, &self.operation));
                 }
-                status.message().clone_into(&mut self.last);
+                status.message().clone_into(&mut self.last_error);
                 self.timeout
             }
             Attempt::Broken(why) => {
                 self.reached = true;
-                self.last = format!("the connection was lost: {why}");
+                self.last_error = format!("the connection was lost: {why}");
                 self.timeout
             }
             Attempt::Unreached(why) => {
-                self.last = why;
+                self.last_error = why;
                 match self.call {
-                    // A change already sent must not be left in doubt.
+                    // The short limits apply only if nothing was sent. Otherwise keep trying, in order to learn the outcome.
                     Call::Read if !self.reached => READ_WAIT_LIMIT.min(self.timeout),
                     Call::Mutation { .. } if !self.reached => UNREACHED_TIMEOUT.min(self.timeout),
                     _ => self.timeout,
                 }
             }
-            Attempt::Overdue => {
+            Attempt::TimedOut => {
                 self.reached = true;
-                if self.last.is_empty() {
-                    "the node did not answer in time".clone_into(&mut self.last);
+                if self.last_error.is_empty() {
+                    "the node did not answer in time".clone_into(&mut self.last_error);
                 }
                 self.timeout
             }
         };
         let pause = self.pause;
         self.pause = (pause * 2).min(PAUSE_MAX);
-        if elapsed + pause < max_wait { Decision::Again(pause) } else { Decision::Fail(self.give_up()) }
+        if elapsed + pause < max_wait { Decision::RetryAfter(pause) } else { Decision::Fail(self.give_up()) }
     }
 
     fn give_up(&self) -> Failure {
-        let error = format!("cannot {}", self.doing);
+        let error = format!("cannot {}", self.operation);
         if !self.reached {
             let failure = Failure::new(Exit::Unreachable, error);
-            return failure.cause(format!("no node replied: {}", self.last)).next(self.unreached_next);
+            return failure.cause(format!("no node replied: {}", self.last_error)).next(self.unreachable_advice);
         }
         let waited = humantime::format_duration(self.timeout);
         match &self.call {
             Call::Read | Call::Resume => Failure::new(Exit::Timeout, error)
-                .cause(format!("no answer within {waited}: {}", self.last))
+                .cause(format!("no answer within {waited}: {}", self.last_error))
                 .next("stratavore status (answers without quorum too), or repeat with a longer --timeout"),
             Call::Mutation { request_id } => Failure::new(Exit::Timeout, error)
-                .cause(format!("not confirmed within {waited}, the outcome is unknown: {}", self.last))
+                .cause(format!("not confirmed within {waited}, the outcome is unknown: {}", self.last_error))
                 .next(format!("repeat with --request-id {request_id}, which never does it twice")),
         }
     }
 }
 
-/// Whether the same request may well succeed in a moment.
+/// Whether the same request is likely to succeed shortly.
 fn is_transient(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded => true,
-        // A change of leadership; other conflicts have a reason of their own.
+        // `Aborted` without a reason means that the leader changed. Other conflicts carry a reason.
         Code::Aborted => errors::reason_of(status).is_empty(),
         _ => false,
     }
@@ -204,7 +209,7 @@ mod tests {
 
     use super::*;
 
-    const S: fn(u64) -> Duration = Duration::from_secs;
+    const SECS: fn(u64) -> Duration = Duration::from_secs;
 
     fn mutation() -> Retry {
         Retry::new(Call::Mutation { request_id: "u".to_owned() }, "launch in demo", None)
@@ -217,30 +222,30 @@ mod tests {
         }
     }
 
-    fn again(decision: &Decision) -> bool {
-        matches!(decision, Decision::Again(_))
+    fn is_retry(decision: &Decision) -> bool {
+        matches!(decision, Decision::RetryAfter(_))
     }
 
     #[test]
-    fn a_question_to_nobody_fails_soon_with_7() {
+    fn a_read_that_reaches_no_node_fails_soon_as_unreachable() {
         let mut retry = Retry::new(Call::Read, "x", None);
-        assert!(again(&retry.after(Attempt::Unreached("refused".to_owned()), S(0))));
-        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), S(1))), Exit::Unreachable);
+        assert!(is_retry(&retry.after(Attempt::Unreached("refused".to_owned()), SECS(0))));
+        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), SECS(1))), Exit::Unreachable);
     }
 
     #[test]
-    fn a_change_to_nobody_waits_a_moment_and_fails_with_7() {
+    fn a_mutation_that_reaches_no_node_is_retried_briefly() {
         let mut retry = mutation();
-        assert!(again(&retry.after(Attempt::Unreached("refused".to_owned()), S(1))));
-        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), S(5))), Exit::Unreachable);
+        assert!(is_retry(&retry.after(Attempt::Unreached("refused".to_owned()), SECS(1))));
+        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), SECS(5))), Exit::Unreachable);
     }
 
     #[test]
-    fn a_change_that_was_sent_is_retried_to_the_end_and_fails_with_8() {
+    fn a_mutation_that_was_sent_is_retried_until_the_timeout() {
         let mut retry = mutation();
-        assert!(again(&retry.after(Attempt::Broken("reset".to_owned()), S(0))));
-        assert!(again(&retry.after(Attempt::Unreached("refused".to_owned()), S(20))));
-        let Decision::Fail(failure) = retry.after(Attempt::Unreached("refused".to_owned()), S(30)) else {
+        assert!(is_retry(&retry.after(Attempt::Broken("reset".to_owned()), SECS(0))));
+        assert!(is_retry(&retry.after(Attempt::Unreached("refused".to_owned()), SECS(20))));
+        let Decision::Fail(failure) = retry.after(Attempt::Unreached("refused".to_owned()), SECS(30)) else {
             panic!()
         };
         assert_eq!(failure.exit(), Exit::Timeout);
@@ -248,19 +253,19 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_stream_is_opened_again_for_long() {
+    fn reopening_a_lost_stream_is_retried_for_ten_minutes() {
         let mut retry = Retry::new(Call::Resume, "x", None);
-        assert!(again(&retry.after(Attempt::Unreached("refused".to_owned()), S(500))));
-        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), S(600))), Exit::Unreachable);
+        assert!(is_retry(&retry.after(Attempt::Unreached("refused".to_owned()), SECS(500))));
+        assert_eq!(exit(retry.after(Attempt::Unreached("refused".to_owned()), SECS(600))), Exit::Unreachable);
     }
 
     #[test]
-    fn no_quorum_is_retried_and_ends_in_8() {
+    fn a_call_without_quorum_is_retried_until_the_timeout() {
         for call in [Call::Read, Call::Mutation { request_id: "u".to_owned() }] {
-            let mut retry = Retry::new(call, "x", Some(S(3)));
-            assert!(again(&retry.after(Attempt::Refused(Status::unavailable("no leader")), S(1))));
+            let mut retry = Retry::new(call, "x", Some(SECS(3)));
+            assert!(is_retry(&retry.after(Attempt::Refused(Status::unavailable("no leader")), SECS(1))));
             assert_eq!(
-                exit(retry.after(Attempt::Refused(Status::unavailable("no leader")), S(3))),
+                exit(retry.after(Attempt::Refused(Status::unavailable("no leader")), SECS(3))),
                 Exit::Timeout
             );
         }
@@ -275,55 +280,55 @@ mod tests {
             (Status::resource_exhausted("x"), Exit::Quota),
             (Status::invalid_argument("x"), Exit::Usage),
         ] {
-            assert_eq!(exit(mutation().after(Attempt::Refused(status), S(0))), code);
+            assert_eq!(exit(mutation().after(Attempt::Refused(status), SECS(0))), code);
         }
     }
 
     #[test]
-    fn only_a_first_attempt_is_made_anew_for_its_time() {
+    fn clock_skew_replaces_the_request_id_only_if_no_node_was_reached_before() {
         let expired = || {
             let metadata = [(stratavore_proto::CLUSTER_TIME.to_owned(), "1700000000000".to_owned())];
             let details = ErrorDetails::with_error_info("request_id_expired", "stratavore", metadata);
             Attempt::Refused(Status::with_error_details(Code::FailedPrecondition, "x", details))
         };
-        let anew = |decision| matches!(decision, Decision::Anew { cluster_ms: 1_700_000_000_000, .. });
-        assert!(anew(mutation().after(expired(), S(0))));
+        let gets_new_id = |decision| matches!(decision, Decision::RetryWithNewId { cluster_ms: 1_700_000_000_000, .. });
+        assert!(gets_new_id(mutation().after(expired(), SECS(0))));
         let mut unreached = mutation();
-        unreached.after(Attempt::Unreached("refused".to_owned()), S(0));
-        assert!(anew(unreached.after(expired(), S(1))), "nobody had got the request");
+        unreached.after(Attempt::Unreached("refused".to_owned()), SECS(0));
+        assert!(gets_new_id(unreached.after(expired(), SECS(1))), "no node had received the request");
         for before in
-            [Attempt::Broken(String::new()), Attempt::Overdue, Attempt::Refused(Status::unavailable("x"))]
+            [Attempt::Broken(String::new()), Attempt::TimedOut, Attempt::Refused(Status::unavailable("x"))]
         {
             let mut retry = mutation();
-            retry.after(before, S(0));
-            assert_eq!(exit(retry.after(expired(), S(1))), Exit::Conflict);
+            retry.after(before, SECS(0));
+            assert_eq!(exit(retry.after(expired(), SECS(1))), Exit::Conflict);
         }
     }
 
     #[test]
     fn pauses_grow_to_a_bound() {
         let mut retry = mutation();
-        let mut last = Duration::ZERO;
+        let mut previous = Duration::ZERO;
         for _ in 0..10 {
-            let Decision::Again(pause) = retry.after(Attempt::Broken(String::new()), S(0)) else { panic!() };
-            assert!(pause >= last && pause <= PAUSE_MAX);
-            last = pause;
+            let Decision::RetryAfter(pause) = retry.after(Attempt::Broken(String::new()), SECS(0)) else { panic!() };
+            assert!(pause >= previous && pause <= PAUSE_MAX);
+            previous = pause;
         }
-        assert_eq!(last, PAUSE_MAX);
+        assert_eq!(previous, PAUSE_MAX);
     }
 
     #[test]
     fn an_election_does_not_use_up_the_wait_for_a_host() {
         use tonic_types::{ErrorDetails, StatusExt};
         let details = ErrorDetails::with_error_info("host_disconnected", "stratavore", []);
-        let away = Status::with_error_details(Code::Unavailable, "not connected", details);
+        let disconnected = Status::with_error_details(Code::Unavailable, "not connected", details);
         let mut retry = Retry::new(Call::Read, "read", Some(Duration::from_secs(60)));
         let mut after = |status: &Status, seconds| {
             retry.after(Attempt::Refused(status.clone()), Duration::from_secs(seconds))
         };
-        assert!(matches!(after(&Status::unavailable("no leader"), 6), Decision::Again(_)));
-        assert!(matches!(after(&away, 7), Decision::Again(_)));
-        assert!(matches!(after(&away, 10), Decision::Again(_)));
-        assert!(matches!(after(&away, 11), Decision::Fail(failure) if failure.exit() == Exit::Unreachable));
+        assert!(matches!(after(&Status::unavailable("no leader"), 6), Decision::RetryAfter(_)));
+        assert!(matches!(after(&disconnected, 7), Decision::RetryAfter(_)));
+        assert!(matches!(after(&disconnected, 10), Decision::RetryAfter(_)));
+        assert!(matches!(after(&disconnected, 11), Decision::Fail(failure) if failure.exit() == Exit::Unreachable));
     }
 }

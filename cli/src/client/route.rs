@@ -1,4 +1,5 @@
-//! Where calls go: to the nodes with a certificate, or from inside a runner to its host's agent, which attests the runner's identity.
+//! The two routes by which calls reach the cluster. Normally the client connects to a node with the user's certificate. Inside a
+//! runner it can instead connect to the host's agent, which forwards the calls under that runner's identity.
 
 use std::io;
 
@@ -22,19 +23,19 @@ impl From<Dialer> for Route {
 
 impl Route {
     /// Whether another node can be tried.
-    pub(super) fn has_choice(&self) -> bool {
+    pub(super) fn has_other_endpoints(&self) -> bool {
         matches!(self, Self::Nodes(dialer) if dialer.endpoints().len() > 1)
     }
 }
 
-/// The access of the runner that this process is in, if any.
+/// Returns the agent's socket and the runner's credentials from the environment, or `None` outside a runner.
 pub(crate) fn runner_access() -> Option<Access> {
     Access::parse(&std::env::var(access::VARIABLE).ok()?)
 }
 
 pub(super) async fn to_agent(access: &Access) -> io::Result<UnixStream> {
     let mut stream = UnixStream::connect(Access::address(&access.socket)).await?;
-    // Any process can take the socket name while the agent is down.
+    // Any process can take the socket name while the agent is down, so check the listener's user before sending the credentials.
     if ![0, rustix::process::geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
         return Err(io::Error::other("another user listens in its place"));
     }

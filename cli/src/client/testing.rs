@@ -1,4 +1,5 @@
-//! A node for tests: real TLS, real gRPC, scripted answers, and a wire in front of it that can be cut at any time.
+//! A fake node for tests of the client. It uses real TLS and gRPC, and the test supplies the services. A TCP proxy in front of it
+//! lets the test cut the connections at any time.
 
 use std::io;
 use std::net::SocketAddr;
@@ -50,18 +51,19 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-struct Everybody(KeyStatus);
+/// Gives every client key the same status.
+struct FixedAdmission(KeyStatus);
 
-impl Admission for Everybody {
+impl Admission for FixedAdmission {
     fn admit(&self, _: &Identity, _: &SpkiHash) -> KeyStatus {
         self.0
     }
 }
 
-/// Starts a node; its address.
-pub(crate) async fn node(pki: &Pki, verdict: KeyStatus, services: Routes) -> SocketAddr {
-    let own = pki.credentials(&Identity::Node { cluster: CLUSTER.to_owned(), id: 1 });
-    let acceptor = TlsAcceptor::from(tls::grpc_server(&own, Arc::new(Everybody(verdict))).unwrap());
+/// Starts a node that serves `services` and gives every client key the status `key_status`. Returns its address.
+pub(crate) async fn node(pki: &Pki, key_status: KeyStatus, services: Routes) -> SocketAddr {
+    let node_credentials = pki.credentials(&Identity::Node { cluster: CLUSTER.to_owned(), id: 1 });
+    let acceptor = TlsAcceptor::from(tls::grpc_server(&node_credentials, Arc::new(FixedAdmission(key_status))).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (accepted, incoming) = mpsc::channel::<io::Result<Accepted>>(8);
@@ -81,29 +83,32 @@ pub(crate) async fn node(pki: &Pki, verdict: KeyStatus, services: Routes) -> Soc
     address
 }
 
-/// A wire to a node.
+/// A TCP proxy to a node, whose connections the test can cut.
 #[derive(Clone)]
+// RENAME: CuttableProxy
 pub(crate) struct Cuttable {
     pub(crate) endpoint: String,
     connections: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
 impl Cuttable {
-    /// A wire whose other end is chosen later, because services want to know the wire.
+    /// Binds the proxy's port. Forwarding starts in a separate step, because the node's services need the proxy before the node
+    /// has an address.
     pub(crate) async fn new() -> (Self, TcpListener) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         (Self { endpoint, connections: Arc::default() }, listener)
     }
 
-    /// Forwards every connection of the wire to `node`.
+    /// Forwards every connection that `listener` accepts to `node`.
+    // RENAME: forward_to
     pub(crate) fn lead(&self, listener: TcpListener, node: SocketAddr) {
         let connections = Arc::clone(&self.connections);
         tokio::spawn(async move {
-            while let Ok((mut near, _)) = listener.accept().await {
+            while let Ok((mut client, _)) = listener.accept().await {
                 let copying = tokio::spawn(async move {
-                    if let Ok(mut far) = TcpStream::connect(node).await {
-                        copy_bidirectional(&mut near, &mut far).await.ok();
+                    if let Ok(mut server) = TcpStream::connect(node).await {
+                        copy_bidirectional(&mut client, &mut server).await.ok();
                     }
                 });
                 connections.lock().unwrap().push(copying);

@@ -1,4 +1,4 @@
-//! The client against a node on the other side of a real connection.
+//! Tests the client's retries and error handling against a fake node, over a real TLS connection.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,24 +14,24 @@ use super::Client;
 use super::testing::{Cuttable, Pki, node};
 use crate::errors::Exit;
 
-/// What the node does with the n-th request to revoke a token.
-enum Script {
+/// How the fake node handles one request to revoke a token. Each test lists one action for each request, in order.
+enum NodeAction {
     Answer,
     Unavailable,
-    /// Executes the request, but the reply is lost.
-    Cut,
-    /// By its id the request is three days old.
-    Late,
+    /// The node receives the request, but the connection is cut before the reply.
+    CutConnection,
+    /// The node refuses the request because the time in its request id (a UUIDv7) is too old.
+    RequestIdExpired,
 }
 
-struct Tokens {
-    wire: Cuttable,
-    scripts: Vec<Script>,
-    seen: Arc<Mutex<Vec<String>>>,
+struct FakeTokenService {
+    proxy: Cuttable,
+    actions: Vec<NodeAction>,
+    request_ids: Arc<Mutex<Vec<String>>>,
 }
 
 #[tonic::async_trait]
-impl TokenService for Tokens {
+impl TokenService for FakeTokenService {
     async fn create_token(
         &self,
         _: Request<v1::CreateTokenRequest>,
@@ -51,43 +51,43 @@ impl TokenService for Tokens {
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
         let attempt = {
-            let mut seen = self.seen.lock().unwrap();
-            seen.push(request.into_inner().request_id);
-            seen.len() - 1
+            let mut request_ids = self.request_ids.lock().unwrap();
+            request_ids.push(request.into_inner().request_id);
+            request_ids.len() - 1
         };
-        match self.scripts.get(attempt) {
-            Some(Script::Unavailable) => Err(Status::unavailable("no leader")),
-            Some(Script::Cut) => {
-                self.wire.cut();
+        match self.actions.get(attempt) {
+            Some(NodeAction::Unavailable) => Err(Status::unavailable("no leader")),
+            Some(NodeAction::CutConnection) => {
+                self.proxy.cut();
                 std::future::pending().await
             }
-            Some(Script::Late) => {
+            Some(NodeAction::RequestIdExpired) => {
                 let metadata = [(stratavore_proto::CLUSTER_TIME.to_owned(), "1700000000000".to_owned())];
                 let details = ErrorDetails::with_error_info("request_id_expired", "stratavore", metadata);
                 Err(Status::with_error_details(tonic::Code::FailedPrecondition, "late", details))
             }
-            Some(Script::Answer) | None => Ok(Response::new(v1::RevokeTokenResponse::default())),
+            Some(NodeAction::Answer) | None => Ok(Response::new(v1::RevokeTokenResponse::default())),
         }
     }
 }
 
-struct Bench {
+struct Fixture {
     pki: Pki,
-    wire: Cuttable,
-    seen: Arc<Mutex<Vec<String>>>,
+    proxy: Cuttable,
+    request_ids: Arc<Mutex<Vec<String>>>,
 }
 
-async fn bench(verdict: KeyStatus, scripts: Vec<Script>) -> Bench {
+async fn fixture(key_status: KeyStatus, actions: Vec<NodeAction>) -> Fixture {
     let pki = Pki::new();
-    let seen = Arc::default();
-    let (wire, listener) = Cuttable::new().await;
-    let service = Tokens { wire: wire.clone(), scripts, seen: Arc::clone(&seen) };
-    let address = node(&pki, verdict, Routes::new(TokenServiceServer::new(service))).await;
-    wire.lead(listener, address);
-    Bench { pki, wire, seen }
+    let request_ids = Arc::default();
+    let (proxy, listener) = Cuttable::new().await;
+    let service = FakeTokenService { proxy: proxy.clone(), actions, request_ids: Arc::clone(&request_ids) };
+    let address = node(&pki, key_status, Routes::new(TokenServiceServer::new(service))).await;
+    proxy.lead(listener, address);
+    Fixture { pki, proxy, request_ids }
 }
 
-/// A port on which nobody listens.
+/// Returns an address on which nothing listens.
 async fn dead_endpoint() -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().to_string()
@@ -113,34 +113,34 @@ async fn list(client: &Client) -> crate::errors::Result<v1::ListTokensResponse> 
 
 #[tokio::test]
 async fn a_change_is_repeated_with_the_same_request_id() {
-    let bench = bench(KeyStatus::Admit, vec![Script::Unavailable, Script::Cut, Script::Answer]).await;
-    let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), None, false);
+    let fixture = fixture(KeyStatus::Admit, vec![NodeAction::Unavailable, NodeAction::CutConnection, NodeAction::Answer]).await;
+    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
     revoke(&client).await.unwrap();
-    let seen = bench.seen.lock().unwrap().clone();
-    assert_eq!(seen.len(), 3);
-    assert!(uuid::Uuid::parse_str(&seen[0]).is_ok());
-    assert!(seen.iter().all(|id| *id == seen[0]), "{seen:?}");
+    let request_ids = fixture.request_ids.lock().unwrap().clone();
+    assert_eq!(request_ids.len(), 3);
+    assert!(uuid::Uuid::parse_str(&request_ids[0]).is_ok());
+    assert!(request_ids.iter().all(|id| *id == request_ids[0]), "{request_ids:?}");
 }
 
 #[tokio::test]
-async fn a_wrong_clock_is_learnt_from_the_refusal_and_a_first_attempt_made_anew() {
-    let bench = bench(KeyStatus::Admit, vec![Script::Late, Script::Answer, Script::Cut, Script::Late]).await;
-    let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), None, false);
+async fn a_request_refused_for_clock_skew_is_repeated_with_the_clusters_time() {
+    let fixture = fixture(KeyStatus::Admit, vec![NodeAction::RequestIdExpired, NodeAction::Answer, NodeAction::CutConnection, NodeAction::RequestIdExpired]).await;
+    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
     revoke(&client).await.unwrap();
-    let seen: Vec<_> =
-        bench.seen.lock().unwrap().iter().map(|id| uuid::Uuid::parse_str(id).unwrap()).collect();
-    assert_eq!(seen.len(), 2);
-    assert_eq!(seen[1].as_u128() >> 80, 1_700_000_000_000);
-    // A request that may have taken effect is not sent twice.
+    let request_ids: Vec<_> =
+        fixture.request_ids.lock().unwrap().iter().map(|id| uuid::Uuid::parse_str(id).unwrap()).collect();
+    assert_eq!(request_ids.len(), 2);
+    assert_eq!(request_ids[1].as_u128() >> 80, 1_700_000_000_000);
+    // A request that may have taken effect is not sent again under a new id.
     assert_eq!(revoke(&client).await.unwrap_err().exit(), Exit::Conflict);
-    let seen = bench.seen.lock().unwrap().clone();
-    assert_eq!((seen.len(), &seen[2]), (4, &seen[3]));
+    let request_ids = fixture.request_ids.lock().unwrap().clone();
+    assert_eq!((request_ids.len(), &request_ids[2]), (4, &request_ids[3]));
 }
 
 #[tokio::test]
-async fn an_id_that_the_caller_chose_is_never_exchanged() {
-    let bench = bench(KeyStatus::Admit, vec![Script::Late]).await;
-    let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), None, false);
+async fn an_id_that_the_caller_chose_is_never_replaced() {
+    let fixture = fixture(KeyStatus::Admit, vec![NodeAction::RequestIdExpired]).await;
+    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
     let chosen = uuid::Uuid::now_v7();
     let revoke = client.mutate("revoke a token", Some(chosen), async |channel, request_id| {
         super::tokens(channel)
@@ -148,37 +148,37 @@ async fn an_id_that_the_caller_chose_is_never_exchanged() {
             .await
     });
     assert_eq!(revoke.await.unwrap_err().exit(), Exit::Conflict);
-    assert_eq!(*bench.seen.lock().unwrap(), [chosen.to_string()]);
+    assert_eq!(*fixture.request_ids.lock().unwrap(), [chosen.to_string()]);
 }
 
 #[tokio::test]
 async fn another_change_has_another_request_id() {
-    let bench = bench(KeyStatus::Admit, vec![]).await;
-    let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), None, false);
+    let fixture = fixture(KeyStatus::Admit, vec![]).await;
+    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
     revoke(&client).await.unwrap();
     revoke(&client).await.unwrap();
-    let seen = bench.seen.lock().unwrap().clone();
-    assert_ne!(seen[0], seen[1]);
+    let request_ids = fixture.request_ids.lock().unwrap().clone();
+    assert_ne!(request_ids[0], request_ids[1]);
 }
 
 #[tokio::test]
-async fn without_quorum_a_change_ends_in_8() {
-    let scripts = std::iter::repeat_with(|| Script::Unavailable).take(1000).collect();
-    let bench = bench(KeyStatus::Admit, scripts).await;
+async fn without_quorum_a_change_times_out() {
+    let actions = std::iter::repeat_with(|| NodeAction::Unavailable).take(1000).collect();
+    let fixture = fixture(KeyStatus::Admit, actions).await;
     let timeout = Some(Duration::from_millis(300));
-    let client = Client::new(bench.pki.dialer(vec![bench.wire.endpoint.clone()]), timeout, false);
+    let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), timeout, false);
     let failure = revoke(&client).await.unwrap_err();
     assert_eq!(failure.exit(), Exit::Timeout);
-    assert!(bench.seen.lock().unwrap().len() > 1);
+    assert!(fixture.request_ids.lock().unwrap().len() > 1);
 }
 
 #[tokio::test]
-async fn every_endpoint_is_tried_and_7_means_that_none_replied() {
-    let bench = bench(KeyStatus::Admit, vec![]).await;
-    let (dead, live) = (dead_endpoint().await, bench.wire.endpoint.clone());
-    let client = Client::new(bench.pki.dialer(vec![dead.clone(), live]), None, false);
+async fn a_call_is_unreachable_only_if_every_endpoint_fails() {
+    let fixture = fixture(KeyStatus::Admit, vec![]).await;
+    let (dead, live) = (dead_endpoint().await, fixture.proxy.endpoint.clone());
+    let client = Client::new(fixture.pki.dialer(vec![dead.clone(), live]), None, false);
     list(&client).await.unwrap();
-    let client = Client::new(bench.pki.dialer(vec![dead.clone()]), None, false);
+    let client = Client::new(fixture.pki.dialer(vec![dead.clone()]), None, false);
     let failure = list(&client).await.unwrap_err();
     assert_eq!(failure.exit(), Exit::Unreachable);
     assert!(failure.render().contains(&dead), "{}", failure.render());
@@ -186,20 +186,20 @@ async fn every_endpoint_is_tried_and_7_means_that_none_replied() {
 
 #[tokio::test]
 async fn a_silent_endpoint_does_not_hold_up_the_others() {
-    let bench = bench(KeyStatus::Admit, vec![]).await;
-    // Accepts at the kernel's level, and never speaks.
+    let fixture = fixture(KeyStatus::Admit, vec![]).await;
+    // The kernel accepts connections to this listener, but nothing ever answers on them.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoints = [silent.local_addr().unwrap().to_string(), bench.wire.endpoint.clone()];
-    let took = async |endpoints: &[String]| {
-        let client = Client::new(bench.pki.dialer(endpoints.to_vec()), None, false);
+    let endpoints = [silent.local_addr().unwrap().to_string(), fixture.proxy.endpoint.clone()];
+    let time_call = async |endpoints: &[String]| {
+        let client = Client::new(fixture.pki.dialer(endpoints.to_vec()), None, false);
         let begin = std::time::Instant::now();
         list(&client).await.unwrap();
         begin.elapsed()
     };
-    // An attempt's timeout is 4 s. Compared with the same without the silent one, and more than once: a busy machine may hold up
-    // any one of them.
+    // The client must not wait out the 4 s timeout of an attempt. Compare with a call that lacks the silent endpoint, and try
+    // several times, because a busy machine can delay any single measurement.
     for _ in 0..5 {
-        if took(&endpoints).await < took(&endpoints[1..]).await + Duration::from_secs(3) {
+        if time_call(&endpoints).await < time_call(&endpoints[1..]).await + Duration::from_secs(3) {
             return;
         }
     }
@@ -208,11 +208,11 @@ async fn a_silent_endpoint_does_not_hold_up_the_others() {
 
 #[tokio::test]
 async fn a_removed_key_and_a_foreign_cluster_are_permission_failures() {
-    let removed = bench(KeyStatus::Revoked, vec![]).await;
-    let client = Client::new(removed.pki.dialer(vec![removed.wire.endpoint.clone()]), None, false);
+    let removed = fixture(KeyStatus::Revoked, vec![]).await;
+    let client = Client::new(removed.pki.dialer(vec![removed.proxy.endpoint.clone()]), None, false);
     let failure = list(&client).await.unwrap_err();
     assert_eq!(failure.exit(), Exit::Permission, "{}", failure.render());
     assert!(failure.render().contains("removed"), "{}", failure.render());
-    let foreign = Client::new(Pki::new().dialer(vec![removed.wire.endpoint.clone()]), None, false);
+    let foreign = Client::new(Pki::new().dialer(vec![removed.proxy.endpoint.clone()]), None, false);
     assert_eq!(list(&foreign).await.unwrap_err().exit(), Exit::Permission);
 }

@@ -1,5 +1,5 @@
-//! A TLS stream that records why the peer closed it. The HTTP/2 library keeps an error's text but not the error, and whether a key was
-//! removed must not be parsed from text.
+//! A wrapper for a TLS stream that records why the node closed it. The HTTP/2 library keeps only the text of an I/O error, but
+//! the client needs the typed error to tell, for example, that its key was revoked.
 
 use std::io;
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use stratavore_certs::tls::Refusal;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Where the close reason is stored.
+/// A shared slot for the first TLS refusal on a connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CloseReason(Arc<Mutex<Option<Refusal>>>);
 
@@ -19,7 +19,7 @@ impl CloseReason {
         self.0.lock().map_or(None, |refusal| refusal.clone())
     }
 
-    fn note(&self, error: &io::Error) {
+    fn record(&self, error: &io::Error) {
         if let Some(found) = Refusal::find(error)
             && let Ok(mut refusal) = self.0.lock()
         {
@@ -28,39 +28,38 @@ impl CloseReason {
     }
 }
 
-/// See the module.
+/// A stream that stores any TLS refusal among its I/O errors in a [`CloseReason`].
 #[derive(Debug)]
-pub(crate) struct Watched<S> {
+pub(crate) struct RecordingStream<S> {
     stream: S,
-    verdict: CloseReason,
+    close_reason: CloseReason,
 }
 
-impl<S> Watched<S> {
-    /// Stores the close reason of `stream` in `verdict`.
-    pub(crate) fn new(stream: S, verdict: CloseReason) -> Self {
-        Self { stream, verdict }
+impl<S> RecordingStream<S> {
+    pub(crate) fn new(stream: S, close_reason: CloseReason) -> Self {
+        Self { stream, close_reason }
     }
 
-    fn noted<T>(&self, result: io::Result<T>) -> Poll<io::Result<T>> {
-        Poll::Ready(result.inspect_err(|error| self.verdict.note(error)))
+    fn record_error<T>(&self, result: io::Result<T>) -> Poll<io::Result<T>> {
+        Poll::Ready(result.inspect_err(|error| self.close_reason.record(error)))
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let result = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
-        self.noted(result)
+        self.record_error(result)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
-        self.noted(result)
+        self.record_error(result)
     }
 
     fn poll_write_vectored(
@@ -69,7 +68,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let result = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, slices));
-        self.noted(result)
+        self.record_error(result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -78,7 +77,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let result = ready!(Pin::new(&mut self.stream).poll_flush(cx));
-        self.noted(result)
+        self.record_error(result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

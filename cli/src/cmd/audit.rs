@@ -1,4 +1,5 @@
-//! `audit list` and `audit verify`.
+//! The `audit list` and `audit verify` commands. The audit log consists of the events that record who requested what. Each event
+//! contains a hash of the previous one, and `verify` checks this chain of hashes.
 
 use std::process::ExitCode;
 
@@ -14,7 +15,7 @@ use crate::complete;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-const VERIFY: &str = "verify the audit chain";
+const VERIFY_OPERATION: &str = "verify the audit chain";
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AuditArgs {
@@ -27,20 +28,20 @@ pub(crate) enum AuditCommand {
     /// List the requests that people made, refused ones included, oldest first.
     #[command(after_help = "Example:\n  stratavore audit list --verb launch,kill --since 24h")]
     List(AuditFilter),
-    /// Check that nobody altered, deleted or exchanged an event, in the event log and in Postgres.
+    /// Check that nobody altered, deleted or reordered an event, in the event log and in Postgres.
     #[command(after_help = "Example:\n  stratavore audit verify --since 7d")]
     Verify(AuditRange),
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AuditFilter {
-    /// Only this person's.
+    /// Only requests by this person.
     #[arg(long, value_name = "USER", add = complete::users())]
     pub(crate) actor: Option<String>,
-    /// Only about this project.
+    /// Only requests about this project.
     #[arg(long, add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Only these: launch, kill, set_quota, …
+    /// Only these kinds of request: launch, kill, set_quota, …
     #[arg(long = "verb", value_name = "VERB", value_delimiter = ',')]
     pub(crate) verbs: Vec<String>,
     #[command(flatten)]
@@ -63,16 +64,16 @@ pub(crate) struct AuditRange {
 }
 
 impl AuditRange {
-    /// As the API takes it.
+    /// Returns `--since` in Unix milliseconds, or 0 if it was not given.
     pub(crate) fn since_unix_ms(self) -> u64 {
         unix_ms(self.since)
     }
 }
 
-/// Prints who did what, or whether that is still as it was written.
+/// Lists the audit entries, or verifies their hash chain.
 ///
 /// # Errors
-/// The cluster's refusal; exit 9 when something was changed.
+/// Fails when the cluster refuses the request, and with exit code 9 when the chain is broken.
 pub(crate) async fn run(app: &App, args: AuditArgs) -> Result<ExitCode> {
     match args.command {
         AuditCommand::List(filter) => list(app, filter).await,
@@ -87,7 +88,7 @@ async fn list(app: &App, filter: AuditFilter) -> Result<ExitCode> {
         page_size: paging.limit,
         last: paging.is_backwards(app, filter.range.since.is_some() || filter.after.is_some()),
         before: paging.before(app).await?,
-        // Only people's requests are listed, so `alice` cannot be anything else.
+        // The cluster names actors as `KIND/NAME`. Only people's requests are listed, so a bare name must be a user's.
         actor: filter
             .actor
             .map_or_else(String::new, |name| if name.contains('/') { name } else { format!("user/{name}") }),
@@ -113,29 +114,29 @@ async fn verify(app: &App, range: AuditRange) -> Result<ExitCode> {
     let request = VerifyAuditRequest { since_unix_ms: range.since_unix_ms() };
     let mut stream = app
         .client()?
-        .open(VERIFY, false, async |channel| client::audit(channel).verify_audit(request).await)
+        .open(VERIFY_OPERATION, false, async |channel| client::audit(channel).verify_audit(request).await)
         .await?;
     let mut checked: Vec<VerifyAuditResponse> = Vec::new();
-    let ended = loop {
+    let stream_result = loop {
         match stream.message().await {
-            Ok(Some(said)) if said.finished => checked.push(said),
+            Ok(Some(response)) if response.finished => checked.push(response),
             Ok(Some(_)) => {}
             Ok(None) => break Ok(()),
-            Err(status) => break Err(Failure::from_status(&status, VERIFY)),
+            Err(status) => break Err(Failure::from_status(&status, VERIFY_OPERATION)),
         }
     };
     view::audit::print_checks(app.output(), &checked)?;
     let broken = checked.iter().find_map(|source| source.broken.as_ref().map(|broken| (source, broken)));
     if let Some((source, broken)) = broken {
         let at = view::event::id_text(&broken.at.unwrap_or_default());
-        let place = view::audit::place(&source.source);
+        let place = view::audit::source_name(&source.source);
         return Err(Failure::new(Exit::Tampered, format!("the audit chain breaks at event {at} in {place}"))
             .cause(&broken.what)
             .next("compare with a backup; stratavore audit verify --since TIME checks later events"));
     }
-    ended?;
+    stream_result?;
     if checked.is_empty() {
-        return Err(Failure::new(Exit::Generic, format!("cannot {VERIFY}"))
+        return Err(Failure::new(Exit::Generic, format!("cannot {VERIFY_OPERATION}"))
             .cause("the node ended the stream before the check was complete")
             .next("try again"));
     }

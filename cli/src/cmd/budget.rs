@@ -1,4 +1,5 @@
-//! `budget`: how much sessions may spend in a period.
+//! The `budget` command. A budget limits the tokens or dollars that coding-agent sessions may spend in a period. Its scope says
+//! whose spending it counts: everybody's, or that of one project, user or session.
 
 use std::process::ExitCode;
 
@@ -28,7 +29,7 @@ enum Action {
         stratavore budget set daily 50 --usd\n  \
         stratavore budget set monthly 200M --scope project:web --action warn")]
     Set(SetArgs),
-    /// Show budgets, and what is spent of them.
+    /// Show the budgets, and how much of each is spent.
     #[command(after_help = "Example:\n  stratavore budget status --scope project:web")]
     Status,
     /// Show the budgets that apply, which sessions have reserved parts of them, and which wait.
@@ -38,12 +39,12 @@ enum Action {
         #[arg(add = crate::complete::sessions())]
         session: Option<String>,
     },
-    /// Count from zero for the rest of the period; the bill stays.
+    /// Count from zero for the rest of the period; the recorded usage is kept.
     #[command(after_help = "Example:\n  stratavore budget reset daily --scope project:web")]
-    Reset(Which),
+    Reset(BudgetSelection),
     /// Remove budgets.
     #[command(after_help = "Example:\n  stratavore budget remove daily --usd")]
-    Remove(Which),
+    Remove(BudgetSelection),
 }
 
 #[derive(Debug, Clone, Args)]
@@ -60,14 +61,14 @@ struct SetArgs {
     /// A request over the budget waits (park, the default), fails (stop) or is sent anyway (warn).
     #[arg(long, value_parser = ["park", "stop", "warn"])]
     action: Option<String>,
-    /// Time zone of its periods, like Europe/Berlin; by default the project's, else as for the scope's other budgets, else UTC.
+    /// Time zone of its periods, like Europe/Berlin; by default the project's, else that of the scope's other budgets, else UTC.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
 }
 
 #[derive(Debug, Clone, Args)]
-struct Which {
-    /// By default all of the scope.
+struct BudgetSelection {
+    /// Only the budget for this period; by default all budgets of the scope.
     #[arg(value_parser = PERIODS)]
     period: Option<String>,
     /// Only those in dollars.
@@ -82,8 +83,8 @@ pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
     let scope = args.scope.unwrap_or_default();
     let answer = match args.action.unwrap_or(Action::Status) {
         Action::Set(args) => set(app, scope, args).await?,
-        Action::Reset(which) => reset(app, scope, which, false).await?,
-        Action::Remove(which) => reset(app, scope, which, true).await?,
+        Action::Reset(selection) => reset(app, scope, selection, false).await?,
+        Action::Remove(selection) => reset(app, scope, selection, true).await?,
         Action::Status => list(app, scope, false).await?,
         Action::Explain { session } => {
             let scope = session.map_or(scope, |session| format!("session:{session}"));
@@ -104,8 +105,8 @@ async fn list(app: &App, scope: String, explain: bool) -> Result<ListBudgetsResp
 
 async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsResponse> {
     let amount = amount(&args.amount, args.usd).ok_or_else(|| {
-        Failure::usage(format!("{:?} is no amount for a budget", args.amount))
-            .cause("it is below zero, too large, or no whole number of tokens or of millionths of a dollar")
+        Failure::usage(format!("{:?} is not a valid amount for a budget", args.amount))
+            .cause("it is below zero, too large, or not a whole number of tokens or of millionths of a dollar")
             .next("write it like 500000 or 2.5M, or like 12.50 with --usd")
     })?;
     let request = SetBudgetRequest {
@@ -124,7 +125,7 @@ async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsRespo
     if answer
         .budgets
         .iter()
-        .any(|it| it.period == request.period && it.unit == request.unit && it.spent > amount)
+        .any(|budget| budget.period == request.period && budget.unit == request.unit && budget.spent > amount)
     {
         view::tell(
             "more than that is spent already in this period; `stratavore budget reset` counts from zero",
@@ -133,12 +134,12 @@ async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsRespo
     Ok(answer)
 }
 
-async fn reset(app: &App, scope: String, which: Which, remove: bool) -> Result<ListBudgetsResponse> {
-    let unit = if which.usd || which.tokens { unit(which.usd) } else { String::new() };
+async fn reset(app: &App, scope: String, selection: BudgetSelection, remove: bool) -> Result<ListBudgetsResponse> {
+    let unit = if selection.usd || selection.tokens { unit(selection.usd) } else { String::new() };
     let request = ResetBudgetRequest {
         request_id: String::new(),
         scope,
-        period: which.period.unwrap_or_default(),
+        period: selection.period.unwrap_or_default(),
         unit,
         remove,
     };
@@ -152,6 +153,7 @@ fn unit(usd: bool) -> String {
     if usd { "micro_usd" } else { "tokens" }.into()
 }
 
+/// Parses an amount into whole tokens or, with `usd`, into millionths of a dollar.
 fn amount(text: &str, usd: bool) -> Option<u64> {
     stratavore_settings::amount::scaled(text, if usd { 6 } else { 0 })
 }

@@ -1,4 +1,5 @@
-//! `cluster`: the control plane itself.
+//! The `cluster` command, which shows and manages the nodes: membership, leadership, backups, upgrades, maintenance and the
+//! cluster's clock.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -51,7 +52,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         request: RequestId,
     },
-    /// Let another node lead; without NODE the one that is most up to date.
+    /// Make another node the leader; without NODE, the one that is most up to date.
     #[command(after_help = "Example:\n  stratavore cluster transfer-leader 2")]
     TransferLeader {
         #[arg(value_name = "NODE", add = complete::nodes())]
@@ -64,10 +65,10 @@ pub(crate) enum ClusterCommand {
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Print the whole replicated state as JSON, secrets left out; to look into it, or to compare nodes.
+    /// Print the whole replicated state as JSON, without secrets, to inspect it or to compare nodes.
     #[command(after_help = "Example:\n  stratavore cluster export >state.json")]
     Export {
-        /// Only at this applied index (stratavore status); by default as it is now.
+        /// Fail unless the node is at this applied index (stratavore status); by default export the current state.
         #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
         at: Option<u64>,
     },
@@ -97,7 +98,7 @@ pub(crate) enum ClusterCommand {
     /// Show or set countable resources that belong to no host, such as floating licences; 0 removes one.
     #[command(after_help = "Example:\n  stratavore cluster resources licence=5")]
     Resources {
-        #[arg(value_name = "NAME=N", value_parser = constraints::amount)]
+        #[arg(value_name = "NAME=N", value_parser = constraints::parse_amount)]
         amounts: Vec<(String, u64)>,
         #[command(flatten)]
         request: RequestId,
@@ -112,33 +113,33 @@ pub(crate) enum ClusterCommand {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ClockCommand {
-    /// Set it back to the real time after a wrong clock moved it ahead; unused tokens become invalid.
+    /// Set the cluster's clock back to the real time after a wrong clock moved it ahead; unused tokens become invalid.
     #[command(after_help = "Example:\n  stratavore cluster clock reset")]
     Reset(RequestId),
 }
 
-/// Shows the nodes, or changes something about them.
+/// Runs a subcommand of `cluster`.
 ///
 /// # Errors
-/// Exit 7 when no node replies; the cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
     let changed = match args.command {
         ClusterCommand::Resources { amounts, request } => {
-            return constraints::shared(app, request.request_id, amounts).await;
+            return constraints::cluster_resources(app, request.request_id, amounts).await;
         }
         ClusterCommand::Status(args) => {
             view::cluster::print_nodes(app.output(), &status::get(app, args.stale).await?)?;
             return OK;
         }
         ClusterCommand::Remove { node, allow_even, request } => {
-            return removed(app, remove(app, node, allow_even, request.request_id).await?);
+            return print_removed(app, remove(app, node, allow_even, request.request_id).await?);
         }
-        ClusterCommand::TransferLeader { node } => transfer(app, node).await?,
+        ClusterCommand::TransferLeader { node } => transfer_leader(app, node).await?,
         ClusterCommand::Snapshot { file } => snapshot::save(app, &file).await?,
         ClusterCommand::Export { at } => return export::run(app, at).await,
         ClusterCommand::Finalize { version, request } => finalize(app, version, request.request_id).await?,
         ClusterCommand::Maintenance { length, end: _, request } => {
-            maintain(app, length.unwrap_or_default(), request.request_id).await?
+            set_maintenance(app, length.unwrap_or_default(), request.request_id).await?
         }
         ClusterCommand::Clock { command: ClockCommand::Reset(request) } => {
             reset_clock(app, request.request_id).await?
@@ -161,7 +162,7 @@ async fn remove(
         .await
 }
 
-fn removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeResponse) -> Result<ExitCode> {
+fn print_removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeResponse) -> Result<ExitCode> {
     if let (Some(node), Output::Table) = (&node, app.output()) {
         view::tell(&format!("node {} is removed permanently; its data directory can be deleted", node.id));
         if changes_ca {
@@ -174,12 +175,12 @@ fn removed(app: &App, RemoveNodeResponse { node, changes_ca }: RemoveNodeRespons
     OK
 }
 
-async fn transfer(app: &App, node: Option<u64>) -> Result<Changed> {
-    let doing =
+async fn transfer_leader(app: &App, node: Option<u64>) -> Result<Changed> {
+    let operation =
         node.map_or_else(|| "hand leadership over".to_owned(), |node| format!("let node {node} lead"));
     let answer = app
         .client()?
-        .read(&doing, async |channel| {
+        .read(&operation, async |channel| {
             let request = TransferLeaderRequest { node: node.unwrap_or_default() };
             client::cluster(channel).transfer_leader(request).await
         })
@@ -198,12 +199,12 @@ async fn finalize(app: &App, version: Option<u32>, request_id: Option<Uuid>) -> 
     Ok(Changed::Version { version: answer.version })
 }
 
-async fn maintain(app: &App, length: Duration, request_id: Option<Uuid>) -> Result<Changed> {
+async fn set_maintenance(app: &App, length: Duration, request_id: Option<Uuid>) -> Result<Changed> {
     let for_ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
-    let doing = if for_ms == 0 { "end maintenance" } else { "begin maintenance" };
+    let operation = if for_ms == 0 { "end maintenance" } else { "begin maintenance" };
     let answer = app
         .client()?
-        .mutate(doing, request_id, async |channel, request_id| {
+        .mutate(operation, request_id, async |channel, request_id| {
             client::cluster(channel).set_maintenance(SetMaintenanceRequest { request_id, for_ms }).await
         })
         .await?;
@@ -211,7 +212,8 @@ async fn maintain(app: &App, length: Duration, request_id: Option<Uuid>) -> Resu
 }
 
 async fn reset_clock(app: &App, request_id: Option<Uuid>) -> Result<Changed> {
-    // An id without a time: no time can be trusted, and every release accepts it.
+    // The usual request id (a UUIDv7) contains a time, which a cluster with a wrong clock would refuse. A UUIDv4 contains none,
+    // and every release accepts it.
     let request_id = Some(request_id.unwrap_or_else(Uuid::new_v4));
     let answer = app
         .client()?

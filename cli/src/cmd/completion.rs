@@ -1,4 +1,5 @@
-//! `completion SHELL`: what a shell must source; the completing itself is done by this program (see `complete`).
+//! The `completion SHELL` command, which prints the script that registers tab completion with a shell. The script calls this
+//! program for the candidates; that code is in [`crate::complete`].
 
 use std::process::ExitCode;
 
@@ -28,7 +29,7 @@ pub(crate) struct CompletionArgs {
 /// Prints the registration script.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn run(args: &CompletionArgs) -> Result<ExitCode> {
     let name = match args.shell {
         Shell::Bash => "bash",

@@ -1,4 +1,5 @@
-//! The options of `launch` that choose hosts, and the countable resources that they draw on.
+//! The options of `launch` that restrict which hosts a runner may be placed on, and the commands that set countable resources. A
+//! countable resource, such as GPUs or licences, belongs to one host or to the whole cluster, and runners reserve units of it.
 
 use std::process::ExitCode;
 
@@ -14,10 +15,10 @@ use crate::{client, read, view};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConstraintArgs {
-    /// Reserve a countable resource of its host or of the cluster: gpu=2, licence.
-    #[arg(long = "resource", value_name = "NAME[=N]", value_parser = one_or_amount)]
+    /// Reserve a countable resource of the host or of the cluster, like gpu=2 or licence.
+    #[arg(long = "resource", value_name = "NAME[=N]", value_parser = parse_amount_or_one)]
     resources: Vec<(String, u64)>,
-    /// Only on hosts where this holds: LABEL, LABEL=VALUE, host:NAME, group:NAME (one of its runners is there), feature:WORD,
+    /// Only on hosts where this holds: LABEL, LABEL=VALUE, host:NAME, group:NAME (a runner of that group is there), feature:WORD,
     /// program:NAME, 'program:claude>=2.1'.
     #[arg(long, value_name = "CONDITION")]
     require: Vec<String>,
@@ -30,19 +31,20 @@ pub(crate) struct ConstraintArgs {
     /// Avoid hosts where this holds, if possible.
     #[arg(long, value_name = "CONDITION")]
     avoid: Vec<String>,
-    /// Its group within the project, for conditions and --spread.
+    /// Put the runner in this group of its project, for group:NAME conditions and --spread.
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// Spread its group evenly over the values of this label, or with `host` over the hosts.
+    /// Spread the group evenly over the values of this label; `host` spreads it over the hosts.
     #[arg(long, value_name = "LABEL")]
     spread: Option<String>,
-    /// Also on hosts with this taint.
+    /// Also allow hosts with this taint (a tag that keeps other launches away).
     #[arg(long = "tolerate", value_name = "TAINT")]
     tolerations: Vec<String>,
 }
 
 impl ConstraintArgs {
-    /// None if none was typed: clusters of the first release take only such launches.
+    /// Returns `None` if none of these options was given, because clusters of the first release accept only launches without
+    /// constraints.
     pub(super) fn to_proto(&self) -> Option<Constraints> {
         let Self { resources, require, forbid, prefer, avoid, group, spread, tolerations } = self.clone();
         let (group, spread, resources) =
@@ -53,18 +55,18 @@ impl ConstraintArgs {
     }
 }
 
-pub(super) fn amount(text: &str) -> std::result::Result<(String, u64), String> {
+pub(super) fn parse_amount(text: &str) -> std::result::Result<(String, u64), String> {
     let pair = text
         .split_once('=')
         .and_then(|(name, amount)| Some((name.trim().to_owned(), amount.trim().parse().ok()?)));
     pair.ok_or_else(|| "write it as NAME=N with a whole number, such as gpu=2".to_owned())
 }
 
-fn one_or_amount(text: &str) -> std::result::Result<(String, u64), String> {
-    if text.contains('=') { amount(text) } else { Ok((text.to_owned(), 1)) }
+fn parse_amount_or_one(text: &str) -> std::result::Result<(String, u64), String> {
+    if text.contains('=') { parse_amount(text) } else { Ok((text.to_owned(), 1)) }
 }
 
-/// Of a host, or of the cluster.
+/// Sets the amounts of countable resources of `host`, or of the cluster if `host` is `None`.
 pub(super) async fn set_resources(
     app: &App,
     host: Option<&str>,
@@ -75,21 +77,21 @@ pub(super) async fn set_resources(
     if host == Some("") {
         return Err(crate::errors::Failure::usage("the host's name is empty").next("stratavore hosts"));
     }
-    let wanted = SetResourcesRequest {
+    let request = SetResourcesRequest {
         request_id: String::new(),
         host: host.unwrap_or_default().to_owned(),
         amounts: amounts.into_iter().collect(),
     };
     let call = async |channel, request_id| {
-        client::hosts(channel).set_resources(SetResourcesRequest { request_id, ..wanted.clone() }).await
+        client::hosts(channel).set_resources(SetResourcesRequest { request_id, ..request.clone() }).await
     };
     app.client()?
         .mutate(&format!("set the resources of {}", host.unwrap_or("the cluster")), request_id, call)
         .await
 }
 
-/// `cluster resources`.
-pub(super) async fn shared(
+/// Runs `cluster resources`: sets the given amounts, if any, and prints the resources that belong to the whole cluster.
+pub(super) async fn cluster_resources(
     app: &App,
     request_id: Option<Uuid>,
     amounts: Vec<(String, u64)>,

@@ -1,4 +1,5 @@
-//! `context`: the clusters this machine knows.
+//! The `context` command, which lists, selects and imports contexts. A context is a saved login to a cluster: node addresses,
+//! certificate and key.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,7 +11,7 @@ use stratavore_settings::context::{Context, Contexts};
 use super::OK;
 use crate::app::App;
 use crate::complete;
-use crate::context::{contexts_file, failed, read_single};
+use crate::context::{contexts_file, contexts_failure, read_single};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::style::GOOD;
@@ -62,16 +63,16 @@ struct ContextJson {
     endpoints: Vec<String>,
 }
 
-/// Lists, chooses or adds.
+/// Runs a subcommand of `context`.
 ///
 /// # Errors
-/// An unreadable file, or an unknown or doubled name.
+/// Fails when a file cannot be read, or when the context's name is unknown or already taken.
 pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
     let file = contexts_file(&app.globals)?;
     match args.command {
         None | Some(ContextCommand::List) => list(app, &file)?,
         Some(ContextCommand::Use { name }) => {
-            Contexts::edit(&file, |contexts| contexts.use_context(&name)).map_err(|error| failed(&error))?;
+            Contexts::edit(&file, |contexts| contexts.use_context(&name)).map_err(|error| contexts_failure(&error))?;
             view::tell(&format!("{name} is the current context"));
         }
         Some(ContextCommand::Ca) => {
@@ -93,7 +94,7 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
 }
 
 fn list(app: &App, file: &Path) -> Result<()> {
-    let contexts = Contexts::load(file).map_err(|error| failed(&error))?;
+    let contexts = Contexts::load(file).map_err(|error| contexts_failure(&error))?;
     let current = contexts.current_context.clone();
     let items: Vec<ContextJson> = contexts
         .contexts
@@ -121,7 +122,7 @@ fn list(app: &App, file: &Path) -> Result<()> {
 /// Adds a context to the contexts file.
 ///
 /// # Errors
-/// A name that exists without `replace`, or an unwritable file.
+/// Fails when the name exists and `replace` is not set, or when the file cannot be written.
 pub(crate) fn add(
     file: &Path,
     name: &str,
@@ -134,7 +135,7 @@ pub(crate) fn add(
         exists = contexts.contexts.contains_key(name);
         if exists && !replace { Ok(()) } else { contexts.put(name, context, make_current) }
     })
-    .map_err(|error| failed(&error))?;
+    .map_err(|error| contexts_failure(&error))?;
     if exists && !replace {
         return Err(Failure::new(Exit::Conflict, format!("there is a context {name} already"))
             .cause("a context holds a private key and is not overwritten unasked")
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_is_not_overwritten_unasked() {
+    fn a_context_is_overwritten_only_with_replace() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("contexts.yaml");
         add(&file, "a", sample("x"), false, false).unwrap();

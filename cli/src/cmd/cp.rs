@@ -1,4 +1,6 @@
-//! `cp`: one file into a session's tree, or out of it. It appears whole or not at all.
+//! The `cp` command, which copies one file into or out of a session's tree (its working directory on the host). It runs small
+//! shell scripts in the session and streams the file through them. The file is written under a temporary name and then renamed,
+//! so it appears whole or not at all.
 
 use std::fs::Permissions;
 use std::io::Write;
@@ -19,32 +21,34 @@ use crate::session::tunnel::{self, TunnelReceiver, TunnelSender};
 use crate::session::{self, cannot};
 use crate::view;
 
-/// With the target, the file's name, its length and its mode as arguments: no name becomes a part of the script.
-const RECEIVE: &str = r#"set -e; to=$1; case $to in */) to=$to$2 ;; *) [ ! -d "$to" ] || to=$to/$2 ;; esac
+/// Writes stdin to a file on the host. Its arguments are the target path and the file's name, length and mode. Names are passed
+/// as arguments so that the shell never interprets them.
+const RECEIVE_SCRIPT: &str = r#"set -e; to=$1; case $to in */) to=$to$2 ;; *) [ ! -d "$to" ] || to=$to/$2 ;; esac
 mkdir -p -- "$(dirname -- "$to")"; part=$to.$$.part; trap 'rm -f -- "$part"' EXIT; trap 'exit 1' HUP; umask 077
 cat >"$part"; [ "$(wc -c <"$part")" -eq "$3" ] || { echo "it has changed meanwhile" >&2; exit 1; }
 chmod "$4" -- "$part"; mv -f -- "$part" "$to""#;
-const DESCRIBE: &str = r#"[ -f "$1" ] || { echo "there is no such file in the session's tree" >&2; exit 1; }; stat -Lc '%s %a' -- "$1""#;
-const SEND: &str = r#"cat <"$1""#;
-const RIGHTS: u32 = 0o777;
+const STAT_SCRIPT: &str = r#"[ -f "$1" ] || { echo "there is no such file in the session's tree" >&2; exit 1; }; stat -Lc '%s %a' -- "$1""#;
+const SEND_SCRIPT: &str = r#"cat <"$1""#;
+const PERMISSION_BITS: u32 = 0o777;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CpArgs {
-    /// A file here, or SESSION:PATH from the top of its tree.
+    /// A local file, or SESSION:PATH relative to the top of the session's tree.
     from: String,
-    /// SESSION:PATH, or a file or directory here.
+    /// SESSION:PATH, or a local file or directory.
     to: String,
 }
 
-/// A name with a colon is a file here when it is written with `./`.
-fn there(text: &str) -> Option<(&str, &str)> {
+/// Splits `SESSION:PATH`, or returns `None` for a local path. A local name that contains a colon must be written with `./` in
+/// front.
+fn split_remote(text: &str) -> Option<(&str, &str)> {
     text.split_once(':').filter(|(session, _)| !session.is_empty() && !session.contains(['/', '.']))
 }
 
 pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
-    let bytes = match (there(&args.from), there(&args.to)) {
+    let bytes = match (split_remote(&args.from), split_remote(&args.to)) {
         (None, Some((name, path))) => {
-            put(
+            upload(
                 app,
                 &session::adopted(app, name).await?,
                 args.from.as_ref(),
@@ -53,7 +57,7 @@ pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
             .await?
         }
         (Some((name, path)), None) => {
-            get(app, &session::adopted(app, name).await?, path, args.to.clone().into()).await?
+            download(app, &session::adopted(app, name).await?, path, args.to.clone().into()).await?
         }
         _ => {
             return Err(Failure::usage("cannot tell which way the file goes")
@@ -71,72 +75,73 @@ pub(crate) async fn run(app: &App, args: CpArgs) -> Result<ExitCode> {
     OK
 }
 
-async fn put(app: &App, session: &Session, from: &Path, to: &str) -> Result<u64> {
-    let unread = cannot(format!("read {}", from.display()));
-    let meta = from.metadata().map_err(&unread)?;
+async fn upload(app: &App, session: &Session, from: &Path, to: &str) -> Result<u64> {
+    let read_failure = cannot(format!("read {}", from.display()));
+    let meta = from.metadata().map_err(&read_failure)?;
     if !meta.is_file() {
         let next = format!("for a directory: tar c DIR | stratavore exec {} -- tar x", session.name);
         return Err(Failure::usage(format!("{} cannot be copied", from.display()))
             .cause("it is no plain file")
             .next(next));
     }
-    let file = tokio::fs::File::open(from).await.map_err(&unread)?;
+    let file = tokio::fs::File::open(from).await.map_err(&read_failure)?;
     let (name, mode) = (
         from.file_name().unwrap_or_default().to_string_lossy(),
-        format!("{:o}", meta.permissions().mode() & RIGHTS),
+        format!("{:o}", meta.permissions().mode() & PERMISSION_BITS),
     );
-    let (up, down) = shell(app, session, &[RECEIVE, "cp", to, &name, &meta.len().to_string(), &mode]).await?;
+    let (sender, receiver) = run_script(app, session, &[RECEIVE_SCRIPT, "cp", to, &name, &meta.len().to_string(), &mode]).await?;
     tokio::select! {
-        Err(error) = up.send_all(file, counter(meta.len())) => Err(unread(error)),
-        ended = finish(down, to, std::io::sink(), 0) => ended.map(|()| meta.len()),
+        Err(error) = sender.send_all(file, progress_reporter(meta.len())) => Err(read_failure(error)),
+        ended = read_output(receiver, to, std::io::sink(), 0) => ended.map(|()| meta.len()),
     }
 }
 
-async fn get(app: &App, session: &Session, from: &str, mut to: PathBuf) -> Result<u64> {
-    let ((_up, down), mut facts) = (shell(app, session, &[DESCRIBE, "cp", from]).await?, Vec::new());
-    finish(down, from, &mut facts, 0).await?;
-    let facts = String::from_utf8_lossy(&facts);
-    let (length, mode) = facts.trim().split_once(' ').unwrap_or_default();
+async fn download(app: &App, session: &Session, from: &str, mut to: PathBuf) -> Result<u64> {
+    let ((_sender, receiver), mut stat_output) = (run_script(app, session, &[STAT_SCRIPT, "cp", from]).await?, Vec::new());
+    read_output(receiver, from, &mut stat_output, 0).await?;
+    let stat_output = String::from_utf8_lossy(&stat_output);
+    let (length, mode) = stat_output.trim().split_once(' ').unwrap_or_default();
     let (length, mode) =
-        (length.parse().unwrap_or(0), u32::from_str_radix(mode, 8).unwrap_or(0o600) & RIGHTS);
+        (length.parse().unwrap_or(0), u32::from_str_radix(mode, 8).unwrap_or(0o600) & PERMISSION_BITS);
     if to.is_dir() {
         to.push(Path::new(from).file_name().unwrap_or_default());
     }
-    let unwritten = cannot(format!("write {}", to.display()));
-    let mut part = tempfile::Builder::new()
+    let write_failure = cannot(format!("write {}", to.display()));
+    let mut temp_file = tempfile::Builder::new()
         .permissions(Permissions::from_mode(mode))
         .tempfile_in(to.with_file_name("."))
-        .map_err(&unwritten)?;
-    let (_up, down) = shell(app, session, &[SEND, "cp", from]).await?;
-    finish(down, from, &mut part, length).await?;
-    part.persist(&to).map_err(|error| unwritten(error.error))?;
+        .map_err(&write_failure)?;
+    let (_sender, receiver) = run_script(app, session, &[SEND_SCRIPT, "cp", from]).await?;
+    read_output(receiver, from, &mut temp_file, length).await?;
+    temp_file.persist(&to).map_err(|error| write_failure(error.error))?;
     Ok(length)
 }
 
-async fn shell(app: &App, session: &Session, words: &[&str]) -> Result<(TunnelSender, TunnelReceiver)> {
+async fn run_script(app: &App, session: &Session, words: &[&str]) -> Result<(TunnelSender, TunnelReceiver)> {
     let command = ["/bin/sh", "-c"].iter().chain(words).map(|word| (*word).to_owned()).collect();
     tunnel::open(app, session, Purpose::Exec(TunnelExec { command, size: None })).await
 }
 
-/// Takes the command's output; what it says on stderr is the cause if it fails.
-async fn finish(mut down: TunnelReceiver, name: &str, mut out: impl Write, length: u64) -> Result<()> {
-    let (mut complaint, mut count) = (Vec::new(), counter(length));
-    while let Some(output) = down.next().await? {
+/// Copies the script's stdout to `out` until the script ends. If the script fails, its stderr becomes the cause of the error.
+async fn read_output(mut receiver: TunnelReceiver, name: &str, mut out: impl Write, length: u64) -> Result<()> {
+    let (mut error_output, mut report_progress) = (Vec::new(), progress_reporter(length));
+    while let Some(output) = receiver.next().await? {
         if output.stderr {
-            complaint.extend(output.data);
+            error_output.extend(output.data);
         } else {
             out.write_all(&output.data)?;
-            count(output.data.len());
+            report_progress(output.data.len());
         }
     }
-    match down.exit.code {
+    match receiver.exit.code {
         Some(0) => Ok(()),
-        _ => Err(cannot(format!("copy {name}"))(String::from_utf8_lossy(&complaint).trim().to_owned())
+        _ => Err(cannot(format!("copy {name}"))(String::from_utf8_lossy(&error_output).trim().to_owned())
             .next("look with: stratavore exec SESSION -- ls")),
     }
 }
 
-fn counter(total: u64) -> impl FnMut(usize) {
+/// Returns a callback that adds up the bytes copied and prints the progress.
+fn progress_reporter(total: u64) -> impl FnMut(usize) {
     let (mut meter, mut done) = (Meter::default(), 0);
     move |more| {
         done += more as u64;

@@ -1,4 +1,5 @@
-//! `describe`.
+//! The `describe` command, which prints the details and recent events of one runner. Other commands use [`get`] to look up a
+//! runner.
 
 use std::process::ExitCode;
 
@@ -11,7 +12,7 @@ use crate::complete;
 use crate::errors::Result;
 use crate::view;
 
-// Commands that name one runner and nothing else.
+// The argument of the commands that take only a runner.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct RunnerArg {
     /// Name, id or unique id prefix.
@@ -22,7 +23,7 @@ pub(crate) struct RunnerArg {
 /// Prints everything about one runner.
 ///
 /// # Errors
-/// An unknown runner, or the cluster's refusal.
+/// Fails when the runner is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
     let answer = get(app, &args.runner).await?;
     view::runner::print_detail(app.output(), &answer.runner.unwrap_or_default(), &answer.events)?;
@@ -32,7 +33,7 @@ pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
 /// Asks for one runner by name, id or unique id prefix.
 ///
 /// # Errors
-/// As [`run`].
+/// Fails in the same cases as [`run`].
 pub(crate) async fn get(app: &App, runner: &str) -> Result<GetRunnerResponse> {
     app.client()?
         .read(&format!("find runner {runner}"), async |channel| {

@@ -1,4 +1,5 @@
-//! `doctor`: checks everything that could be wrong, from this machine, and says what to do about it.
+//! The `doctor` command. It checks this machine, the user's context (saved login), each node address, and the cluster with its
+//! hosts, and suggests a next step for every problem.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,15 +22,15 @@ use crate::view::style::{BAD, CAUTION, GOOD, QUIET};
 use crate::view::table::{Cell, Table, stdout_columns};
 
 /// An endpoint that does not answer within this is reported as unresponsive.
-const ENDPOINT_WITHIN: Duration = Duration::from_secs(3);
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A certificate that expires sooner gets a warning.
+/// A certificate that expires in fewer days than this gets a warning.
 const CERTIFICATE_DAYS_MIN: u64 = 14;
 
-/// Runs every check; exit 1 when one fails.
+/// Runs every check and prints the results. The exit code is 1 if a check fails.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let mut checks = Vec::new();
     #[cfg(target_os = "linux")]
@@ -41,9 +42,9 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
         }
         Ok(target) => {
             checks.push(Check::ok("context", format!("{} ({})", target.name, target.file.display())));
-            checks.extend(identity(target));
-            checks.extend(endpoints(app, target).await);
-            checks.extend(cluster(app).await);
+            checks.extend(check_identity(target));
+            checks.extend(check_endpoints(app, target).await);
+            checks.extend(check_cluster(app).await);
         }
     }
     let failed = checks.iter().any(|check| check.verdict == CheckStatus::Fail);
@@ -64,14 +65,14 @@ fn table(checks: &[Check]) -> String {
         };
         table.row(vec![mark, check.name.as_str().into(), check.detail.as_str().into()]);
         if let Some(next) = &check.next {
-            let next = crate::program::hinted(&format!("next: {next}"));
+            let next = crate::program::adapt_suggestions(&format!("next: {next}"));
             table.row(vec!["".into(), "".into(), Cell::styled(QUIET, next)]);
         }
     }
     table.render(stdout_columns())
 }
 
-fn identity(target: &Target) -> Vec<Check> {
+fn check_identity(target: &Target) -> Vec<Check> {
     let renew = "ask for a token (stratavore token create --role user), then stratavore login --replace";
     let credentials = match target.credentials() {
         Ok(credentials) => credentials,
@@ -107,7 +108,7 @@ fn identity(target: &Target) -> Vec<Check> {
 }
 
 /// Checks each endpoint separately, so that one dead node among running ones shows.
-async fn endpoints(app: &App, target: &Target) -> Vec<Check> {
+async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
     let mut checks = Vec::new();
     let Ok(credentials) = target.credentials() else { return checks };
     let Ok(tls) = stratavore_certs::tls::grpc_client(&credentials) else { return checks };
@@ -115,9 +116,9 @@ async fn endpoints(app: &App, target: &Target) -> Vec<Check> {
         let name = format!("endpoint {endpoint}");
         let begin = std::time::Instant::now();
         let dialer = Dialer::new(vec![endpoint.clone()], std::sync::Arc::clone(&tls));
-        let client = Client::new(dialer, Some(ENDPOINT_WITHIN), app.globals.debug);
-        let asked = read::status(&client, true, ENDPOINT_WITHIN).await;
-        checks.push(match asked {
+        let client = Client::new(dialer, Some(ENDPOINT_TIMEOUT), app.globals.debug);
+        let result = read::status(&client, true, ENDPOINT_TIMEOUT).await;
+        checks.push(match result {
             Ok(answer) => {
                 let ms = begin.elapsed().as_secs_f64() * 1000.0;
                 Check::ok(
@@ -134,9 +135,9 @@ async fn endpoints(app: &App, target: &Target) -> Vec<Check> {
     checks
 }
 
-async fn cluster(app: &App) -> Vec<Check> {
+async fn check_cluster(app: &App) -> Vec<Check> {
     let Ok(status) = status::get(app, false).await else { return Vec::new() };
-    let mut checks = vec![control_plane(&status)];
+    let mut checks = vec![check_control_plane(&status)];
     checks.extend(
         status
             .alarms
@@ -152,12 +153,12 @@ async fn cluster(app: &App) -> Vec<Check> {
     if status.hosts.is_empty() {
         checks.push(Check::warn("hosts", "none has joined", "stratavore token create --role host"));
     }
-    checks.extend(status.hosts.iter().flat_map(host));
-    checks.extend(isolation(&status.hosts));
+    checks.extend(status.hosts.iter().flat_map(check_host));
+    checks.extend(check_isolation(&status.hosts));
     checks
 }
 
-fn control_plane(status: &GetStatusResponse) -> Check {
+fn check_control_plane(status: &GetStatusResponse) -> Check {
     let nodes = status.nodes.len();
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
     let text = format!(
@@ -175,8 +176,8 @@ fn control_plane(status: &GetStatusResponse) -> Check {
     Check::ok("control plane", text)
 }
 
-/// Lists a host's missing features, with their consequences.
-fn host(host: &Host) -> Vec<Check> {
+/// Checks a host's state and memory, and warns of each feature that it lacks.
+fn check_host(host: &Host) -> Vec<Check> {
     let name = format!("host {}", host.name);
     match host.state() {
         HostState::Ready => {}
@@ -188,21 +189,23 @@ fn host(host: &Host) -> Vec<Check> {
     }
     let mut checks = vec![Check::ok(
         &name,
-        format!("ready, {} of {} slots used; isolation: {}", host.slots_used, host.slots, offers(host)),
+        format!("ready, {} of {} slots used; isolation: {}", host.slots_used, host.slots, isolation_support(host)),
     )];
     if host.memory_pressure {
         let memory = view::host::memory(host);
         let found = format!("is short of memory ({memory} in all): it takes nothing new, and parks sessions");
         checks.push(Check::warn(&name, found, "end something there, or launch with --memory"));
     }
-    checks.extend(lacks(host).into_iter().map(|(lack, next)| Check::warn(&name, lack, next)));
+    checks.extend(missing_features(host).into_iter().map(|(consequence, next)| Check::warn(&name, consequence, next)));
     checks
 }
 
 const ONLY_USER: &str = "user, for every runner";
 const ONLY_PROCESS: &str = "process only";
 
-fn offers(host: &Host) -> &'static str {
+/// Describes the kinds of isolation that a host supports. With `process` a runner runs as the agent's user; with `user` it runs
+/// under a separate account of the person who launched it.
+fn isolation_support(host: &Host) -> &'static str {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
     match (has("isolation:user"), has("isolation:always")) {
         (false, _) => ONLY_PROCESS,
@@ -211,23 +214,23 @@ fn offers(host: &Host) -> &'static str {
     }
 }
 
-/// What the default leaves open, unless no host has it.
-fn isolation(hosts: &[Host]) -> Option<Check> {
-    let offered: Vec<_> = hosts.iter().filter(|host| host.state() == HostState::Ready).map(offers).collect();
+/// Explains the risk of `--isolation process`, unless every ready host enforces `user` isolation.
+fn check_isolation(hosts: &[Host]) -> Option<Check> {
+    let offered: Vec<_> = hosts.iter().filter(|host| host.state() == HostState::Ready).map(isolation_support).collect();
     let next = if offered.contains(&ONLY_PROCESS) {
         "to keep colleagues apart, install hosts by `make install ISOLATION=user`"
     } else {
         "to keep colleagues apart, set agent.isolation to user on the hosts"
     };
-    let open = "with --isolation process a runner is its agent's user: it can read the files and variables of all runners of its \
+    let risk = "with --isolation process a runner is its agent's user: it can read the files and variables of all runners of its \
                 host, and the keys of the host and of the model proxy";
     offered
         .iter()
         .any(|offer| *offer != ONLY_USER)
-        .then(|| Check { next: Some(next.into()), ..Check::ok("isolation", open) })
+        .then(|| Check { next: Some(next.into()), ..Check::ok("isolation", risk) })
 }
 
-/// Features an agent reports, what their absence means, and how to get them.
+/// Each entry has a feature that agents report, the consequence of its absence, and how to get it.
 const FEATURES: [(&str, &str, &str); 3] = [
     (
         "limit-memory",
@@ -246,19 +249,19 @@ const FEATURES: [(&str, &str, &str); 3] = [
     ),
 ];
 
-fn lacks(host: &Host) -> Vec<(String, String)> {
+fn missing_features(host: &Host) -> Vec<(String, String)> {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
-    let mut lacks = Vec::new();
+    let mut missing_features = Vec::new();
     if !has("cgroup2") && !has("pidns") {
         let why = "has neither cgroup v2 nor PID namespaces: a runner's processes are found by scanning, and some may escape (fence=weak)";
-        lacks.push((why.to_owned(), "run the agent as root, or allow user namespaces".to_owned()));
+        missing_features.push((why.to_owned(), "run the agent as root, or allow user namespaces".to_owned()));
     }
-    for (feature, lack, next) in FEATURES {
+    for (feature, consequence, next) in FEATURES {
         if !has(feature) {
-            lacks.push((lack.to_owned(), next.to_owned()));
+            missing_features.push((consequence.to_owned(), next.to_owned()));
         }
     }
-    lacks
+    missing_features
 }
 
 #[cfg(test)]
@@ -275,13 +278,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_host_cannot_do_is_named() {
+    fn each_missing_host_feature_gets_a_warning() {
         let bare = Host { state: HostState::Ready.into(), ..Default::default() };
-        assert_eq!(host(&bare).len(), 5);
+        assert_eq!(check_host(&bare).len(), 5);
         let full =
             ["cgroup2", "pidns", "limit-memory", "limit-cpu", "limit-pids"].map(str::to_owned).to_vec();
-        assert_eq!(host(&Host { features: full, ..bare.clone() }).len(), 1);
+        assert_eq!(check_host(&Host { features: full, ..bare.clone() }).len(), 1);
         let gone = Host { state: HostState::Unreachable.into(), ..bare };
-        assert_eq!(host(&gone)[0].verdict, CheckStatus::Fail);
+        assert_eq!(check_host(&gone)[0].verdict, CheckStatus::Fail);
     }
 }

@@ -1,4 +1,4 @@
-//! `down`: stops the cluster of this machine and everything it runs.
+//! The `down` command, which stops the cluster that `up` started on this machine, with all its runners.
 
 use std::process::ExitCode;
 
@@ -10,10 +10,10 @@ use crate::local::record::Record;
 use crate::local::{Layout, stop};
 use crate::view;
 
-/// Stops, and with `--purge` forgets.
+/// Stops the local cluster. With `--purge` it also deletes the cluster's data and the saved login to it.
 ///
 /// # Errors
-/// What could not be stopped or removed.
+/// Fails when a process cannot be stopped or a file cannot be removed.
 pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
     let layout = Layout::of_user()?;
     if !layout.root().exists() {
@@ -30,7 +30,7 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
             view::tell("the local cluster is down");
         }
         Ok(None) => view::tell("nothing of the local cluster runs"),
-        // An unreadable record must not prevent its removal.
+        // An unreadable `processes.json` must not prevent the purge.
         Err(failure) if args.purge => view::tell(failure.render().trim_end()),
         Err(failure) => return Err(failure),
     }

@@ -1,4 +1,4 @@
-//! `launch --dry-run`.
+//! `launch --dry-run`: asks the cluster where each runner would start, or why it would wait, without launching anything.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -33,7 +33,7 @@ struct RunnerJson {
 
 /// Reports what the launches would do. A launch that the cluster would refuse fails as it would without the flag.
 pub(super) async fn run(app: &App, all: &[LaunchArgs]) -> Result<ExitCode> {
-    let (mut launches, mut creates) = (Vec::new(), BTreeMap::new());
+    let (mut launches, mut new_projects) = (Vec::new(), BTreeMap::new());
     for args in all {
         if let Some(from) = &args.session.from
             && read::project_for_launch(app, &args.project).await?.is_none()
@@ -41,14 +41,14 @@ pub(super) async fn run(app: &App, all: &[LaunchArgs]) -> Result<ExitCode> {
             let create = CreateProjectRequest {
                 name: args.project.clone(),
                 path: session::tree::source(from)?.to_string_lossy().into(),
-                max_runners: args.count.max(new::QUOTA),
+                max_runners: args.count.max(new::DEFAULT_MAX_RUNNERS),
                 ..Default::default()
             };
-            creates.entry(&args.project).or_insert(create);
+            new_projects.entry(&args.project).or_insert(create);
         }
         launches.push(Box::pin(launch::request(app, args)).await?);
     }
-    let request = PreviewLaunchRequest { launches, creates: creates.into_values().collect() };
+    let request = PreviewLaunchRequest { launches, creates: new_projects.into_values().collect() };
     let call = async |channel| client::runners(channel).preview_launch(request.clone()).await;
     let answer = Box::pin(app.client()?.read("try the launch", call)).await?;
     match app.output() {
@@ -75,16 +75,16 @@ fn as_json(answer: &PreviewLaunchResponse) -> PreviewJson {
 fn text(answer: &PreviewLaunchResponse) -> String {
     let mut table = Table::new(&["RUNNER", "PROJECT", "WOULD"]);
     for runner in &answer.runners {
-        let would = match runner.host.as_str() {
+        let outcome = match runner.host.as_str() {
             "" => Cell::styled(CAUTION, "wait"),
             host => Cell::styled(GOOD, format!("start on {host}")),
         };
-        table.row(vec![runner.name.as_str().into(), runner.project.as_str().into(), would]);
+        table.row(vec![runner.name.as_str().into(), runner.project.as_str().into(), outcome]);
     }
     let (mut text, mut hosts) = (table.render(stdout_columns()), answer.hosts.as_slice());
     for runner in answer.runners.iter().filter(|runner| !runner.summary.is_empty()) {
         let why =
-            filter::one_line(&format!("{} would wait: {}", runner.name, program::hinted(&runner.summary)));
+            filter::one_line(&format!("{} would wait: {}", runner.name, program::adapt_suggestions(&runner.summary)));
         text.push_str(&format!("\n{why}\n{}", explain::details(&runner.advice, std::mem::take(&mut hosts))));
     }
     text

@@ -1,4 +1,6 @@
-//! `events`: past events, then live ones. A lost stream resumes after the last event printed.
+//! The `events` command, which prints the cluster's events and follows new ones. When the stream is lost, it resumes after the
+//! last event that it printed. An event id is `INCARNATION.INDEX.ORDINAL`: a number that each restore from a backup raises, the
+//! Raft log index, and the position within that log entry.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -23,13 +25,13 @@ pub(crate) struct EventsArgs {
     /// Has no effect: following new events is the default.
     #[arg(value_name = "subscribe", value_parser = ["subscribe"], hide_possible_values = true)]
     pub(crate) subscribe: Option<String>,
-    /// After this event (1.42.0), or after everything of a log index (42).
+    /// Start after this event (1.42.0), or after all events of a log index (42).
     #[arg(long, value_name = "ID|INDEX", value_parser = value::event_position)]
     pub(crate) since: Option<EventPosition>,
     /// Print the existing events and exit.
     #[arg(long)]
     pub(crate) no_follow: bool,
-    /// Only this project's.
+    /// Only events of this project.
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), add = complete::projects())]
     pub(crate) project: Option<String>,
     /// Only these: a type (runner.started), a prefix (runner.*), alerts, or a pattern of routing keys (runner.*.web).
@@ -40,10 +42,10 @@ pub(crate) struct EventsArgs {
 /// Prints events until interrupted, or until there are no more.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
-    let mut after = begin(app, &args).await?;
-    // No error: one may subscribe to a project before it is made.
+    let mut after = start_position(app, &args).await?;
+    // An unknown project is only a warning, because a user may subscribe before creating the project.
     if let Some(name) = &args.project
         && crate::read::projects(app, "", true).await?.iter().all(|project| project.name != *name)
     {
@@ -82,8 +84,9 @@ pub(crate) async fn run(app: &App, args: EventsArgs) -> Result<ExitCode> {
     }
 }
 
-/// Where to begin. "From now" is pinned to a position, so that a stream lost before its first event misses nothing.
-async fn begin(app: &App, args: &EventsArgs) -> Result<Option<EventId>> {
+/// Returns the event after which the output starts. "From now" is resolved to a fixed position, so that no event is missed if the
+/// stream is lost before its first event.
+async fn start_position(app: &App, args: &EventsArgs) -> Result<Option<EventId>> {
     match args.since {
         Some(EventPosition::Event { incarnation, index, ordinal }) => {
             Ok(Some(EventId { incarnation, index, ordinal }))
@@ -101,6 +104,7 @@ async fn begin(app: &App, args: &EventsArgs) -> Result<Option<EventId>> {
     }
 }
 
+/// Prints one response, and returns the position from which to resume after it.
 fn print(app: &App, answer: SubscribeEventsResponse) -> Result<Option<EventId>> {
     if let Some(gap) = answer.gap {
         let text = |id: Option<EventId>| view::event::id_text(&id.unwrap_or_default());

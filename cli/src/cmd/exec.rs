@@ -1,4 +1,5 @@
-//! `exec`: a command or a shell in a session's tree.
+//! The `exec` command, which runs a command or a shell in a session's tree (its working directory on the host), connected to this
+//! terminal.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -16,8 +17,8 @@ use crate::session::{self, tunnel};
 use crate::term::input::Input;
 use crate::term::raw::{self, LentTerminal, Sink};
 
-/// What shells add to the number of a signal.
-const SIGNALED: i32 = 128;
+/// Shells report death by a signal as this number plus the signal's number.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ExecArgs {
@@ -33,11 +34,11 @@ pub(crate) async fn run(app: &App, args: ExecArgs) -> Result<ExitCode> {
     let session = session::adopted(app, &args.session).await?;
     let size = (std::io::stdin().is_terminal() && std::io::stdout().is_terminal())
         .then(|| raw::window_size().unwrap_or_default());
-    let (up, mut down) =
+    let (sender, mut receiver) =
         tunnel::open(app, &session, Purpose::Exec(TunnelExec { command: args.command, size })).await?;
     let _terminal = size.map(|_| LentTerminal::lend()).transpose()?;
     let (mut input, mut resized) = (Input::open()?, signal(SignalKind::window_change())?);
-    let typing = async {
+    let send_input = async {
         loop {
             let message = tokio::select! {
                 _ = resized.recv() => Typed::Resize(raw::window_size().unwrap_or_default()),
@@ -49,19 +50,19 @@ pub(crate) async fn run(app: &App, args: ExecArgs) -> Result<ExitCode> {
                     }
                 },
             };
-            up.send(message).await;
+            sender.send(message).await;
         }
     };
-    let showing = async {
+    let show_output = async {
         let mut sinks = [Sink::stdout()?, Sink::stderr()?];
-        while let Some(output) = down.next().await? {
+        while let Some(output) = receiver.next().await? {
             sinks[usize::from(output.stderr)].write(&output.data)?;
         }
-        let code = down.exit.code.unwrap_or_else(|| SIGNALED + down.exit.signal.unwrap_or(0));
+        let code = receiver.exit.code.unwrap_or_else(|| SIGNAL_EXIT_BASE + receiver.exit.signal.unwrap_or(0));
         Ok(u8::try_from(code).unwrap_or(u8::MAX).into())
     };
     tokio::select! {
-        never = typing => never,
-        ended = showing => ended,
+        never = send_input => never,
+        ended = show_output => ended,
     }
 }

@@ -1,4 +1,5 @@
-//! `explain`: why a runner is where it is, or why it still waits.
+//! The `explain` command, which shows why a runner was placed on its host, or why it still waits, with the scheduler's verdict on
+//! each host.
 
 use std::process::ExitCode;
 
@@ -39,16 +40,16 @@ pub(super) struct VerdictJson {
 /// Prints the explanation.
 ///
 /// # Errors
-/// An unknown runner, or the cluster's refusal.
+/// Fails when the runner is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
     let answer = get(app, &args.runner).await?;
     match app.output() {
         Output::Json => json::print(&Object::new("Explanation", explanation(&answer)))?,
         Output::Table => view::print(&text(&answer))?,
     }
-    let is_missing =
+    let program_is_missing =
         answer.hosts.iter().flat_map(|host| &host.reasons).any(|reason| reason.ends_with("PATH"));
-    answer.runner.iter().filter(|_| is_missing).for_each(tell_how_to_install);
+    answer.runner.iter().filter(|_| program_is_missing).for_each(print_install_hint);
     OK
 }
 
@@ -59,8 +60,8 @@ pub(super) async fn get(app: &App, runner: &str) -> Result<ExplainRunnerResponse
     app.client()?.read(&format!("explain {runner}"), call).await
 }
 
-/// Of a runner that needs an agent program.
-pub(crate) fn tell_how_to_install(runner: &stratavore_proto::v1::Runner) {
+/// If the runner needs a known coding-agent program, such as `claude`, prints how to install that program.
+pub(crate) fn print_install_hint(runner: &stratavore_proto::v1::Runner) {
     let program =
         runner.spec.as_ref().and_then(|spec| spec.session.as_ref()).map_or("", |session| &session.program);
     if let Some(how) = stratavore_adapter::how_to_install(program) {
@@ -88,18 +89,18 @@ pub(super) fn text(answer: &ExplainRunnerResponse) -> String {
     let runner = answer.runner.clone().unwrap_or_default();
     let state = view::runner::state_word(runner.state());
     let mut text =
-        format!("{} ({}) is {state}: {}", runner.name, runner.id, crate::program::hinted(&answer.summary));
+        format!("{} ({}) is {state}: {}", runner.name, runner.id, crate::program::adapt_suggestions(&answer.summary));
     if answer.queue_position > 0 {
         text.push_str(&format!(" (number {} in the queue)", answer.queue_position));
     }
     filter::one_line(&text) + "\n" + &details(&answer.advice, &answer.hosts)
 }
 
-/// The details shown below the sentence about a runner.
+/// Formats the advice and the table of hosts, which are shown below the one-line summary.
 pub(super) fn details(advice: &str, hosts: &[HostVerdict]) -> String {
     let mut text = match advice {
         "" => String::new(),
-        advice => filter::one_line(&format!("to make it fit {}", crate::program::hinted(advice))) + "\n",
+        advice => filter::one_line(&format!("to make it fit {}", crate::program::adapt_suggestions(advice))) + "\n",
     };
     if hosts.is_empty() {
         return text;

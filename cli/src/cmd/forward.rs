@@ -1,4 +1,4 @@
-//! `forward`: a server of a session, on this machine's loopback.
+//! The `forward` command, which forwards a loopback port on this machine to a port that a session listens on at its host.
 
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
@@ -15,7 +15,8 @@ use crate::errors::Result;
 use crate::session::{self, cannot, tunnel};
 use crate::{complete, view};
 
-/// More wait to be accepted: a host's streams are also those of its terminals.
+/// The most connections that are forwarded at once; further ones wait to be accepted. The limit exists because forwarded
+/// connections and terminals share the host's limited number of streams.
 const CONNECTIONS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Args)]
@@ -23,25 +24,26 @@ pub(crate) struct ForwardArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// The port on its host, by default its $PORT; here the same one if that is free, or LOCAL.
-    #[arg(value_name = "[LOCAL:]PORT", value_parser = ports)]
+    /// PORT is on the session's host (default: its $PORT). LOCAL is on this machine (default: the same port, if free).
+    #[arg(value_name = "[LOCAL:]PORT", value_parser = parse_ports)]
     ports: Option<(Option<u16>, u16)>,
 }
 
-fn ports(text: &str) -> std::result::Result<(Option<u16>, u16), String> {
+fn parse_ports(text: &str) -> std::result::Result<(Option<u16>, u16), String> {
     let port =
-        |text: &str| text.parse().map_err(|_| format!("{text:?} is no port: 3000 or 8080:3000 is expected"));
+        |text: &str| text.parse().map_err(|_| format!("{text:?} is not a port: 3000 or 8080:3000 is expected"));
     match text.split_once(':') {
-        Some((local, there)) => Ok((Some(port(local)?), port(there)?)),
+        Some((local, remote)) => Ok((Some(port(local)?), port(remote)?)),
         None => Ok((None, port(text)?)),
     }
 }
 
-/// Runs until it is interrupted. Each connection goes to where the session is then.
+/// Forwards connections until it is interrupted. The session is looked up for each connection, because it may have moved to
+/// another host.
 pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
     let session = session::get(app, &args.session).await?;
-    let (local, typed) = args.ports.map_or((None, None), |(local, port)| (local, Some(port)));
-    let port = typed.unwrap_or_else(|| session::summary(&session).port.try_into().unwrap_or(0));
+    let (local, requested_port) = args.ports.map_or((None, None), |(local, port)| (local, Some(port)));
+    let port = requested_port.unwrap_or_else(|| session::summary(&session).port.try_into().unwrap_or(0));
     let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, local.unwrap_or(port))).await {
         Err(_) if local.is_none() => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
         bound => bound,
@@ -60,27 +62,27 @@ pub(crate) async fn run(app: &App, args: ForwardArgs) -> Result<ExitCode> {
     loop {
         tokio::select! {
             accepted = listener.accept(), if open.len() < CONNECTIONS_MAX => {
-                open.push(carry(app, &session.id, typed, accepted.map_err(cannot("accept a connection"))?.0));
+                open.push(forward_connection(app, &session.id, requested_port, accepted.map_err(cannot("accept a connection"))?.0));
             }
             Some(ended) = open.next() => ended.unwrap_or_else(|failure| failure.print()),
         }
     }
 }
 
-async fn carry(app: &App, id: &str, port: Option<u16>, mut stream: TcpStream) -> Result<()> {
+async fn forward_connection(app: &App, id: &str, port: Option<u16>, mut stream: TcpStream) -> Result<()> {
     let session = session::get(app, id).await?;
     let port = port.map_or_else(|| session::summary(&session).port, u32::from);
-    let (up, mut down) = tunnel::open(app, &session, Purpose::Port(port)).await?;
+    let (sender, mut receiver) = tunnel::open(app, &session, Purpose::Port(port)).await?;
     stream.set_nodelay(true).ok();
     let (from, mut to) = stream.split();
-    let answering = async {
-        while let Some(output) = down.next().await?
+    let copy_responses = async {
+        while let Some(output) = receiver.next().await?
             && to.write_all(&output.data).await.is_ok()
         {}
         Ok(())
     };
     tokio::select! {
-        Err(_) = up.send_all(from, drop) => Ok(()),
-        answered = answering => answered,
+        Err(_) = sender.send_all(from, drop) => Ok(()),
+        result = copy_responses => result,
     }
 }

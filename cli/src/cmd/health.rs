@@ -1,4 +1,4 @@
-//! `health` and `test`: the health of the API and the servers behind it.
+//! The `health` and `test` commands, which ask a node whether its API, its Postgres database and its RabbitMQ broker work.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// A server that does not answer is waited for by the node, for ten seconds at most, one after the other.
-const WITHIN: Duration = Duration::from_secs(40);
+/// The node checks the servers one after the other, and waits up to ten seconds for each.
+const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// What can be looked at.
+/// A component whose health can be checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Component {
     Api,
@@ -23,7 +23,7 @@ pub(crate) enum Component {
 }
 
 impl Component {
-    /// As the API calls it.
+    /// The component's name in the API.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Api => "api",
@@ -35,10 +35,10 @@ impl Component {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct HealthArgs {
-    /// Only this one.
+    /// Check only this component.
     #[arg(value_enum)]
     pub(crate) component: Option<Component>,
-    /// With details.
+    /// Show details.
     #[arg(long, short)]
     pub(crate) verbose: bool,
 }
@@ -52,23 +52,23 @@ pub(crate) struct TestArgs {
     pub(crate) required: bool,
 }
 
-/// Prints how each part does; exit 1 when one of them is bad.
+/// Prints the health of the components. The exit code is 1 if one of them is bad.
 ///
 /// # Errors
-/// That the cluster cannot be asked.
+/// Fails when the cluster cannot be asked.
 pub(crate) async fn run(app: &App, args: HealthArgs) -> Result<ExitCode> {
-    let found = ask(app, args.component).await?;
+    let found = check_health(app, args.component).await?;
     view::health::print(app.output(), &found, args.verbose)?;
     let bad = found.iter().any(|part| part.health() == Health::Bad);
     Ok(if bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Prints how one part does, and fails with the reason when it is bad.
+/// Prints the health of one component.
 ///
 /// # Errors
-/// The reason, and what to do.
+/// Fails with the reason and a next step when the component is bad, or when it is required but not configured.
 pub(crate) async fn test(app: &App, args: TestArgs) -> Result<ExitCode> {
-    let found = ask(app, Some(args.component)).await?;
+    let found = check_health(app, Some(args.component)).await?;
     view::health::print(app.output(), &found, false)?;
     if let Some(part) = found.iter().find(|part| part.health() == Health::Off) {
         let what = format!("{} is not configured", part.name);
@@ -88,11 +88,11 @@ pub(crate) async fn test(app: &App, args: TestArgs) -> Result<ExitCode> {
     }
 }
 
-async fn ask(app: &App, component: Option<Component>) -> Result<Vec<ComponentHealth>> {
+async fn check_health(app: &App, component: Option<Component>) -> Result<Vec<ComponentHealth>> {
     let components: Vec<String> = component.iter().map(|component| component.name().to_owned()).collect();
     let answer = app
         .client()?
-        .read_within(WITHIN, "ask for health", async |channel| {
+        .read_within(TIMEOUT, "ask for health", async |channel| {
             let request = CheckHealthRequest { components: components.clone() };
             client::history(channel).check_health(request).await
         })

@@ -1,4 +1,4 @@
-//! `help`: of a command, or about a topic.
+//! The `help` command, which prints the help of a command or the table of exit codes, or writes the manual pages.
 
 use std::process::ExitCode;
 
@@ -23,7 +23,7 @@ pub(crate) struct HelpArgs {
 /// Prints the help.
 ///
 /// # Errors
-/// An unknown topic.
+/// Fails when the topic is unknown, or when the manual pages cannot be written.
 pub(crate) fn run(args: &HelpArgs) -> Result<ExitCode> {
     if let Some(dir) = &args.manual {
         crate::manual::write(dir).map_err(|error| {

@@ -1,4 +1,9 @@
-//! `history`, `history replay`, `history rebuild` and `history drop`.
+//! The `history` command, which searches past events, and its subcommands `replay`, `rebuild` and `drop`. `audit list` shares the
+//! paging code.
+//!
+//! The cluster keeps events in its own log, and copies them to Postgres and RabbitMQ if those are configured. Events that have
+//! not arrived there yet are the backlog. An event id is `INCARNATION.INDEX.ORDINAL`: a number that each restore from a backup
+//! raises, the Raft log index, and the position within that log entry.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,8 +22,9 @@ use crate::complete;
 use crate::errors::Result;
 use crate::view;
 
-/// For a takeover, and for one page of a replay, in which the broker confirms each message by itself.
-const WORK_WITHIN: Duration = Duration::from_secs(120);
+/// The timeout for slow requests: taking over a database, and replaying one page, in which the broker confirms each message
+/// separately.
+const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HistoryArgs {
@@ -32,10 +38,10 @@ pub(crate) struct HistoryArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HistoryFilter {
-    /// Only this project's.
+    /// Only events of this project.
     #[arg(long, add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Only this runner's: name, id, or a prefix of the id.
+    /// Only events of this runner: name, id, or a prefix of the id.
     #[arg(long, value_name = "RUNNER", add = complete::runners())]
     pub(crate) runner: Option<String>,
     /// Only these types: exact (runner.started), a prefix (runner.*), or alerts.
@@ -52,7 +58,7 @@ pub(crate) struct HistoryFilter {
     pub(crate) after: Option<EventPosition>,
 }
 
-// Which page of `history` or `audit list`.
+// The options that select a page of `history` or `audit list`.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Paging {
     /// The newest page. The default for a table on a terminal, unless --since or --after says where to begin.
@@ -67,13 +73,14 @@ pub(crate) struct Paging {
 }
 
 impl Paging {
-    /// People want what has just happened; programs that page with `--after` rely on beginning with the oldest.
+    /// Whether to show the newest page. A person at a terminal gets it by default. Other callers get the oldest page, because
+    /// programs that page with `--after` rely on that.
     pub(super) fn is_backwards(self, app: &App, has_start: bool) -> bool {
-        let is_read = app.output() == Output::Table && view::table::stdout_columns().is_some();
-        self.last || self.before.is_some() || (is_read && !has_start)
+        let is_on_terminal = app.output() == Output::Table && view::table::stdout_columns().is_some();
+        self.last || self.before.is_some() || (is_on_terminal && !has_start)
     }
 
-    /// A bare index means before everything of it.
+    /// Resolves `--before` to an event id. A bare index means before all events at that index.
     pub(super) async fn before(self, app: &App) -> Result<Option<EventId>> {
         let is_index = matches!(self.before, Some(EventPosition::Index(_)));
         Ok(position(app, self.before)
@@ -82,7 +89,7 @@ impl Paging {
     }
 }
 
-/// One or several answers of a node, oldest entry first.
+/// A page of entries, oldest first, assembled from one or more responses.
 #[derive(Default)]
 pub(super) struct Page<T> {
     pub(super) entries: Vec<T>,
@@ -92,12 +99,12 @@ pub(super) struct Page<T> {
 }
 
 impl<T: Default> Page<T> {
-    /// Asks until there are `limit` entries or no more: a node answers early when it has searched for long. `ask` gets what
-    /// there is so far, and how many are missing.
-    pub(super) async fn fill(limit: u32, ask: impl AsyncFn(&Self, u32) -> Result<Self>) -> Result<Self> {
+    /// Fetches until there are `limit` entries or no more exist. Several requests may be needed, because a node returns a partial
+    /// page when its search takes long. `fetch` receives the page so far and the number of entries still missing.
+    pub(super) async fn fill(limit: u32, fetch: impl AsyncFn(&Self, u32) -> Result<Self>) -> Result<Self> {
         let (mut all, mut missing) = (Self::default(), limit);
         loop {
-            let mut page = ask(&all, missing).await?;
+            let mut page = fetch(&all, missing).await?;
             missing = missing.saturating_sub(u32::try_from(page.entries.len()).unwrap_or(u32::MAX));
             let at = if all.previous.is_some() { page.entries.len() } else { 0 };
             page.entries.splice(at..at, all.entries);
@@ -125,14 +132,14 @@ pub(crate) enum HistoryCommand {
     /// Fill the tables in Postgres again from the cluster's state; lost events are recorded as a gap.
     #[command(after_help = "Example:\n  stratavore history rebuild")]
     Rebuild {
-        /// Also when another copy of this cluster, such as a restored backup, holds the database. That one stops writing.
+        /// Even if another copy of this cluster, such as a restored backup, writes to the database. That copy stops writing.
         #[arg(long)]
         take_over: bool,
     },
     /// Send past events to one queue of RabbitMQ that has missed them.
     #[command(after_help = "Example:\n  stratavore history replay --queue billing --since 24h")]
     Replay {
-        /// The queue; no other gets them.
+        /// The queue to send to; no other queue receives the events.
         #[arg(long, value_name = "NAME")]
         queue: String,
         #[command(flatten)]
@@ -147,16 +154,16 @@ pub(crate) enum HistoryCommand {
     },
 }
 
-/// Prints a page of events, or has the tables filled again.
+/// Prints a page of events, or runs a subcommand.
 ///
 /// # Errors
-/// The cluster's refusal; that Postgres, where it is configured, does not answer.
+/// Fails when the cluster refuses the request, or when a configured Postgres does not answer.
 pub(crate) async fn run(app: &App, args: HistoryArgs) -> Result<ExitCode> {
     match args.command {
         None => {}
         Some(HistoryCommand::Rebuild { take_over }) => return rebuild(app, take_over).await,
         Some(HistoryCommand::Replay { queue, filter }) => return replay(app, &queue, filter).await,
-        Some(HistoryCommand::Drop { yes }) => return give_up(app, yes).await,
+        Some(HistoryCommand::Drop { yes }) => return drop_backlog(app, yes).await,
     }
     let HistoryArgs { filter, paging, .. } = args;
     let last = paging.is_backwards(app, filter.since.is_some() || filter.after.is_some());
@@ -189,7 +196,7 @@ async fn request(app: &App, filter: HistoryFilter) -> Result<ListHistoryRequest>
 }
 
 async fn replay(app: &App, queue: &str, filter: HistoryFilter) -> Result<ExitCode> {
-    // Up to now, or a busy cluster would keep it going for ever.
+    // Replay only the events that exist now. Otherwise the replay would never end on a busy cluster.
     let status = status::get(app, false).await?;
     let index = status.info.unwrap_or_default().applied_index;
     let before = Some(EventId { incarnation: status.incarnation, index, ordinal: u32::MAX });
@@ -198,7 +205,7 @@ async fn replay(app: &App, queue: &str, filter: HistoryFilter) -> Result<ExitCod
     loop {
         let request = ReplayHistoryRequest { events: Some(events.clone()), queue: queue.to_owned() };
         let call = async |channel| client::history(channel).replay_history(request.clone()).await;
-        let answer = app.client()?.read_within(WORK_WITHIN, "replay messages", call).await?;
+        let answer = app.client()?.read_within(SLOW_REQUEST_TIMEOUT, "replay messages", call).await?;
         sent += u64::from(answer.sent);
         events.after = answer.next;
         if events.after.is_none() {
@@ -208,10 +215,10 @@ async fn replay(app: &App, queue: &str, filter: HistoryFilter) -> Result<ExitCod
     }
 }
 
-/// The event that a position means.
+/// Resolves a position to an event id. A bare index means after all events at that index.
 ///
 /// # Errors
-/// Nobody says which incarnation a bare index is of.
+/// Fails when the cluster cannot be asked for its incarnation, which a bare index needs.
 pub(super) async fn position(app: &App, at: Option<EventPosition>) -> Result<Option<EventId>> {
     Ok(match at {
         None => None,
@@ -227,7 +234,7 @@ pub(super) async fn position(app: &App, at: Option<EventPosition>) -> Result<Opt
 
 async fn rebuild(app: &App, take_over: bool) -> Result<ExitCode> {
     app.client()?
-        .read_within(WORK_WITHIN, "rebuild the history", async |channel| {
+        .read_within(SLOW_REQUEST_TIMEOUT, "rebuild the history", async |channel| {
             client::history(channel).rebuild_history(RebuildHistoryRequest { take_over }).await
         })
         .await?;
@@ -235,7 +242,7 @@ async fn rebuild(app: &App, take_over: bool) -> Result<ExitCode> {
     OK
 }
 
-async fn give_up(app: &App, yes: bool) -> Result<ExitCode> {
+async fn drop_backlog(app: &App, yes: bool) -> Result<ExitCode> {
     confirm_or_abort(app, yes, "Delete events that are stored nowhere else? This cannot be undone. [y/N] ")?;
     let answer = app
         .client()?
@@ -243,15 +250,15 @@ async fn give_up(app: &App, yes: bool) -> Result<ExitCode> {
             client::history(channel).drop_history(DropHistoryRequest { request_id }).await
         })
         .await?;
-    let now = answer.backlog_percent;
+    let backlog_percent = answer.backlog_percent;
     view::tell(&match answer.upto {
         _ if !answer.wanted => {
             "no event waits for a database or a broker: the log forgets the oldest by itself".to_owned()
         }
-        None => format!("nothing was given up: only {now} % of the backlog limit is used"),
+        None => format!("nothing was given up: only {backlog_percent} % of the backlog limit is used"),
         Some(upto) => {
             let upto = view::event::id_text(&upto);
-            format!("{now} % of the backlog limit is used; events were dropped up to {upto}")
+            format!("{backlog_percent} % of the backlog limit is used; events were dropped up to {upto}")
         }
     });
     OK

@@ -1,4 +1,5 @@
-//! `hosts`: shows and manages them.
+//! The `hosts` command, which lists the hosts and manages them: cordon, drain, label, taint, set resources, declare dead and
+//! remove.
 
 use std::process::ExitCode;
 
@@ -9,7 +10,7 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::{OK, confirm_or_abort, constraints, seen};
+use super::{OK, confirm_or_abort, constraints, observed_position};
 use crate::app::App;
 use crate::args::Output;
 use crate::args::value::{self, LabelChange};
@@ -29,7 +30,7 @@ pub(crate) struct HostsArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct HostsListArgs {
-    /// Removed ones too.
+    /// Include removed hosts.
     #[arg(short = 'a', long)]
     pub(crate) all: bool,
     /// Answer from the node's own state, without asking the leader.
@@ -78,12 +79,12 @@ pub(crate) enum HostsCommand {
         #[arg(required = true, value_name = "NAME|NAME-")]
         changes: Vec<String>,
     },
-    /// Say how much a host has of countable resources; 0 removes one.
+    /// Set a host's amounts of countable resources, such as GPUs; 0 removes a resource.
     #[command(after_help = "Example:\n  stratavore hosts resources big-1 gpu=4")]
     Resources {
         #[command(flatten)]
         host: HostArg,
-        #[arg(required = true, value_name = "NAME=N", value_parser = constraints::amount)]
+        #[arg(required = true, value_name = "NAME=N", value_parser = constraints::parse_amount)]
         amounts: Vec<(String, u64)>,
     },
     /// Cordon a host and move its runners elsewhere; those with --on-disconnect keep stay until they end.
@@ -112,7 +113,7 @@ pub(crate) enum HostsCommand {
 /// Shows the hosts, or changes one.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
     let changed = match args.command {
         None => return list(app, &args.list).await,
@@ -148,10 +149,10 @@ async fn list(app: &App, args: &HostsListArgs) -> Result<ExitCode> {
 }
 
 async fn cordon(app: &App, args: &HostArg, cordoned: bool) -> Result<Option<Host>> {
-    let doing = format!("{} {}", if cordoned { "cordon" } else { "uncordon" }, args.host);
+    let operation = format!("{} {}", if cordoned { "cordon" } else { "uncordon" }, args.host);
     let answer = app
         .client()?
-        .mutate(&doing, args.request_id, async |channel, request_id| {
+        .mutate(&operation, args.request_id, async |channel, request_id| {
             let request = SetHostCordonRequest { request_id, host: args.host.clone(), cordoned };
             client::hosts(channel).set_host_cordon(request).await
         })
@@ -160,34 +161,34 @@ async fn cordon(app: &App, args: &HostArg, cordoned: bool) -> Result<Option<Host
 }
 
 async fn label(app: &App, args: &HostArg, changes: Vec<LabelChange>) -> Result<Option<Host>> {
-    let mut wanted = LabelHostRequest { host: args.host.clone(), ..Default::default() };
+    let mut request = LabelHostRequest { host: args.host.clone(), ..Default::default() };
     for change in changes {
         match change {
-            LabelChange::Set(key, value) => drop(wanted.set.insert(key, value)),
-            LabelChange::Remove(key) => wanted.remove.push(key),
+            LabelChange::Set(key, value) => drop(request.set.insert(key, value)),
+            LabelChange::Remove(key) => request.remove.push(key),
         }
     }
     let answer = app
         .client()?
         .mutate(&format!("label {}", args.host), args.request_id, async |channel, request_id| {
-            client::hosts(channel).label_host(LabelHostRequest { request_id, ..wanted.clone() }).await
+            client::hosts(channel).label_host(LabelHostRequest { request_id, ..request.clone() }).await
         })
         .await?;
     Ok(answer.host)
 }
 
 async fn taint(app: &App, args: &HostArg, changes: Vec<String>) -> Result<Option<Host>> {
-    let mut wanted = TaintHostRequest { host: args.host.clone(), ..Default::default() };
+    let mut request = TaintHostRequest { host: args.host.clone(), ..Default::default() };
     for change in changes {
         match change.strip_suffix('-') {
-            Some(name) => wanted.remove.push(name.to_owned()),
-            None => wanted.add.push(change),
+            Some(name) => request.remove.push(name.to_owned()),
+            None => request.add.push(change),
         }
     }
     let answer = app
         .client()?
         .mutate(&format!("taint {}", args.host), args.request_id, async |channel, request_id| {
-            client::hosts(channel).taint_host(TaintHostRequest { request_id, ..wanted.clone() }).await
+            client::hosts(channel).taint_host(TaintHostRequest { request_id, ..request.clone() }).await
         })
         .await?;
     Ok(answer.host)
@@ -210,12 +211,12 @@ async fn drain(app: &App, args: &HostArg) -> Result<Option<Host>> {
 }
 
 async fn declare_dead(app: &App, args: &HostArg, yes: bool) -> Result<Option<Host>> {
-    let seen = seen(read::hosts(app, false, false).await?.info);
+    let seen = observed_position(read::hosts(app, false, false).await?.info);
     confirm_or_abort(app, yes, &format!("Are you sure that nothing runs on {} any more? [y/N] ", args.host))?;
-    let doing = format!("declare host {} dead", args.host);
+    let operation = format!("declare host {} dead", args.host);
     let answer = app
         .client()?
-        .mutate(&doing, args.request_id, async |channel, request_id| {
+        .mutate(&operation, args.request_id, async |channel, request_id| {
             let request = DeclareHostDeadRequest { request_id, host: args.host.clone(), seen };
             client::hosts(channel).declare_host_dead(request).await
         })

@@ -1,4 +1,5 @@
-//! `kill`: stops runners with their whole process trees, and waits until the trees are gone.
+//! The `kill` command, which stops runners with their whole process trees, and waits until the trees are gone. A runner is "lost"
+//! when its host is silent, so that the cluster does not know whether it still runs.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -57,7 +58,7 @@ impl Targets {
                 .cause("kill takes runners, --project PROJECT or all")
                 .next("stratavore kill --help")),
             ([], Some(project)) => Ok(Self::Project(project.to_owned())),
-            // `kill PROJECT --project`, as older documents write it.
+            // Older documentation uses the form `kill PROJECT --project`.
             ([project], Some("")) => Ok(Self::Project(project.clone())),
             ([all], None) if all == "all" => Ok(Self::All),
             (named, None) => Ok(Self::Named(named.to_vec())),
@@ -67,7 +68,7 @@ impl Targets {
         }
     }
 
-    fn words(&self) -> String {
+    fn description(&self) -> String {
         match self {
             Self::Named(names) => names.join(", "),
             Self::Project(project) => format!("every runner of {project}"),
@@ -76,10 +77,10 @@ impl Targets {
     }
 }
 
-/// Kills and waits.
+/// Kills the selected runners and waits until they have ended.
 ///
 /// # Errors
-/// Exit 8 when a tree is not gone in time; else the cluster's refusal.
+/// Fails with exit code 8 when a process tree is not gone in time, and when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     let targets = Targets::of(&args)?;
     if targets == Targets::All {
@@ -88,7 +89,7 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     confirm(app, &args, &targets)?;
     let timeout = app.globals.timeout.unwrap_or(TIMEOUT);
     let mut deadline = tokio::time::Instant::now() + timeout;
-    let doing = format!("kill {}", targets.words());
+    let operation = format!("kill {}", targets.description());
     let answer = match request_kill(app, &targets, args.force, args.request_id).await {
         Err(refused) if refused.reason() == TOO_MANY && !matches!(targets, Targets::Named(_)) => {
             kill_pending(app, &targets).await?;
@@ -100,15 +101,15 @@ pub(crate) async fn run(app: &App, args: KillArgs) -> Result<ExitCode> {
     if args.force && answer.runners.iter().any(was_lost) {
         view::tell("a lost runner's record is closed; its process dies when its host returns");
     }
-    let mut waiting = Waiting::new(answer.runners);
-    if !waiting.is_over() {
-        let gone = tokio::time::timeout_at(deadline, wait(app, &mut waiting)).await;
+    let mut stopping = StoppingRunners::new(answer.runners);
+    if !stopping.all_ended() {
+        let gone = tokio::time::timeout_at(deadline, wait(app, &mut stopping)).await;
         if let Ok(result) = gone {
             result?;
         }
     }
-    waiting.verdict(&doing)?;
-    view::runner::print(app.output(), &waiting.runners(), false)?;
+    stopping.check_all_gone(&operation)?;
+    view::runner::print(app.output(), &stopping.runners(), false)?;
     OK
 }
 
@@ -120,7 +121,7 @@ async fn request_kill(
     id: Option<Uuid>,
 ) -> Result<KillRunnersResponse> {
     app.client()?
-        .mutate(&format!("kill {}", targets.words()), id, async |channel, request_id| {
+        .mutate(&format!("kill {}", targets.description()), id, async |channel, request_id| {
             let mut request = KillRunnersRequest { request_id, force, ..Default::default() };
             match targets {
                 Targets::Named(names) => request.runners.clone_from(names),
@@ -145,20 +146,20 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
         for runner in page.runners {
             projects.entry(runner.project).or_default().push(runner.id);
         }
-        let mut again = false;
+        let mut reread_page = false;
         for ids in projects.into_values() {
             match request_kill(app, &Targets::Named(ids), false, None).await {
                 Ok(answer) => killed += answer.runners.len(),
                 // One of the runners has ended meanwhile, which fails the whole request. Read this page again.
                 Err(refused) if matches!(refused.reason(), "runner_ended" | "runner_not_found") => {
-                    again = true
+                    reread_page = true
                 }
                 // The caller may see this project but not kill in it. Skip it: `all` covers only the projects where they may.
                 Err(refused) if refused.exit() == Exit::Permission => {}
                 Err(refused) => return Err(refused),
             }
         }
-        if !again {
+        if !reread_page {
             token = page.next_page_token;
             if token.is_empty() {
                 view::tell(&format!("{killed} waiting runners are killed"));
@@ -185,26 +186,26 @@ fn was_lost(runner: &Runner) -> bool {
     runner.state() == RunnerState::Lost || runner.state_under_lost() != RunnerState::Unspecified
 }
 
-/// Asks before a bulk kill, when there is somebody to ask.
+/// Asks for confirmation before a bulk kill, if the command runs interactively.
 fn confirm(app: &App, args: &KillArgs, targets: &Targets) -> Result<()> {
     match targets {
         Targets::Named(_) => Ok(()),
         Targets::Project(_) | Targets::All => {
-            confirm_or_abort(app, args.yes, &format!("Kill {}? [y/N] ", targets.words()))
+            confirm_or_abort(app, args.yes, &format!("Kill {}? [y/N] ", targets.description()))
         }
     }
 }
 
-async fn wait(app: &App, waiting: &mut Waiting) -> Result<()> {
-    let filter = RunnerFilter { runners: waiting.ids(), include_ended: true, ..Default::default() };
+async fn wait(app: &App, stopping: &mut StoppingRunners) -> Result<()> {
+    let filter = RunnerFilter { runners: stopping.ids(), include_ended: true, ..Default::default() };
     let mut changes = Changes::new(app, filter);
-    while !waiting.is_over() {
+    while !stopping.all_ended() {
         let change = changes.next().await?;
         for runner in change.runners {
-            waiting.saw(runner);
+            stopping.update(runner);
         }
         for id in change.removed {
-            waiting.removed(&id);
+            stopping.mark_removed(&id);
         }
     }
     Ok(())
@@ -212,9 +213,9 @@ async fn wait(app: &App, waiting: &mut Waiting) -> Result<()> {
 
 /// The runners that were asked to stop, by id: each one's position in the cluster's answer, and its last seen record.
 #[derive(Debug)]
-struct Waiting(BTreeMap<String, (usize, Runner)>);
+struct StoppingRunners(BTreeMap<String, (usize, Runner)>);
 
-impl Waiting {
+impl StoppingRunners {
     fn new(runners: Vec<Runner>) -> Self {
         Self(runners.into_iter().enumerate().map(|(at, runner)| (runner.id.clone(), (at, runner))).collect())
     }
@@ -223,20 +224,20 @@ impl Waiting {
         self.0.keys().cloned().collect()
     }
 
-    fn saw(&mut self, runner: Runner) {
+    fn update(&mut self, runner: Runner) {
         if let Some((_, known)) = self.0.get_mut(&runner.id) {
             *known = runner;
         }
     }
 
     /// Marks a runner as terminated when the cluster has removed its record: only records of ended runners are removed.
-    fn removed(&mut self, id: &str) {
+    fn mark_removed(&mut self, id: &str) {
         if let Some((_, runner)) = self.0.get_mut(id) {
             runner.set_state(RunnerState::Terminated);
         }
     }
 
-    fn is_over(&self) -> bool {
+    fn all_ended(&self) -> bool {
         self.0.values().all(|(_, runner)| view::runner::is_ended(runner))
     }
 
@@ -246,8 +247,8 @@ impl Waiting {
         ordered.into_iter().map(|(_, runner)| runner.clone()).collect()
     }
 
-    /// Success only when every tree is gone.
-    fn verdict(&self, doing: &str) -> Result<()> {
+    /// Succeeds only if every runner has ended and left no process behind.
+    fn check_all_gone(&self, operation: &str) -> Result<()> {
         let mut why = Vec::new();
         let mut lost = false;
         for runner in self.runners() {
@@ -271,7 +272,7 @@ impl Waiting {
         } else {
             "repeat with --force or a longer --timeout"
         };
-        Err(Failure::new(Exit::Timeout, format!("cannot {doing} in time")).cause(why.join("; ")).next(next))
+        Err(Failure::new(Exit::Timeout, format!("cannot {operation} in time")).cause(why.join("; ")).next(next))
     }
 }
 
@@ -310,22 +311,22 @@ mod tests {
     }
 
     #[test]
-    fn it_is_over_when_every_tree_is_gone() {
-        let mut waiting =
-            Waiting::new(vec![runner("b", RunnerState::Running), runner("a", RunnerState::Stopping)]);
-        assert!(!waiting.is_over());
-        waiting.saw(runner("a", RunnerState::Terminated));
-        assert_eq!(waiting.verdict("kill b, a").unwrap_err().exit(), Exit::Timeout);
-        waiting.removed("b");
-        assert!(waiting.is_over() && waiting.verdict("x").is_ok());
-        assert_eq!(waiting.runners().iter().map(|r| r.id.as_str()).collect::<Vec<_>>(), ["b", "a"]);
+    fn the_wait_ends_when_every_runner_has_ended() {
+        let mut stopping =
+            StoppingRunners::new(vec![runner("b", RunnerState::Running), runner("a", RunnerState::Stopping)]);
+        assert!(!stopping.all_ended());
+        stopping.update(runner("a", RunnerState::Terminated));
+        assert_eq!(stopping.check_all_gone("kill b, a").unwrap_err().exit(), Exit::Timeout);
+        stopping.mark_removed("b");
+        assert!(stopping.all_ended() && stopping.check_all_gone("x").is_ok());
+        assert_eq!(stopping.runners().iter().map(|r| r.id.as_str()).collect::<Vec<_>>(), ["b", "a"]);
     }
 
     #[test]
-    fn leftovers_are_named_and_no_success() {
+    fn leftover_processes_fail_the_kill_and_are_named() {
         let mut left = runner("a", RunnerState::Terminated);
         left.exit = Some(v1::Exit { leftovers: vec!["77 sleeper".to_owned()], ..Default::default() });
-        let failure = Waiting::new(vec![left]).verdict("kill a").unwrap_err();
+        let failure = StoppingRunners::new(vec![left]).check_all_gone("kill a").unwrap_err();
         assert_eq!(failure.exit(), Exit::Timeout);
         assert!(failure.render().contains("77 sleeper"), "{}", failure.render());
     }

@@ -1,4 +1,7 @@
-//! `launch`: starts runners, and attaches when a user is there to watch.
+//! The `launch` command, which starts runners and, on a terminal, attaches to the new runner. `resume`, `fork` and other commands
+//! that start runners share the functions that build and send the request.
+//!
+//! A runner that runs a coding agent belongs to a session, which is the agent's conversation together with its files.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -19,24 +22,25 @@ use crate::errors::{Failure, Result};
 use crate::term::{kind, raw};
 use crate::view;
 
-/// More runners than this are not launched by one command: one log entry holds them all.
+/// The most runners that one command may launch, because they must all fit into one Raft log entry.
 const COUNT_MAX: i64 = 1000;
 
-/// What happens to a runner whose host lost contact.
+/// What happens to a runner whose host has lost contact with the cluster. `Keep` lets it run on. `Stop` stops it after the
+/// `--hold` time, so that the cluster can start it on another host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnDisconnect {
     Keep,
     Stop,
 }
 
-/// The input of a command without a terminal.
+/// Whether the stdin of a command without a terminal stays open or is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Stdin {
     Open,
     None,
 }
 
-/// What happens when the command itself ends.
+/// Whether the command is started again when it exits by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Restart {
     Never,
@@ -72,7 +76,7 @@ pub(crate) struct LaunchArgs {
     /// Only on hosts with this label.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::pair, action = ArgAction::Append)]
     pub(crate) labels: Vec<(String, String)>,
-    /// Slots it takes on its host.
+    /// Slots (units of host capacity) that each runner takes.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) slots: u32,
     /// Reserve and limit CPU: 2, 0.5, 500m.
@@ -89,16 +93,16 @@ pub(crate) struct LaunchArgs {
     /// Pipes instead of a terminal; stdout and stderr stay apart.
     #[arg(long)]
     pub(crate) no_tty: bool,
-    /// `none`: the command finds the end of its input at once, as with </dev/null. Implies --no-tty.
+    /// `none`: the command reads end-of-file at once, as with </dev/null. Implies --no-tty.
     #[arg(long, value_enum, ignore_case = true, conflicts_with = "chat")]
     pub(crate) stdin: Option<Stdin>,
     /// Do not attach.
     #[arg(short = 'd', long)]
     pub(crate) detach: bool,
-    /// When its host loses contact: keep it (plain commands), or stop it there and go on elsewhere (agents).
+    /// When the host loses contact: keep running (default for plain commands), or stop and continue elsewhere (for agents).
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) on_disconnect: Option<OnDisconnect>,
-    /// How long a `stop` runner may live without contact.
+    /// How long a runner with --on-disconnect stop keeps running after its host has lost contact.
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
     pub(crate) hold: Option<Duration>,
     /// What happens when its command ends; on-failure and always imply --on-disconnect stop.
@@ -110,7 +114,7 @@ pub(crate) struct LaunchArgs {
     /// Start nothing: say where each runner would go, or why it would wait and what would make it fit.
     #[arg(long, conflicts_with_all = ["at", "cron"])]
     pub(crate) dry_run: bool,
-    /// From -9 to 9: higher ones start first when room is short. Above 0 needs the operator role.
+    /// From -9 to 9: higher ones start first when capacity is short. Above 0 needs the operator role.
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
     pub(crate) priority: i32,
     /// Start all of --count at once, instead of each as it fits.
@@ -121,10 +125,11 @@ pub(crate) struct LaunchArgs {
     pub(crate) max_runtime: Option<Duration>,
     #[command(flatten)]
     pub(crate) when: schedules::WhenArgs,
-    /// A YAML or JSON list with one entry a runner: these options' names as keys, and project, command and task.
+    /// A YAML or JSON list with one entry for each runner. Its keys are the names of these options, and project, command and
+    /// task.
     #[arg(short = 'f', long, value_name = "FILE", conflicts_with_all = ["together", "at", "cron"])]
     pub(crate) file: Option<PathBuf>,
-    /// Idempotency key: the same one twice launches once.
+    /// Idempotency key: repeating a launch with the same key starts nothing new.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
     /// The command; by default the project's, else the host's $SHELL.
@@ -133,8 +138,9 @@ pub(crate) struct LaunchArgs {
 }
 
 impl LaunchArgs {
-    /// With `--from` the tree's file, else the directory, gives the project its name.
-    pub(super) fn name_project(&mut self) -> Result<()> {
+    /// Fills in the project name if `--from DIR` was given without one. The name comes from `DIR/.stratavore.yaml`, or else from
+    /// the directory's name.
+    pub(super) fn fill_project_name(&mut self) -> Result<()> {
         if let Some(from) = self.session.from.as_deref().filter(|_| self.project.is_empty()) {
             let tree = crate::session::tree::source(from)?;
             let name = tuning::read(&tree)?.name.replace('/', "-");
@@ -148,19 +154,19 @@ impl LaunchArgs {
     }
 }
 
-/// Launches; returns when the launch is committed, or after the attached session.
+/// Launches the runners. Returns when the cluster has committed the launch or, if the command attaches, when the user detaches.
 ///
 /// # Errors
-/// The cluster's refusal, or the session's failure.
+/// Fails when the cluster refuses the launch, or when the attach fails.
 pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
     if let Some(file) = &args.file {
         return Box::pin(launch_file::run(app, &args, file)).await;
     }
-    args.name_project()?;
+    args.fill_project_name()?;
     if args.dry_run {
         return Box::pin(dry_run::run(app, &[args])).await;
     }
-    if args.when.is_later() {
+    if args.when.is_scheduled() {
         return Box::pin(schedules::create(app, &args.when, args.request_id, request(app, &args).await?))
             .await;
     }
@@ -169,20 +175,20 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
     finish(app, answer, attached).await
 }
 
-/// Whether the launch ends in an attach.
+/// Whether the command attaches to the runner after launching it.
 pub(crate) fn attaches(app: &App, args: &LaunchArgs) -> bool {
-    !args.detach && !args.dry_run && !args.when.is_later() && args.count == 1 && is_watched(app)
+    !args.detach && !args.dry_run && !args.when.is_scheduled() && args.count == 1 && is_interactive_output(app)
 }
 
-/// Whether there is a person at both ends, who wants no JSON.
-pub(crate) fn is_watched(app: &App) -> bool {
+/// Whether stdin and stdout are both terminals and the output format is a table.
+pub(crate) fn is_interactive_output(app: &App) -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal() && app.output() == Output::Table
 }
 
-/// Commits the launch.
+/// Builds the launch request from the arguments and sends it.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersResponse> {
     send(app, &format!("launch in {}", args.project), args.request_id, &request(app, args).await?).await
 }
@@ -190,19 +196,20 @@ pub(crate) async fn commit(app: &App, args: &LaunchArgs) -> Result<LaunchRunners
 pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
     let window = raw::window_size().filter(|_| attaches(app, args) && args.has_terminal());
     let mut spec = spec(args, window.unwrap_or_default())?;
-    spec.god = god(app)?;
+    spec.god = god_reason(app)?;
     if let Some(from) = &args.session.from {
         spec.file = match tuning::read(&crate::session::tree::source(from)?) {
             Err(_) if !spec.god.is_empty() => None,
             file => Some(tuning::to_proto(file?)),
         };
     }
-    // A request that is repeated from another terminal must stay the same request.
+    // The terminal's variables are left out with `--request-id`, because a request that is repeated from another terminal must be
+    // identical.
     if window.is_some() && args.request_id.is_none() {
         spec.env.splice(..0, kind::variables(crate::session::variable));
     }
-    let kind = Box::pin(session_args::complete(app, args, &mut spec)).await?;
-    // A missing project is left for the launch to report.
+    let kind = Box::pin(session_args::prepare_session(app, args, &mut spec)).await?;
+    // If the project is missing, skip this so that the launch itself reports that error.
     if args.tuning.needs_agent() && crate::read::project_for_launch(app, &args.project).await?.is_some() {
         args.tuning.apply(kind, &mut spec)?;
     }
@@ -219,8 +226,8 @@ pub(super) async fn request(app: &App, args: &LaunchArgs) -> Result<LaunchRunner
     })
 }
 
-/// The reason of `--god`; empty without the flag.
-pub(super) fn god(app: &App) -> Result<String> {
+/// Returns the reason given with `--god`, the flag that lets an operator exceed quotas and budgets. Without the flag it is empty.
+pub(super) fn god_reason(app: &App) -> Result<String> {
     match app.globals.god.as_deref().map(str::trim) {
         Some("") => Err(Failure::usage("--god needs a reason")
             .cause("going beyond quotas and budgets is audited")
@@ -229,31 +236,31 @@ pub(super) fn god(app: &App) -> Result<String> {
     }
 }
 
-/// Commits a request.
+/// Sends a launch request, and checks that the node has honoured its isolation and placement options.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn send(
     app: &App,
-    doing: &str,
+    operation: &str,
     id: Option<Uuid>,
     request: &LaunchRunnersRequest,
 ) -> Result<LaunchRunnersResponse> {
     let call = async |channel, request_id| {
         client::runners(channel).launch_runners(LaunchRunnersRequest { request_id, ..request.clone() }).await
     };
-    let answer = Box::pin(app.client()?.mutate(doing, id, call)).await?;
-    tuning::tell(&answer.notes);
+    let answer = Box::pin(app.client()?.mutate(operation, id, call)).await?;
+    tuning::print_notes(&answer.notes);
     // A node of the first release ignores fields that it does not know.
-    let dropped = |runner: &v1::Runner| {
+    let ignored_option = |runner: &v1::Runner| {
         let (asked, got) = (request.spec.as_ref()?, runner.spec.as_ref()?);
         let isolation = asked.isolation() == v1::Isolation::User && got.isolation() != v1::Isolation::User;
         let constraints = asked.constraints.is_some() && got.constraints.is_none();
         [(isolation, "isolation"), (constraints, "its resources and conditions")]
             .into_iter()
-            .find(|(lacks, _)| *lacks)
+            .find(|(is_missing, _)| *is_missing)
     };
-    match answer.runners.iter().find_map(|runner| Some((&runner.name, dropped(runner)?.1))) {
+    match answer.runners.iter().find_map(|runner| Some((&runner.name, ignored_option(runner)?.1))) {
         None => Ok(answer),
         Some((name, what)) => {
             Err(Failure::new(crate::errors::Exit::Generic, format!("{name} was launched without {what}"))
@@ -263,14 +270,14 @@ pub(crate) async fn send(
     }
 }
 
-/// Prints what was launched, or attaches to it.
+/// Prints the launched runners, or attaches to the only one if `attached` is set.
 ///
 /// # Errors
-/// When stdout is closed, or the session's failure.
+/// Fails when stdout is closed, or when the attach fails.
 pub(crate) async fn finish(app: &App, answer: LaunchRunnersResponse, attached: bool) -> Result<ExitCode> {
     let queued = &answer.queued_reason;
     if let Some(runner) = answer.runners.first().filter(|_| queued == "no_host") {
-        explain::tell_how_to_install(runner);
+        explain::print_install_hint(runner);
     }
     if attached && let [runner] = answer.runners.as_slice() {
         if !queued.is_empty() {
@@ -334,7 +341,7 @@ pub(super) fn spec(args: &LaunchArgs, window: v1::WindowSize) -> Result<RunnerSp
         god: String::new(),
         token_limit: 0,
         file: None,
-        isolation: isolation::number(args.isolation),
+        isolation: isolation::to_proto(args.isolation),
         max_runtime_ms: args
             .max_runtime
             .map_or(0, |most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX)),
@@ -359,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_an_interactive_kept_runner_of_one_slot() {
+    fn the_defaults_are_a_terminal_one_slot_and_keep_on_disconnect() {
         let spec = spec_of("launch demo").unwrap();
         assert!(spec.tty && spec.command.is_empty());
         assert_eq!((spec.slots, spec.cpu_milli, spec.memory_bytes, spec.hold_ms), (1, 0, 0, 0));
@@ -376,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_typed_arrives() {
+    fn every_option_reaches_the_spec() {
         let spec = spec_of(
             "launch demo -e A=b=c --workdir /w --host h --label z=1 --slots 2 --cpu 0.5 --memory 1M --no-tty --hold 5s -- a b",
         )

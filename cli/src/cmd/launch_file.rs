@@ -1,4 +1,5 @@
-//! `launch -f FILE`. An entry's keys are appended after the typed options, so one grammar parses both.
+//! `launch -f FILE`, which launches one runner for each entry of a YAML or JSON list. An entry's keys are turned into options and
+//! appended to the typed command line, so the same clap parser handles both, and the entry overrides what was typed.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,15 +21,15 @@ use crate::{read, view};
 
 const ENTRIES_MAX: usize = 1000;
 
-/// Options that are about the whole call.
-const NOT_KEYS: [&str; 7] = ["file", "dry-run", "at", "cron", "time-zone", "request-id", "detach"];
+/// Options that apply to the whole command, and so are not allowed as keys of an entry.
+const COMMAND_WIDE_OPTIONS: [&str; 7] = ["file", "dry-run", "at", "cron", "time-zone", "request-id", "detach"];
 
 type Entry = BTreeMap<String, Value>;
 
 #[derive(Parser)]
 #[command(args_override_self = true)]
-struct Line {
-    /// `launch`, or the project.
+struct EntryCommandLine {
+    /// The first argument, which is either `launch` or the project's name.
     first: String,
     #[command(flatten)]
     globals: Globals,
@@ -36,29 +37,29 @@ struct Line {
     launch: LaunchArgs,
 }
 
-/// Reads all entries before it launches the first.
+/// Validates all entries, and then launches them in order.
 pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<ExitCode> {
-    let wrong = |why: String| {
+    let invalid = |why: String| {
         Failure::usage(format!("cannot use {}", path.display()))
             .cause(why)
             .next("correct it; nothing was launched")
     };
     let line: Vec<_> = tilde::arguments().into_iter().take_while(|word| word != "--").collect();
     let mut all = Vec::new();
-    for (number, entry) in (1_u128..).zip(entries(path).map_err(wrong)?) {
-        let wrong = |why| wrong(format!("entry {number}: {why}"));
-        let (mut args, task) = arguments(typed, &line, entry).map_err(wrong)?;
-        args.name_project()?;
+    for (number, entry) in (1_u128..).zip(entries(path).map_err(invalid)?) {
+        let invalid = |why| invalid(format!("entry {number}: {why}"));
+        let (mut args, task) = arguments(typed, &line, entry).map_err(invalid)?;
+        args.fill_project_name()?;
         if args.project.is_empty() {
-            return Err(wrong("neither it nor the command line names a project".into()));
+            return Err(invalid("neither it nor the command line names a project".into()));
         }
         launch::spec(&args, Default::default())?;
         let project = read::project_for_launch(app, &args.project).await?;
         if project.is_none() && args.session.from.is_none() {
-            return Err(wrong(format!("there is no project {}", args.project)));
+            return Err(invalid(format!("there is no project {}", args.project)));
         }
         if let Some(task) = task {
-            add_task(&mut args, project.unwrap_or_default().command, task).map_err(wrong)?;
+            add_task(&mut args, project.unwrap_or_default().command, task).map_err(invalid)?;
         }
         all.push((number, args));
     }
@@ -84,7 +85,7 @@ pub(super) async fn run(app: &App, typed: &LaunchArgs, path: &Path) -> Result<Ex
 fn entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let path = if path == "-" { Path::new("/dev/stdin") } else { path };
     let text = file::read(path).map_err(|error| error.to_string())?.ok_or("it is larger than 1 MiB")?;
-    // `yes` is a program, and `007` a name.
+    // Keep values such as `yes` (a program) and `007` (a name) as strings.
     let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, leading_zero_numbers_as_strings: true, underscored_numbers_as_strings: true };
     let read = serde_saphyr::from_str_with_options(&text, options)
         .map_err(|error| error.render_with_formatter(&serde_saphyr::UserMessageFormatter))?;
@@ -97,7 +98,7 @@ fn entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     }
 }
 
-/// The launch of one entry, and its task.
+/// Combines the typed command line with one entry. Returns the launch arguments and the entry's `task` text.
 fn arguments(
     typed: &LaunchArgs,
     line: &[OsString],
@@ -105,36 +106,36 @@ fn arguments(
 ) -> std::result::Result<(LaunchArgs, Option<String>), String> {
     let (mut project, mut command, mut task, mut line) =
         (typed.project.clone(), typed.command.clone(), None, line.to_vec());
-    let own = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
+    let launch_grammar = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
     for (key, value) in entry.into_iter().filter(|(_, value)| !value.is_null()) {
         let key = key.to_lowercase().replace('_', "-");
-        let texts = texts(&key, &value)?;
+        let option_values = option_values(&key, &value)?;
         let option =
-            own.get_arguments().find(|arg| arg.get_long() == Some(&key) && !NOT_KEYS.contains(&key.as_str()));
+            launch_grammar.get_arguments().find(|arg| arg.get_long() == Some(&key) && !COMMAND_WIDE_OPTIONS.contains(&key.as_str()));
         match (key.as_str(), option) {
-            ("project", _) => project = texts.concat(),
+            ("project", _) => project = option_values.concat(),
             ("task", _) => {
                 task = Some(value.as_str().ok_or("the task must be text; put it in quotes")?.to_owned())
             }
-            ("command", _) if value.is_array() => command = texts,
+            ("command", _) if value.is_array() => command = option_values,
             ("command", _) => return Err("the command must be a list, like [make, test]".into()),
             (_, Some(option)) if option.get_action().takes_values() => {
-                line.extend(texts.iter().map(|text| format!("--{key}={text}").into()))
+                line.extend(option_values.iter().map(|text| format!("--{key}={text}").into()))
             }
-            (_, Some(_)) => match texts.concat().to_lowercase().as_str() {
+            (_, Some(_)) => match option_values.concat().to_lowercase().as_str() {
                 "true" | "yes" => line.push(format!("--{key}").into()),
                 "false" | "no" => line.retain(|word| *word != *format!("--{key}")),
                 _ => return Err(format!("{key} is true or false")),
             },
             (_, None) => {
                 return Err(format!(
-                    "{key} is no key of an entry; `stratavore launch --help` has the options"
+                    "{key} is not a key of an entry; `stratavore launch --help` has the options"
                 ));
             }
         }
     }
     let grammar =
-        Line::command().mut_arg("file", |file| file.conflicts_with(clap::builder::Resettable::Reset));
+        EntryCommandLine::command().mut_arg("file", |file| file.conflicts_with(clap::builder::Resettable::Reset));
     let parsed = grammar
         .try_get_matches_from(tilde::in_options(line))
         .and_then(|matches| LaunchArgs::from_arg_matches(&matches));
@@ -143,12 +144,13 @@ fn arguments(
     Ok((LaunchArgs { project, command, ..parsed }, task))
 }
 
-/// A map gives `KEY=VALUE`, as `env` and `label` take it.
-fn texts(key: &str, value: &Value) -> std::result::Result<Vec<String>, String> {
+/// Converts an entry's value to option values. A list gives one for each item, and a map gives `KEY=VALUE` pairs for `env` and
+/// `label`.
+fn option_values(key: &str, value: &Value) -> std::result::Result<Vec<String>, String> {
     let text = |value: &Value| match value {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(_) => Ok(value.to_string()),
-        // 3.10 would become 3.1.
+        // Other floats must be quoted, because a version such as 3.10 would become 3.1.
         Value::Number(number) if !number.is_f64() || key == "cpu" => Ok(number.to_string()),
         _ => Err(format!("a value of {key} needs quotes")),
     };
@@ -161,11 +163,12 @@ fn texts(key: &str, value: &Value) -> std::result::Result<Vec<String>, String> {
     }
 }
 
-/// The task is the command's last argument. An agent is told to do it and end.
-fn add_task(args: &mut LaunchArgs, of_project: Vec<String>, task: String) -> std::result::Result<(), String> {
+/// Appends the task as the command's last argument. For Claude Code and Codex it also adds the option that makes them do the task
+/// and exit.
+fn add_task(args: &mut LaunchArgs, project_command: Vec<String>, task: String) -> std::result::Result<(), String> {
     let command = &mut args.command;
     if command.is_empty() {
-        *command = args.session.agent.map_or(of_project, Kind::default_command);
+        *command = args.session.agent.map_or(project_command, Kind::default_command);
     }
     if command.is_empty() {
         return Err("a task needs an agent or a command, and the project has none".into());

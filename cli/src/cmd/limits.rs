@@ -1,4 +1,4 @@
-//! `limits`: the limits that providers last reported for each account.
+//! The `limits` command, which shows the rate limits that the model providers last reported for each provider account.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,8 @@
-//! `login`: joins a cluster as a person. The key is on disk before the token is spent, so that a repetition after a
-//! lost answer is the same key and gets the same answer.
+//! The `login` command. It exchanges a single-use join token for a user certificate, and saves the result as a context (a named
+//! login to a cluster).
+//!
+//! The new key is written to disk before the token is sent. If the reply is lost, a repeated login uses the same key, and the
+//! cluster gives the same answer although the token is used up.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,7 +23,7 @@ use crate::view;
 
 const TOKEN_VARIABLE: &str = "STRATAVORE_TOKEN";
 
-/// Longest user name of a cluster.
+/// The longest user name that a cluster accepts.
 const NAME_CHARS_MAX: usize = 63;
 
 #[derive(Debug, Clone, Args)]
@@ -34,7 +37,7 @@ pub(crate) struct LoginArgs {
     /// Name of the context to write; by default the cluster's id.
     #[arg(long, value_name = "CONTEXT")]
     pub(crate) name: Option<String>,
-    /// User name wanted; by default $USER, or one that is free.
+    /// User name to ask for; by default $USER, or a free name if that is taken.
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// Replace a context of that name.
@@ -45,7 +48,7 @@ pub(crate) struct LoginArgs {
 /// Redeems the token and writes the context.
 ///
 /// # Errors
-/// A wrong token, a context of that name, or the cluster's refusal.
+/// Fails when the token is invalid, when a context of that name exists, or when the cluster refuses the login.
 pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     for server in &mut args.server {
         *server = stratavore_join::with_port(server, stratavore_join::PORT);
@@ -58,7 +61,7 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
     let name = args.name.clone().unwrap_or_else(|| token.cluster_prefix().to_owned());
     refuse_overwrite(&file, &name, args.replace)?;
     let key_file = key_file(&file, &token);
-    create_private(key_file.parent())?;
+    create_private_dir(key_file.parent())?;
     let key = KeyPair::load_or_generate(&key_file).map_err(|error| {
         Failure::new(Exit::Generic, "cannot keep a key")
             .cause(chain(&error))
@@ -114,13 +117,13 @@ fn refuse_overwrite(file: &Path, name: &str, replace: bool) -> Result<()> {
     Ok(())
 }
 
-/// Beside the contexts, named after the token's id, which is no secret.
+/// The path of the temporary key file. It is next to the contexts file and is named after the token's id, which is not secret.
 fn key_file(contexts: &Path, token: &JoinToken) -> PathBuf {
     contexts.with_file_name(format!("login-{}.key", token.id()))
 }
 
-/// A person's first login finds no directory of ours.
-fn create_private(dir: Option<&Path>) -> Result<()> {
+/// Creates the configuration directory with mode 0700. It does not exist yet at a user's first login.
+fn create_private_dir(dir: Option<&Path>) -> Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     let Some(dir) = dir.filter(|dir| !dir.as_os_str().is_empty()) else { return Ok(()) };
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| {
@@ -135,8 +138,8 @@ async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -
     let tls = tls::join_client(token.pin(), token.cluster_prefix()).map_err(|error| failed(chain(&error)))?;
     let request = stratavore_join::request(token, key).map_err(|error| failed(chain(&error)))?;
     let client = Client::new(Dialer::new(args.server.clone(), tls), app.globals.timeout, app.globals.debug);
-    let wanted = args.user.clone().unwrap_or_else(user_name);
-    let ask = async |name: &str| {
+    let wanted_name = args.user.clone().unwrap_or_else(user_name);
+    let join_as = async |name: &str| {
         // Redeeming twice with one key is the same as redeeming once, so it is retried like a read.
         client
             .read("log in", async |channel| {
@@ -145,14 +148,14 @@ async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -
             })
             .await
     };
-    match ask(&wanted).await {
-        // The name was only a guess; the cluster chooses a free one.
-        Err(failure) if failure.reason() == "name_taken" && args.user.is_none() => ask("").await,
+    match join_as(&wanted_name).await {
+        // The user did not choose the name, so let the cluster pick a free one.
+        Err(failure) if failure.reason() == "name_taken" && args.user.is_none() => join_as("").await,
         other => other,
     }
 }
 
-/// The login name of this machine, as far as it can be one of a cluster.
+/// Converts `$USER` into a valid user name for the cluster.
 fn user_name() -> String {
     let name = std::env::var("USER").unwrap_or_default().to_ascii_lowercase();
     let name: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();

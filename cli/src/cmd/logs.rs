@@ -1,4 +1,5 @@
-//! `logs`: a runner's output, filtered so that it is harmless to a terminal.
+//! The `logs` command, which prints a runner's output with dangerous terminal sequences removed. A runner can be started several
+//! times. Each start has its own log and is identified by an epoch.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -23,7 +24,8 @@ use crate::view;
 /// Pause before a lost stream is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// How much earlier than the last chunk a continued read begins: clocks of chunks are coarse, offsets decide.
+/// A resumed read starts this long before the last chunk that was printed, because chunk timestamps are coarse. Byte offsets are
+/// then used to skip the duplicates.
 const OVERLAP_MS: i64 = 2_000;
 
 #[derive(Debug, Clone, Args)]
@@ -55,16 +57,15 @@ pub(crate) struct LogsArgs {
     pub(crate) since: Option<i64>,
 }
 
-/// Prints the log of the newest start; with `--follow` of every start that comes after it, with `--previous` of the one
-/// before.
+/// Prints the log of the newest start. `--follow` continues with every later start, and `--previous` selects an earlier one.
 ///
 /// # Errors
-/// An unknown runner, or the cluster's refusal.
+/// Fails when the runner is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
     let name = args.runner.clone().or_else(|| args.runner_flag.clone()).unwrap_or_default();
     let mut printer = Printer::new()?;
     let mut epoch = match args.previous {
-        Some(back) => Some(previous(app, &name, back).await?),
+        Some(back) => Some(earlier_epoch(app, &name, back).await?),
         None => None,
     };
     if args.follow {
@@ -75,8 +76,8 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
     }
     let mut args = args;
     loop {
-        one_start(app, &name, &args, epoch, &mut printer).await?;
-        if !args.follow || !goes_on(app, &name, &mut epoch).await? {
+        print_start(app, &name, &args, epoch, &mut printer).await?;
+        if !args.follow || !advance_to_next_start(app, &name, &mut epoch).await? {
             break;
         }
         args.tail = None;
@@ -85,8 +86,8 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
     OK
 }
 
-/// Moves `epoch` to the start that follows it; false when none will.
-async fn goes_on(app: &App, name: &str, epoch: &mut Option<Epoch>) -> Result<bool> {
+/// Waits for the runner's next start and sets `epoch` to it. Returns false if the runner will not start again.
+async fn advance_to_next_start(app: &App, name: &str, epoch: &mut Option<Epoch>) -> Result<bool> {
     let runner = describe::get(app, name).await?.runner.unwrap_or_default();
     if runner.epoch.is_some() && runner.epoch != *epoch {
         *epoch = runner.epoch;
@@ -104,12 +105,12 @@ async fn goes_on(app: &App, name: &str, epoch: &mut Option<Epoch>) -> Result<boo
     }
 }
 
-/// The start so many before the present one.
-async fn previous(app: &App, name: &str, back: u32) -> Result<Epoch> {
+/// Returns the epoch of the start that lies `back` starts before the current one.
+async fn earlier_epoch(app: &App, name: &str, back: u32) -> Result<Epoch> {
     let runner = describe::get(app, name).await?.runner.unwrap_or_default();
     let mut starts = runner.earlier_starts;
     if starts.is_empty() {
-        // A node of the first release knows one at most.
+        // A node of the first release reports only one earlier start, in `last_start`.
         starts.extend(runner.last_start);
     }
     let known = starts.len();
@@ -124,8 +125,8 @@ async fn previous(app: &App, name: &str, back: u32) -> Result<Epoch> {
     })
 }
 
-/// Prints what one start wrote, over as many connections as it takes.
-async fn one_start(
+/// Prints the log of one start, and reconnects whenever the stream is lost.
+async fn print_start(
     app: &App,
     runner: &str,
     args: &LogsArgs,
@@ -149,10 +150,10 @@ async fn one_start(
     }
 }
 
-/// Prints the whole log as it is.
+/// Prints the whole current log, without following it.
 ///
 /// # Errors
-/// As [`run`].
+/// Fails in the same cases as [`run`].
 pub(crate) async fn print_all(app: &App, runner: &str) -> Result<ExitCode> {
     let args = LogsArgs {
         runner: Some(runner.to_owned()),
@@ -187,7 +188,7 @@ async fn open(
         .await
 }
 
-/// Copies until the end (`None`) or a failure of the stream.
+/// Prints chunks until the stream ends. Returns the status if it ended with an error.
 async fn copy(
     stream: &mut Streaming<ReadLogsResponse>,
     position: &mut Position,
@@ -202,7 +203,7 @@ async fn copy(
                         chunk.dropped_bytes
                     ));
                 }
-                printer.print(position.fresh(&chunk), chunk.stderr)?;
+                printer.print(position.take_unprinted(&chunk), chunk.stderr)?;
             }
             Ok(None) => return Ok(None),
             Err(status) => return Ok(Some(status)),
@@ -210,7 +211,7 @@ async fn copy(
     }
 }
 
-/// Where in the output we are, so that a continued read prints nothing twice.
+/// How much of the output has been printed, so that a resumed read prints nothing twice.
 #[derive(Debug, Default)]
 struct Position {
     next: Option<u64>,
@@ -218,8 +219,8 @@ struct Position {
 }
 
 impl Position {
-    /// The part of a chunk that has not been printed.
-    fn fresh<'a>(&mut self, chunk: &'a ReadLogsResponse) -> &'a [u8] {
+    /// Returns the part of a chunk that has not been printed yet, and advances the position past it.
+    fn take_unprinted<'a>(&mut self, chunk: &'a ReadLogsResponse) -> &'a [u8] {
         let end = chunk.offset.saturating_add(chunk.data.len() as u64);
         let known =
             self.next.map_or(0, |next| next.saturating_sub(chunk.offset).min(chunk.data.len() as u64));
@@ -272,12 +273,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_printed_is_not_printed_again() {
+    fn overlapping_chunks_are_printed_once() {
         let mut position = Position::default();
-        assert_eq!(position.fresh(&chunk(10, "abc", 1)), b"abc");
-        assert_eq!(position.fresh(&chunk(0, "0123456789ab", 0)), b"");
-        assert_eq!(position.fresh(&chunk(11, "bcde", 2)), b"de");
+        assert_eq!(position.take_unprinted(&chunk(10, "abc", 1)), b"abc");
+        assert_eq!(position.take_unprinted(&chunk(0, "0123456789ab", 0)), b"");
+        assert_eq!(position.take_unprinted(&chunk(11, "bcde", 2)), b"de");
         assert_eq!((position.next, position.time_unix_ms), (Some(15), 2));
-        assert_eq!(position.fresh(&chunk(20, "x", 3)), b"x");
+        assert_eq!(position.take_unprinted(&chunk(20, "x", 3)), b"x");
     }
 }

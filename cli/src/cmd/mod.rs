@@ -1,4 +1,8 @@
-//! The list of commands. Each has a file with its grammar and what it does.
+//! The list of all commands, and the dispatch to them. Each command has a module with its clap arguments and its `run` function.
+//! The doc comments on the variants of [`Command`] are the help texts.
+//!
+//! In these texts, the farm is the whole cluster. A session is a coding agent's conversation together with its tree (its working
+//! files); it is resting while no runner runs it. A turn is one message and the agent's work on it.
 
 mod acp;
 mod attach;
@@ -81,11 +85,12 @@ use crate::errors::{Exit, Failure, Result};
 use crate::term;
 
 /// Every command.
-// Only the grammar of the invoked command is built: building all forty takes longer than everything else a command does before it dials.
+// `defer` makes clap build only the invoked command's arguments. Building those of all commands would take longer than everything
+// else that happens before the connection is opened.
 #[derive(Debug, Clone, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Command {
-    /// Start a cluster on this machine (again).
+    /// Start or restart a cluster on this machine.
     #[command(
         after_help = "Examples:\n  stratavore up\n  stratavore up --nodes 3 --agents 2 --with-postgres"
     )]
@@ -103,7 +108,7 @@ pub(crate) enum Command {
     /// Show or change quotas.
     #[command(after_help = "Examples:\n  stratavore quotas\n  stratavore quotas set web max-runners 10")]
     Quotas(quotas::QuotasArgs),
-    /// What the projects have reserved of the hosts' slots, CPU and memory.
+    /// Show what the projects have reserved of the hosts' slots, CPU and memory.
     #[command(after_help = "Example:\n  stratavore resources -o json")]
     Resources,
     /// Start runners of a project.
@@ -112,7 +117,7 @@ pub(crate) enum Command {
         stratavore launch web --count 3 --detach -- claude -p 'fix the flaky tests'\n  \
         stratavore launch web --restart on-failure -- ./watch.sh")]
     Launch(Box<launch::LaunchArgs>),
-    /// Launches that happen later (launch --at, --cron).
+    /// Show or remove scheduled launches (launch --at, --cron).
     #[command(after_help = "Example:\n  stratavore schedules --project web")]
     Schedules(schedules::SchedulesArgs),
     /// Show runners.
@@ -121,18 +126,18 @@ pub(crate) enum Command {
         stratavore runners web --all\n  \
         stratavore runners --state failed -o name")]
     Runners(runners::RunnersArgs),
-    /// Everything about one runner.
+    /// Show everything about one runner.
     #[command(after_help = "Example:\n  stratavore describe web-1")]
     Describe(RunnerArg),
-    /// Why a runner is where it is, or why it still waits.
+    /// Explain why a runner is on its host, or why it still waits.
     #[command(after_help = "Example:\n  stratavore explain web-1")]
     Explain(RunnerArg),
-    /// Your terminal becomes the runner's.
+    /// Connect your terminal to a runner's.
     #[command(after_help = "Examples:\n  \
         stratavore attach web-1   # Ctrl-] then d leaves it running\n  \
         stratavore attach web-1 --observe")]
     Attach(attach::AttachArgs),
-    /// A runner's screen as text.
+    /// Print a runner's screen as text.
     #[command(after_help = "Example:\n  stratavore screen web-1")]
     Screen(RunnerArg),
     /// Type into a runner's terminal without attaching.
@@ -140,7 +145,7 @@ pub(crate) enum Command {
         stratavore send web-1 'run the tests' --key enter\n  \
         stratavore send web-1 --key ctrl-c")]
     Send(send::SendArgs),
-    /// What a runner wrote, safe for a terminal.
+    /// Print a runner's output, with unsafe terminal sequences removed.
     #[command(after_help = "Examples:\n  \
         stratavore logs web-1 -f --tail 100\n  \
         stratavore logs web-1 --previous")]
@@ -161,7 +166,7 @@ pub(crate) enum Command {
         stratavore sessions --project web --state waiting\n  \
         stratavore sessions --search flaky test")]
     Sessions(sessions::SessionsArgs),
-    /// What agents ask: permissions, questions and plans; and your answers.
+    /// Show and answer what agents ask: permissions, questions and plans.
     #[command(
         args_conflicts_with_subcommands = true,
         after_help = "Examples:\n  stratavore inbox --watch\n  stratavore inbox answer 3f2a allow"
@@ -184,10 +189,10 @@ pub(crate) enum Command {
     /// Bring a session's work into this repository as a branch.
     #[command(after_help = "Example:\n  stratavore pull web-1 --branch fix-tests")]
     Pull(pull::PullArgs),
-    /// Recover changes that are in no running session's tree.
+    /// Recover file changes that no running session has.
     #[command(after_help = "Example:\n  stratavore salvage")]
     Salvage(salvage::SalvageArgs),
-    /// A shell or a command in a session's tree.
+    /// Run a shell or a command in a session's tree.
     #[command(after_help = "Examples:\n  stratavore exec web-1\n  stratavore exec web-1 -- git status")]
     Exec(exec::ExecArgs),
     /// Forward a local port to a server in a session.
@@ -198,20 +203,20 @@ pub(crate) enum Command {
         stratavore cp notes.md web-1:docs/\n  \
         stratavore cp web-1:report.html .")]
     Cp(cp::CpArgs),
-    /// Serve MCP on stdin and stdout: an agent starts, asks, reads and waits for sessions.
+    /// Serve MCP on stdin and stdout, so that an agent can start, message, read and wait for sessions.
     #[command(
         after_help = "Examples:\n  stratavore mcp --project web   # as the command of an MCP server; inside a runner it needs no login"
     )]
     Mcp(mcp::McpArgs),
-    /// Serve ACP on stdin and stdout: an editor speaks with sessions on the farm.
+    /// Serve ACP on stdin and stdout, so that an editor can talk to sessions on the farm.
     #[command(
         after_help = "Examples:\n  stratavore acp web   # as the command of an editor's agent\n  stratavore acp web -- claude --permission-mode acceptEdits"
     )]
     Acp(Box<acp::AcpArgs>),
-    /// Logins that runners get as variables, on every host.
+    /// Store credentials that runners get as environment variables, on every host.
     #[command(after_help = "Examples:\n  stratavore secrets\n  stratavore secrets set ANTHROPIC_API_KEY")]
     Secrets(secrets::SecretsArgs),
-    /// Be told of questions, ends and failures: webhook, ntfy, Telegram, Slack or e-mail.
+    /// Get notified when sessions ask, end or fail: webhook, ntfy, Telegram, Slack or e-mail.
     #[command(
         after_help = "Examples:\n  stratavore notify add telegram --chat 123456789\n  stratavore notify test telegram"
     )]
@@ -219,7 +224,7 @@ pub(crate) enum Command {
     /// Show and set how much sessions may spend.
     #[command(after_help = "Examples:\n  stratavore budget\n  stratavore budget set daily 50 --usd")]
     Budget(budget::BudgetArgs),
-    /// The bill: tokens and dollars that sessions have spent.
+    /// Show the bill: tokens and dollars that sessions have spent.
     #[command(after_help = "Examples:\n  \
         stratavore tokens --by project,model --since 7d\n  \
         stratavore tokens --by person -o csv >bill.csv")]
@@ -227,13 +232,13 @@ pub(crate) enum Command {
     /// Show or replace the price list.
     #[command(after_help = "Example:\n  stratavore prices >prices.yaml")]
     Prices(prices::PricesArgs),
-    /// Rate limits of the providers' accounts, and who uses them.
+    /// Show the rate limits of the model providers' accounts, and who uses them.
     #[command(after_help = "Example:\n  stratavore limits")]
     Limits,
-    /// The cluster at a glance.
+    /// Show the cluster at a glance.
     #[command(after_help = "Examples:\n  stratavore status\n  stratavore status --metrics")]
     Status(status::OverviewArgs),
-    /// The farm on one screen: see who waits, answer, attach, move and kill.
+    /// Open a dashboard of the farm: see who waits, answer, attach, move and kill.
     #[command(after_help = "Examples:\n  stratavore top        # ? shows the keys\n  stratavore top web")]
     Top(top::TopArgs),
     /// Open the web page: sessions, questions, terminals and diffs.
@@ -241,7 +246,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  stratavore ui\n  stratavore ui --no-open --port 8080   # for ssh -L 8080:127.0.0.1:8080\n  stratavore ui --phone --name tablet"
     )]
     Ui(ui::UiArgs),
-    /// Runners, live.
+    /// Show runners as they change.
     #[command(after_help = "Examples:\n  stratavore watch web\n  stratavore watch --live -o json")]
     Watch(watch::WatchArgs),
     /// Show and manage hosts.
@@ -269,10 +274,10 @@ pub(crate) enum Command {
     /// Test one connection: database, messaging or api.
     #[command(after_help = "Example:\n  stratavore test database")]
     Test(health::TestArgs),
-    /// Tokens with which nodes, hosts and people join.
+    /// Manage the tokens with which nodes, hosts and people join.
     #[command(after_help = "Example:\n  stratavore token create --role host")]
     Token(token::TokenArgs),
-    /// People and their roles.
+    /// Manage people and their roles.
     #[command(after_help = "Example:\n  stratavore users")]
     Users(users::UsersArgs),
     /// Join a cluster as a person, with a token.
@@ -281,19 +286,19 @@ pub(crate) enum Command {
     /// Check this machine and the cluster for common problems.
     #[command(after_help = "Example:\n  stratavore doctor")]
     Doctor,
-    /// Clusters this machine knows.
+    /// Manage this machine's saved logins to clusters.
     #[command(visible_alias = "contexts")]
     #[command(after_help = "Example:\n  stratavore context")]
     Context(context::ContextArgs),
-    /// Shell completion: source the output.
+    /// Print the shell completion script; source the output.
     #[command(after_help = "Examples:\n  \
         stratavore completion bash >>~/.bashrc\n  \
         stratavore completion fish | source")]
     Completion(completion::CompletionArgs),
-    /// Versions of this program and of the node it talks to.
+    /// Show the versions of this program and of the node it talks to.
     #[command(after_help = "Example:\n  stratavore version")]
     Version,
-    /// Help about a command or a topic.
+    /// Show help about a command or a topic.
     #[command(after_help = "Examples:\n  \
         stratavore help sessions diff\n  \
         stratavore help exit-codes\n  \
@@ -305,31 +310,33 @@ pub(crate) enum Command {
     Smart(Vec<OsString>),
 }
 
-/// What to do.
+/// What the parsed command line asks for.
 #[derive(Debug, Clone)]
 #[allow(clippy::large_enum_variant, reason = "there is one in a process")]
 pub(crate) enum Action {
     Command(Command),
-    /// Bare `stratavore PROJECT …`.
+    /// `stratavore PROJECT …` without a command name, which attaches, resumes or launches as needed.
     Smart(Box<smart::SmartArgs>),
 }
 
-/// Runs what was asked for. The large ones are boxed, or every command would carry the largest one's state on its stack,
-/// and touch the pages for it.
+/// Runs the action, and afterwards renews the user's certificate if that is due.
+///
+/// Large futures are boxed here and in [`dispatch`]. Otherwise every command would reserve, and touch, the stack space of the
+/// largest one.
 ///
 /// # Errors
-/// The command's failure.
+/// Returns the command's failure.
 pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
     crate::view::format::choose(app.globals.output.unwrap_or(crate::args::Format::Table));
     let result = match action {
         Action::Smart(smart) => Box::pin(smart::run(app, *smart)).await,
-        Action::Command(command) => one(app, command).await,
+        Action::Command(command) => dispatch(app, command).await,
     };
     renew::if_due(app).await;
     result
 }
 
-async fn one(app: &App, command: Command) -> Result<ExitCode> {
+async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
     match command {
         Command::Launch(args) => Box::pin(launch::run(app, *args)).await,
         Command::Inbox(args) => Box::pin(inbox::run(app, args)).await,
@@ -397,15 +404,15 @@ async fn one(app: &App, command: Command) -> Result<ExitCode> {
                 .cause("nodes and hosts run on Linux only")
                 .next("stratavore login, with a token of a cluster elsewhere"))
         }
-        // The parser has turned it into Action::Smart.
+        // This cannot happen, because the parser turns this variant into `Action::Smart`.
         Command::Smart(_) => Err(Failure::new(Exit::Usage, "no command")),
     }
 }
 
-/// Asks before what cannot be taken back, when there is somebody to ask.
+/// Asks for confirmation before an irreversible action, unless `yes` is set or the command is not interactive.
 ///
 /// # Errors
-/// Exit 130 when the answer is no.
+/// Fails with exit code 130 when the answer is no.
 pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<()> {
     if yes || app.globals.no_input || !term::is_interactive() || term::prompt::ask_yes_no(question)? {
         return Ok(());
@@ -413,11 +420,12 @@ pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<(
     Err(Failure::interrupted())
 }
 
-/// The state that a read showed; none of a node that is too old to say it.
-pub(crate) fn seen(info: Option<ReadInfo>) -> Option<Epoch> {
+/// Returns the position in the Raft log that a read reflected, or `None` if the node is too old to report it. `declare-dead`
+/// sends this position, so that it does not affect runners that were started after the operator looked.
+pub(crate) fn observed_position(info: Option<ReadInfo>) -> Option<Epoch> {
     let info = info.filter(|info| info.incarnation > 0)?;
     Some(Epoch { incarnation: info.incarnation, index: info.applied_index })
 }
 
-/// Success.
+/// The result of a command that succeeded.
 pub(crate) const OK: Result<ExitCode> = Ok(ExitCode::SUCCESS);

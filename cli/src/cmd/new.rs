@@ -1,4 +1,4 @@
-//! `new`: registers a project.
+//! The `new` command, which registers a project. `launch --from` and `resume` use [`ensure`] to create a missing project.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -17,8 +17,8 @@ use crate::errors::{Exit, Failure, Result};
 use crate::line::usage;
 use crate::{read, view};
 
-/// Of a project that is given none.
-pub(super) const QUOTA: u32 = 5;
+/// The default for the number of runners that a project may have at once.
+pub(super) const DEFAULT_MAX_RUNNERS: u32 = 5;
 const NAME_BYTES_MAX: usize = 63;
 
 #[derive(Debug, Clone, Default, Args)]
@@ -31,13 +31,13 @@ pub(crate) struct NewArgs {
     /// How many runners may live at once (default 5).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_runners: Option<u32>,
-    /// Quota of memory for its runners together: MB, or like 16G.
+    /// Memory quota for all its runners together: a number of MB, or like 16G.
     #[arg(long, value_name = "MB", value_parser = |text: &str| Quota::Memory.amount(text))]
     pub(crate) memory_limit: Option<u64>,
     /// Time zone of its budgets and schedules, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     pub(crate) time_zone: Option<String>,
-    /// The adapter of its sessions, and without COMMAND that agent's program.
+    /// The kind of coding agent that its sessions run; without COMMAND, also that agent's usual program.
     #[arg(long, value_parser = value::agent())]
     pub(crate) agent: Option<Kind>,
     /// Idempotency key.
@@ -51,13 +51,13 @@ pub(crate) struct NewArgs {
 /// Registers the project and says how to use it.
 ///
 /// # Errors
-/// A reserved or bad name, a name taken, or the cluster's refusal.
+/// Fails when the name is reserved, invalid or taken, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
     let project = create(app, &args).await?;
-    let (name, is_here) = (project.name.clone(), Path::new(&project.path).is_dir());
+    let (name, exists_locally) = (project.name.clone(), Path::new(&project.path).is_dir());
     view::project::print(app.output(), &[project], false)?;
     if app.output() == Output::Table {
-        if !is_here {
+        if !exists_locally {
             view::tell(&format!(
                 "this machine has no such directory; if the hosts lack it too: stratavore projects set {name} --path DIR"
             ));
@@ -76,10 +76,10 @@ pub(crate) async fn run(app: &App, args: NewArgs) -> Result<ExitCode> {
 async fn create(app: &App, args: &NewArgs) -> Result<Project> {
     usage::refuse_reserved(&args.name)?;
     let path = host_path(args.path.as_deref())?;
-    let doing = format!("create project {}", args.name);
+    let operation = format!("create project {}", args.name);
     let created = app
         .client()?
-        .mutate(&doing, args.request_id, async |channel, request_id| {
+        .mutate(&operation, args.request_id, async |channel, request_id| {
             let request = CreateProjectRequest {
                 request_id,
                 name: args.name.clone(),
@@ -99,10 +99,10 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
     Ok(created.project.unwrap_or_default())
 }
 
-/// Makes the project of a directory if it is missing, with room for so many runners.
+/// Creates the project for `dir` if it does not exist, with a quota of at least `runners` runners.
 ///
 /// # Errors
-/// As [`run`].
+/// Fails in the same cases as [`run`].
 pub(crate) async fn ensure(
     app: &App,
     name: &str,
@@ -113,7 +113,7 @@ pub(crate) async fn ensure(
     if read::project_for_launch(app, name).await?.is_some() {
         return Ok(());
     }
-    let (path, max_runners) = (Some(dir.to_string_lossy().into()), Some(runners.max(QUOTA)));
+    let (path, max_runners) = (Some(dir.to_string_lossy().into()), Some(runners.max(DEFAULT_MAX_RUNNERS)));
     let agent = agent.filter(|kind| matches!(kind, Kind::Claude | Kind::Codex));
     match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
         Err(failure) if failure.reason() == "project_exists" => Ok(()),
@@ -121,14 +121,14 @@ pub(crate) async fn ensure(
     }
 }
 
-/// The name of a project for this directory.
+/// Derives a valid project name from a directory's name.
 ///
 /// # Errors
-/// When nothing of the directory's name may be in a project's.
+/// Fails when the directory's name contains no ASCII letter or digit.
 pub(crate) fn name_of(dir: &Path) -> Result<String> {
-    let own = dir.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let dir_name = dir.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
     let words: Vec<_> =
-        own.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+        dir_name.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let mut name = words.join("-");
     name.truncate(NAME_BYTES_MAX);
     if name.is_empty() {
@@ -139,7 +139,8 @@ pub(crate) fn name_of(dir: &Path) -> Result<String> {
     Ok(if usage::refuse_reserved(&name).is_ok() { name } else { name + "-project" })
 }
 
-/// The directory as the host will see it: absolute; a relative one is meant from here.
+/// Returns the project's directory as an absolute path. A relative path is resolved against the current directory on this
+/// machine.
 pub(super) fn host_path(typed: Option<&str>) -> Result<String> {
     let path = std::path::absolute(typed.unwrap_or(".")).map_err(|error| {
         Failure::usage("cannot tell which directory is meant").cause(error.to_string()).next("give --path")

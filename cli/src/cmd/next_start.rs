@@ -1,4 +1,6 @@
-//! What follows a start that has ended: the next start, by the runner's policy or by hand, or nothing.
+//! Waits to see whether a runner that has ended starts again, through its restart policy or a manual restart. `attach` and `logs
+//! --follow` use this to continue with the next start. Each start of a runner is identified by an epoch, and later starts have
+//! higher epochs.
 
 use stratavore_proto::v1::{Epoch, Exit, RestartPolicy, Runner, RunnerFilter, RunnerState};
 
@@ -8,19 +10,19 @@ use crate::errors::{Exit as ExitWith, Failure, Result};
 use crate::filter;
 use crate::view;
 
-/// The end reason that is always followed by a start, whatever the policy says.
+/// The exit reason of a manual restart. A new start always follows it, whatever the restart policy is.
 const RESTARTED: &str = "restarted";
 
-/// See the module.
+/// The outcome of waiting for a runner's next start.
 #[derive(Debug)]
 pub(crate) enum NextStart {
-    /// It runs again, under a newer epoch.
+    /// The runner runs again, under a newer epoch.
     Started(Runner),
-    /// It has ended permanently.
+    /// The runner has ended permanently.
     Over(Runner),
 }
 
-/// Whether another start may follow an end.
+/// Whether the runner may start again after this exit.
 pub(crate) fn may_follow(runner: &Runner, exit: &Exit) -> bool {
     let policy = runner.spec.as_ref().map_or(RestartPolicy::Never, |spec| spec.restart());
     exit.reason == RESTARTED
@@ -28,25 +30,27 @@ pub(crate) fn may_follow(runner: &Runner, exit: &Exit) -> bool {
         || !matches!(policy, RestartPolicy::Never | RestartPolicy::Unspecified)
 }
 
-/// Whether it is the runner of a session, which may continue on another host.
+/// Whether the runner belongs to a coding-agent session, which may continue on another host.
 pub(crate) fn has_session(runner: &Runner) -> bool {
     runner.spec.as_ref().is_some_and(|spec| spec.session.is_some())
 }
 
-/// Whether it waits for its next start.
+/// Whether the runner is waiting to be restarted.
+// RENAME: is_waiting_for_restart
 pub(crate) fn waits(runner: &Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.restarts > 0
 }
 
-/// Waits for what follows the start `shown` of the runner with this id; reports each wait's length once. If none was shown, the first
-/// start counts.
+/// Waits until the runner has a start newer than `shown` (any start, if that is `None`) or has ended permanently. Prints one
+/// message for each restart that it waits for.
 ///
 /// # Errors
-/// When no node replies any more, or its record is gone.
+/// Fails when no node replies any more, or when the runner's record has been removed.
+// RENAME: wait_for_start_after
 pub(crate) async fn after(app: &App, id: &str, shown: Option<Epoch>) -> Result<NextStart> {
     let filter = RunnerFilter { runners: vec![id.to_owned()], include_ended: true, ..Default::default() };
     let mut changes = Changes::new(app, filter);
-    let mut told = None;
+    let mut announced_restart = None;
     loop {
         let change = changes.next().await?;
         if change.removed.iter().any(|removed| removed == id) {
@@ -59,20 +63,20 @@ pub(crate) async fn after(app: &App, id: &str, shown: Option<Epoch>) -> Result<N
             return Ok(NextStart::Over(runner));
         }
         match runner.state() {
-            RunnerState::Pending if told.replace(runner.restarts) != Some(runner.restarts) => tell(&runner),
+            RunnerState::Pending if announced_restart.replace(runner.restarts) != Some(runner.restarts) => print_wait_message(&runner),
             RunnerState::Pending | RunnerState::Starting => {}
-            _ if newer(runner.epoch.as_ref(), shown.as_ref()) => return Ok(NextStart::Started(runner)),
+            _ if is_newer(runner.epoch.as_ref(), shown.as_ref()) => return Ok(NextStart::Started(runner)),
             _ => {}
         }
     }
 }
 
-fn newer(present: Option<&Epoch>, shown: Option<&Epoch>) -> bool {
+fn is_newer(current: Option<&Epoch>, shown: Option<&Epoch>) -> bool {
     let key = |epoch: &Epoch| (epoch.incarnation, epoch.index);
-    present.map(key) > shown.map(key)
+    current.map(key) > shown.map(key)
 }
 
-fn tell(runner: &Runner) {
+fn print_wait_message(runner: &Runner) {
     let name = &runner.name;
     let text = match (runner.not_before_unix_ms, runner.reason.as_str()) {
         _ if view::runner::is_parked(runner) => {
@@ -92,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_or_a_restart_by_hand_may_be_followed() {
+    fn a_restart_policy_or_a_manual_restart_allows_another_start() {
         let with = |policy: RestartPolicy| Runner {
             spec: Some(RunnerSpec { restart: policy.into(), ..Default::default() }),
             ..Default::default()
@@ -107,9 +111,9 @@ mod tests {
     #[test]
     fn a_start_is_newer_by_incarnation_and_then_by_index() {
         let epoch = |incarnation, index| Epoch { incarnation, index };
-        assert!(newer(Some(&epoch(1, 5)), Some(&epoch(1, 4))));
-        assert!(newer(Some(&epoch(2, 1)), Some(&epoch(1, 4))));
-        assert!(!newer(Some(&epoch(1, 4)), Some(&epoch(1, 4))));
-        assert!(newer(Some(&epoch(1, 4)), None) && !newer(None, None));
+        assert!(is_newer(Some(&epoch(1, 5)), Some(&epoch(1, 4))));
+        assert!(is_newer(Some(&epoch(2, 1)), Some(&epoch(1, 4))));
+        assert!(!is_newer(Some(&epoch(1, 4)), Some(&epoch(1, 4))));
+        assert!(is_newer(Some(&epoch(1, 4)), None) && !is_newer(None, None));
     }
 }

@@ -1,4 +1,6 @@
-//! `notify`: a person's notification channels. No key is ever an argument.
+//! The `notify` command, which manages a person's notification channels. A channel is one destination for messages, such as a
+//! webhook or a Telegram chat. Keys and passwords are read from a prompt or from stdin, never from arguments, which other users
+//! could see.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,7 +18,7 @@ use crate::errors::{Exit, Failure, Result};
 use crate::{client, complete, view};
 
 const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "urgent"];
-/// A node gives a server 15 s for each of its addresses.
+/// The node waits up to 15 s for each IP address of the destination server, so a test can take a while.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Args)]
@@ -27,7 +29,7 @@ pub(crate) struct NotifyArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Add a channel. Without --events it tells of the questions, ends, failures and moves of sessions that you started.
+    /// Add a channel. Without --events it reports the questions, ends, failures and moves of sessions that you started.
     #[command(
         after_help = "Keys come from a hidden prompt or from stdin: Telegram's bot token, Slack's webhook URL, the mail \
 password for --login, and what --ask-key asks for.
@@ -40,30 +42,30 @@ Examples:
   stratavore notify add webhook --url https://example.org/hook --events failures,alerts,budget.warned --everybody"
     )]
     Add(Box<AddArgs>),
-    /// Show your channels, and since when and why one fails.
+    /// Show your channels, with the time and reason of any failure.
     #[command(after_help = "Example:\n  stratavore notify list -o wide")]
     List {
-        /// Everybody's; for admins.
+        /// Show everybody's channels; for admins.
         #[arg(long)]
         all: bool,
     },
-    /// Remove a channel, with what it has not delivered. Its buttons and links stop working.
+    /// Remove a channel and its undelivered messages. Its buttons and links stop working.
     #[command(after_help = "Example:\n  stratavore notify remove telegram")]
     Remove {
         #[arg(add = complete::channels())]
         name: String,
-        /// Another person's; for admins.
+        /// Remove this person's channel; for admins.
         #[arg(long, value_name = "PERSON")]
         owner: Option<String>,
     },
-    /// Send a message now, and say whether the service took it.
+    /// Send a message now, and report whether the service accepted it.
     #[command(
         after_help = "Example:\n  stratavore notify test ntfy --message 'The release is out' --priority high"
     )]
     Test {
         #[arg(add = complete::channels())]
         name: String,
-        /// Your own words.
+        /// The text of the message.
         #[arg(long, value_name = "TEXT")]
         message: Option<String>,
         #[arg(long, value_parser = PRIORITIES)]
@@ -75,7 +77,7 @@ Examples:
 struct AddArgs {
     #[arg(value_parser = ["webhook", "ntfy", "telegram", "slack", "email"])]
     service: String,
-    /// By default the service's.
+    /// Name of the channel; by default the name of the service.
     #[arg(long)]
     name: Option<String>,
     /// The webhook, the ntfy topic, the mail server (smtps://HOST, smtp://HOST:587), or a Bot API other than Telegram's.
@@ -85,10 +87,10 @@ struct AddArgs {
     #[arg(long, visible_alias = "chat", allow_negative_numbers = true)]
     #[arg(required_if_eq_any = [("service", "telegram"), ("service", "email")])]
     to: Option<String>,
-    /// The sender of e-mail; by default as --to.
+    /// The sender address of e-mail; by default the same as --to.
     #[arg(long, value_name = "ADDRESS")]
     from: Option<String>,
-    /// Your name at the mail server.
+    /// Your user name at the mail server.
     #[arg(long, value_name = "NAME")]
     login: Option<String>,
     /// Ask for ntfy's access token, or for a webhook's signing secret instead of making one.
@@ -97,16 +99,16 @@ struct AddArgs {
     /// questions, ends, failures, moves, alerts, or event types such as session.turn_ended and 'budget.*'.
     #[arg(long, value_name = "EVENT,…", value_delimiter = ',')]
     events: Vec<String>,
-    /// Only of these projects.
+    /// Only events of these projects.
     #[arg(long = "project", value_name = "PROJECT", add = complete::projects())]
     projects: Vec<String>,
-    /// Also of what others have started, as far as your roles reach.
+    /// Also report sessions that others started, if your roles let you see them.
     #[arg(long)]
     everybody: bool,
-    /// What leaves the farm: only the kind of event, also names, or also what the agent asks and says (the default).
+    /// How much a message reveals: only the kind of event (none), also names, or also the agent's text (full, the default).
     #[arg(long, value_parser = ["none", "names", "full"])]
     text: Option<String>,
-    /// Leave out what has a lower priority.
+    /// Leave out messages with a lower priority.
     #[arg(long, value_name = "PRIORITY", value_parser = PRIORITIES)]
     min_priority: Option<String>,
     /// Hold messages back each day, like 22:00-07:00.
@@ -115,22 +117,24 @@ struct AddArgs {
     /// The lowest priority that is sent during quiet hours; by default urgent.
     #[arg(long, value_name = "PRIORITY", value_parser = PRIORITIES, requires = "quiet_hours")]
     wake_priority: Option<String>,
-    /// Of the quiet hours, like Europe/Berlin; by default this machine's.
+    /// Time zone of the quiet hours, like Europe/Berlin; by default this machine's.
     #[arg(long, value_name = "ZONE", requires = "quiet_hours")]
     time_zone: Option<String>,
-    /// Remind once of a question that is open for so long; by default 15m, 0 for never.
+    /// Send one reminder of a question that stays open this long; by default 15m, 0 for never.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     remind_after: Option<Duration>,
     /// How long buttons and links work; by default 24h, 0 for messages without them.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     buttons_for: Option<Duration>,
-    /// Replace the channel of that name, and keep what it has not delivered.
+    /// Replace the channel of that name, and keep its undelivered messages.
     #[arg(long)]
     replace: bool,
 }
 
+/// Runs a subcommand of `notify`.
+///
 /// # Errors
-/// The cluster's refusal, or that a test message was not taken.
+/// Fails when the cluster refuses the request, or when the service does not accept a test message.
 pub(crate) async fn run(app: &App, args: NotifyArgs) -> Result<ExitCode> {
     match args.action.unwrap_or(Action::List { all: false }) {
         Action::Add(args) => Box::pin(add(app, *args)).await?,
@@ -171,20 +175,20 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
     let client = app.client()?;
     let time_zone = match (args.time_zone, &args.quiet_hours) {
         (Some(zone), _) => zone,
-        (None, Some(_)) => own_time_zone()?,
+        (None, Some(_)) => local_time_zone()?,
         (None, None) => String::new(),
     };
     let url = match args.url {
-        None if args.service == "slack" => secrets::value("the URL of Slack's incoming webhook").await?,
+        None if args.service == "slack" => secrets::read_value("the URL of Slack's incoming webhook").await?,
         url => url.unwrap_or_default(),
     };
     let makes_secret = args.service == "webhook" && !args.ask_key;
     let token = match args.service.as_str() {
         _ if makes_secret => signing_secret()?,
-        "webhook" => secrets::value("the signing secret").await?,
-        "telegram" => secrets::value("the bot's token").await?,
-        "ntfy" if args.ask_key => secrets::value("the access token").await?,
-        "email" if args.login.is_some() => secrets::value("the password").await?,
+        "webhook" => secrets::read_value("the signing secret").await?,
+        "telegram" => secrets::read_value("the bot's token").await?,
+        "ntfy" if args.ask_key => secrets::read_value("the access token").await?,
+        "email" if args.login.is_some() => secrets::read_value("the password").await?,
         _ => String::new(),
     };
     let millis = |length: Duration| u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
@@ -213,8 +217,8 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
         client::notify(channel).add_channel(AddChannelRequest { request_id, ..request.clone() }).await
     };
     let added = Box::pin(client.mutate("add the channel", None, call)).await?;
-    let made = makes_secret.then_some(request.token.as_str());
-    view::channel::print(app.output(), added.channel.as_slice(), false, made)?;
+    let generated_secret = makes_secret.then_some(request.token.as_str());
+    view::channel::print(app.output(), added.channel.as_slice(), false, generated_secret)?;
     added.notes.iter().for_each(|note| view::tell(&format!("note: {note}")));
     if let Some(channel) = added.channel {
         if channel.text == "full" {
@@ -227,7 +231,7 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
     Ok(())
 }
 
-fn own_time_zone() -> Result<String> {
+fn local_time_zone() -> Result<String> {
     let name = TimeZone::try_system().unwrap_or(TimeZone::UTC).iana_name().map(str::to_owned);
     name.ok_or_else(|| {
         Failure::usage("the time zone is not known")
@@ -236,7 +240,7 @@ fn own_time_zone() -> Result<String> {
     })
 }
 
-/// In the form that libraries of Standard Webhooks take.
+/// Generates a signing secret in the format that Standard Webhooks libraries expect.
 fn signing_secret() -> Result<String> {
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| {

@@ -1,4 +1,4 @@
-//! `prices`: what tokens cost.
+//! The `prices` command, which shows or replaces the price list that the cluster uses to convert model tokens into dollars.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,7 +22,7 @@ enum Action {
     /// Print the list as a file that `set` reads.
     #[command(after_help = "Example:\n  stratavore prices show >prices.yaml")]
     Show,
-    /// Replace the list for the whole cluster; no earlier charge changes.
+    /// Replace the list for the whole cluster; past charges stay as they are.
     #[command(after_help = "Example:\n  stratavore prices set prices.yaml")]
     Set { file: PathBuf },
 }

@@ -1,4 +1,4 @@
-//! `projects`.
+//! The `projects` command, which lists, changes and removes projects.
 
 use std::process::ExitCode;
 
@@ -21,7 +21,7 @@ use crate::view;
 pub(crate) struct ProjectsArgs {
     #[command(subcommand)]
     command: Option<ProjectsCommand>,
-    /// Only this one.
+    /// Show only this project.
     #[arg(add = complete::projects())]
     pub(crate) name: Option<String>,
     /// Only those with live runners (active), or without (idle).
@@ -61,16 +61,16 @@ struct SetArgs {
     /// Directory on the host in which its runners start.
     #[arg(long, value_name = "DIR-ON-HOST")]
     path: Option<String>,
-    /// Its share of a full farm, relative to other projects: 1 (the default) to 1000.
+    /// Its share of the hosts when they are full, relative to other projects: 1 (the default) to 1000.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
     /// Time zone of its budgets and later schedules, like Europe/Berlin.
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
-    /// `user`: each launch runs under its person's account on the host. `process` leaves that to the launch.
+    /// `user`: each runner runs under the host account of the person who launched it. `process`: each launch chooses.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
-    /// The adapter, and without COMMAND that agent's program; `command` alone is the host's $SHELL.
+    /// The kind of coding agent; without COMMAND, also its usual program (for `command`, the host's $SHELL).
     #[arg(long, value_parser = value::agent())]
     agent: Option<Kind>,
     /// Idempotency key.
@@ -84,7 +84,7 @@ struct SetArgs {
 /// Prints the projects, or changes one.
 ///
 /// # Errors
-/// An unknown name, or the cluster's refusal.
+/// Fails when the project is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
     let name = match &args.command {
         Some(ProjectsCommand::Set(change @ SetArgs { project: Some(project), .. })) => {
@@ -98,7 +98,7 @@ pub(crate) async fn run(app: &App, args: ProjectsArgs) -> Result<ExitCode> {
             )?;
             return remove(app, project, *request_id).await;
         }
-        // A project may have one of these names.
+        // `set` or `remove` without a project is treated as a project name, because a project may be called that.
         Some(ProjectsCommand::Set(_)) => "set",
         Some(ProjectsCommand::Remove { .. }) => "remove",
         None => args.name.as_deref().unwrap_or_default(),
@@ -128,7 +128,7 @@ async fn set(app: &App, project: &str, args: &SetArgs) -> Result<ExitCode> {
         request_id: String::new(),
         weight: args.weight,
         time_zone: args.time_zone.clone(),
-        isolation: isolation::number(args.isolation),
+        isolation: isolation::to_proto(args.isolation),
         project: project.into(),
         path: args.path.as_deref().map(|path| new::host_path(Some(path))).transpose()?,
         sets_command: args.agent.is_some() || !args.command.is_empty(),

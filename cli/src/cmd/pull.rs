@@ -1,4 +1,5 @@
-//! `pull`: fetches a session's work to this machine without touching any local file.
+//! The `pull` command, which fetches a session's work to this machine without changing any existing file. It takes the session's
+//! newest checkpoint (a saved state of its files) and turns it into a Git branch or, outside a repository, a new directory.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,7 +25,7 @@ pub(crate) struct PullArgs {
     /// The branch; by default stratavore/NAME.
     #[arg(long, value_name = "BRANCH")]
     branch: Option<String>,
-    /// Write the files into this new directory instead; outside of a repository by default one beside the present one.
+    /// Write the files into this new directory instead. Outside a repository, the default is a sibling of the current directory.
     #[arg(long, value_name = "DIR", conflicts_with = "branch")]
     into: Option<PathBuf>,
     /// Also bring the conversation, for the agent on this machine to resume.
@@ -40,16 +41,18 @@ impl PullArgs {
 
 pub(crate) async fn run(app: &App, args: PullArgs) -> Result<ExitCode> {
     let here = std::env::current_dir().map_err(cannot("tell the present directory"))?;
-    let (said, fields) = Box::pin(bring(app, &here, args)).await?;
-    view::session::outcome(app.output(), "Pulled", &said, fields)?;
+    let (summary_text, fields) = Box::pin(bring(app, &here, args)).await?;
+    view::session::outcome(app.output(), "Pulled", &summary_text, fields)?;
     OK
 }
 
-/// Pulls into the directory `here`; what was done, as a sentence and as fields.
+/// Pulls into the repository that contains the directory `here`, or into a new directory. Returns a description of the result, as
+/// a sentence and as JSON fields.
+// RENAME: pull_session
 pub(super) async fn bring(app: &App, here: &Path, args: PullArgs) -> Result<(String, serde_json::Value)> {
     let session = session::get(app, &args.session).await?;
     let mut content = content::read_fresh(app, &session, args.conversation).await?;
-    let (mut said, mut fields) = (
+    let (mut summary_text, mut fields) = (
         Vec::new(),
         json!({"session": session.id, "branch": null, "commit": null, "directory": null, "resume": null}),
     );
@@ -64,12 +67,12 @@ pub(super) async fn bring(app: &App, here: &Path, args: PullArgs) -> Result<(Str
         if is_in_git
             && let Some(pulled) = as_branch(app, &session, checkpoint.clone(), here, args.branch).await?
         {
-            said.push(format!("branch {} has the work of {}: {changed}", pulled.branch, session.name));
+            summary_text.push(format!("branch {} has the work of {}: {changed}", pulled.branch, session.name));
             (fields["branch"], fields["commit"]) = (pulled.branch.into(), pulled.commit.into());
         } else {
-            let dir = args.into.unwrap_or_else(|| beside(here, &session.name));
+            let dir = args.into.unwrap_or_else(|| unused_sibling(here, &session.name));
             tree::restore(app, &session, checkpoint, &dir).await?;
-            said.push(format!("{} has the work of {}: {changed}", dir.display(), session.name));
+            summary_text.push(format!("{} has the work of {}: {changed}", dir.display(), session.name));
             fields["directory"] = dir.to_string_lossy().into();
         }
     }
@@ -81,13 +84,13 @@ pub(super) async fn bring(app: &App, here: &Path, args: PullArgs) -> Result<(Str
         let own_id = session::summary(&session::get(app, &session.id).await?).own_id;
         let conversation = Conversation { kind: session::kind(&session), own_id, files };
         let command = conversation.install(&variable, here).map_err(cannot("bring the conversation"))?;
-        said.push(format!("the conversation goes on here with: {command}"));
+        summary_text.push(format!("the conversation goes on here with: {command}"));
         fields["resume"] = command.into();
     }
-    Ok((said.join("; "), fields))
+    Ok((summary_text.join("; "), fields))
 }
 
-/// None if `repository` is none.
+/// Creates a branch from the checkpoint. Returns `None` if `repository` is not a Git repository.
 pub(crate) async fn as_branch(
     app: &App,
     session: &Session,
@@ -96,7 +99,7 @@ pub(crate) async fn as_branch(
     branch: Option<String>,
 ) -> Result<Option<Pulled>> {
     let (scratch, repository) = (Scratch::new()?, repository.to_owned());
-    // Without it everything is fetched.
+    // Reuse the objects that the local repository already has. If that fails, they are all downloaded instead.
     scratch.vault.borrow_from(&repository).ok();
     scratch.fetch(app, session, &checkpoint).await?;
     tree::tell_left_out(&checkpoint);
@@ -117,7 +120,8 @@ pub(crate) async fn as_branch(
     Ok(pulled)
 }
 
-fn beside(here: &Path, name: &str) -> PathBuf {
+/// Returns an unused path next to the directory `here`: `name`, or else `name.2`, `name.3` and so on.
+fn unused_sibling(here: &Path, name: &str) -> PathBuf {
     let numbered = (2..u32::MAX).map(|n| here.with_file_name(format!("{name}.{n}")));
     std::iter::once(here.with_file_name(name)).chain(numbered).find(|dir| !dir.exists()).unwrap_or_default()
 }

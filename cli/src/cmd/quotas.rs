@@ -1,4 +1,4 @@
-//! `quotas` and `quotas set`.
+//! The `quotas` command, which shows and sets the limits on what a project, or the whole cluster, may use.
 
 use std::process::ExitCode;
 
@@ -15,7 +15,8 @@ use crate::complete;
 use crate::errors::{Failure, Result};
 use crate::view;
 
-/// Stands where the project does: `global` may be a project's name.
+/// The word that is typed in place of a project to mean the whole cluster. It has dashes because `global` is a valid project
+/// name.
 const GLOBAL: &str = "--global";
 
 #[derive(Debug, Clone, Args)]
@@ -44,7 +45,7 @@ pub(crate) struct SetArgs {
     /// What is limited.
     #[arg(ignore_case = true, value_parser = quota())]
     quota: Quota,
-    /// Runners; cores (4, 0.5); memory (16G; a bare number is MiB); tokens (2.5M); or none.
+    /// A number of runners, cores (4, 0.5), memory (16G; a bare number is MiB) or tokens (2.5M); or `none`.
     #[arg(allow_negative_numbers = true)]
     value: String,
     /// Idempotency key.
@@ -52,7 +53,7 @@ pub(crate) struct SetArgs {
     request_id: Option<Uuid>,
 }
 
-/// With or without `max-`.
+/// Parses a quota's name, with or without its `max-` prefix.
 fn quota() -> impl TypedValueParser<Value = Quota> {
     let short = |quota: Quota| quota.name().trim_start_matches("max-");
     PossibleValuesParser::new(Quota::ALL.map(|it| PossibleValue::new(it.name()).alias(short(it)))).map(
@@ -68,21 +69,21 @@ fn quota() -> impl TypedValueParser<Value = Quota> {
 /// Shows the quotas, or changes one.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: QuotasArgs) -> Result<ExitCode> {
-    let only = match args.command {
+    let changed_project = match args.command {
         None | Some(QuotasCommand::List) => None,
         Some(QuotasCommand::Set(args)) => {
             Box::pin(set(app, &args)).await?;
             Some(args.project)
         }
     };
-    let name = only.clone().filter(|name| name != GLOBAL).unwrap_or_default();
+    let name = changed_project.clone().filter(|name| name != GLOBAL).unwrap_or_default();
     let call = async |channel| {
         client::projects(channel).list_projects(ListProjectsRequest { read: None, name: name.clone() }).await
     };
     let mut answer = app.client()?.read("list the quotas", call).await?;
-    if only.as_deref() == Some(GLOBAL) {
+    if changed_project.as_deref() == Some(GLOBAL) {
         answer.projects.clear();
     }
     view::quota::print(app.output(), &answer)?;
@@ -92,25 +93,25 @@ pub(crate) async fn run(app: &App, args: QuotasArgs) -> Result<ExitCode> {
 async fn set(app: &App, args: &SetArgs) -> Result<()> {
     let SetArgs { quota, value, request_id, .. } = args;
     let project = Some(args.project.as_str()).filter(|name| *name != GLOBAL);
-    let wrong = |why: String| {
+    let invalid = |why: String| {
         Failure::usage(format!("{} cannot be {value:?}", quota.name()))
             .cause(why)
             .next("stratavore quotas set --help")
     };
-    let is_admission = *quota == Quota::Runners && project.is_some();
+    let is_project_runner_quota = *quota == Quota::Runners && project.is_some();
     let amount = match quota.amount(value) {
-        Ok(0) | Err(_) if is_admission => Err("a project has a quota of 1 runner at least".into()),
+        Ok(0) | Err(_) if is_project_runner_quota => Err("a project has a quota of 1 runner at least".into()),
         amount => amount,
     };
-    let amount = amount.map_err(wrong)?;
-    let doing =
+    let amount = amount.map_err(invalid)?;
+    let operation =
         project.map_or_else(|| "set the global quota".into(), |name| format!("set the quota of {name}"));
     if *quota == Quota::TokensPerDay {
         let scope = project.map_or_else(|| "global".into(), |name| format!("project:{name}"));
-        return Box::pin(set_tokens(app, &doing, *request_id, scope, amount)).await;
+        return Box::pin(set_tokens(app, &operation, *request_id, scope, amount)).await;
     }
     let mut request = SetQuotaRequest { project: project.unwrap_or_default().into(), ..Default::default() };
-    if is_admission {
+    if is_project_runner_quota {
         request.max_runners = amount.try_into().unwrap_or(u32::MAX);
     } else {
         (request.quota, request.amount) = (quota.name().into(), amount);
@@ -118,11 +119,11 @@ async fn set(app: &App, args: &SetArgs) -> Result<()> {
     let call = async |channel, request_id| {
         client::projects(channel).set_quota(SetQuotaRequest { request_id, ..request.clone() }).await
     };
-    app.client()?.mutate(&doing, *request_id, call).await.map(drop)
+    app.client()?.mutate(&operation, *request_id, call).await.map(drop)
 }
 
-/// The daily budget of tokens; 0 removes it.
-async fn set_tokens(app: &App, doing: &str, id: Option<Uuid>, scope: String, amount: u64) -> Result<()> {
+/// Sets the daily token quota, which the cluster stores as a budget. An amount of 0 removes it.
+async fn set_tokens(app: &App, operation: &str, id: Option<Uuid>, scope: String, amount: u64) -> Result<()> {
     let call = async |channel, request_id| {
         let (scope, period, unit) = (scope.clone(), "daily".into(), "tokens".into());
         let mut budgets = client::budgets(channel);
@@ -141,7 +142,7 @@ async fn set_tokens(app: &App, doing: &str, id: Option<Uuid>, scope: String, amo
                 .await
         }
     };
-    let budgets = match app.client()?.mutate(doing, id, call).await {
+    let budgets = match app.client()?.mutate(operation, id, call).await {
         Err(failure) if failure.reason() == "budget_not_found" => return Ok(()),
         answer => answer?.budgets,
     };

@@ -1,4 +1,5 @@
-//! `move`: continues a session on another host, normally between two turns.
+//! The `move` command, which continues a session on another host. By default it waits until the current turn (the agent's work on
+//! one message) has ended.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -11,16 +12,16 @@ use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::{client, complete, read, session, view};
 
-const LOOK: Duration = Duration::from_millis(100);
-/// A wait is mentioned after so long.
-const QUIET: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A message is printed once a wait has lasted this long.
+const WAIT_MESSAGE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MoveArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// The host.
+    /// The host to move to.
     #[arg(long, value_name = "HOST", add = complete::hosts())]
     to: String,
     /// Interrupt a turn instead of waiting for its end; the agent is told to continue.
@@ -28,20 +29,21 @@ pub(crate) struct MoveArgs {
     now: bool,
 }
 
-/// Returns when its program runs there.
+/// Moves the session, and returns when its program runs on the new host.
 pub(crate) async fn run(app: &App, args: MoveArgs) -> Result<ExitCode> {
     let moved = Box::pin(to(app, &args.session, &args.to, args.now, &view::tell)).await?;
     view::session::print(app.output(), &[moved])?;
     OK
 }
 
-/// Moves a session, and tells what it waits for meanwhile.
+/// Moves a session to the host `target`. Calls `notify` with a message whenever it has to wait for long.
+// RENAME: move_session
 pub(super) async fn to(
     app: &App,
     session: &str,
     target: &str,
-    at_once: bool,
-    tell: &dyn Fn(&str),
+    interrupt_turn: bool,
+    notify: &dyn Fn(&str),
 ) -> Result<Session> {
     let session = session::get(app, session).await?;
     let hosts = read::hosts(app, false, false).await?.hosts;
@@ -49,16 +51,16 @@ pub(super) async fn to(
         .iter()
         .find(|host| host.name == target)
         .or_else(|| hosts.iter().find(|host| host.id.starts_with(target)));
-    // A name that is not a host is refused immediately, below.
-    if !at_once && host.is_some_and(|host| host.name != session.host) {
-        let between_turns = async |now: &Session| {
-            let has_no_program = session::summary(now).closed;
+    // Do not wait if the host is unknown (the request below then fails at once), or if the session is already there.
+    if !interrupt_turn && host.is_some_and(|host| host.name != session.host) {
+        let between_turns = async |current: &Session| {
+            let has_no_program = session::summary(current).closed;
             Ok(has_no_program
-                || !matches!(now.state.as_str(), "starting" | "working" | "waiting" | "throttled" | "parked"))
+                || !matches!(current.state.as_str(), "starting" | "working" | "waiting" | "throttled" | "parked"))
         };
-        until(app, &session, "the end of its turn (--now interrupts it)", tell, between_turns).await?;
+        poll_until(app, &session, "the end of its turn (--now interrupts it)", notify, between_turns).await?;
     }
-    let doing = format!("move {}", session.name);
+    let operation = format!("move {}", session.name);
     let call = async |channel, request_id| {
         client::sessions(channel)
             .move_session(MoveSessionRequest {
@@ -68,46 +70,46 @@ pub(super) async fn to(
             })
             .await
     };
-    app.client()?.mutate(&doing, None, call).await?;
-    let has_arrived = async |now: &Session| {
-        let runner = describe::get(app, &now.runner).await?.runner.unwrap_or_default();
-        let runs = runner.state() == stratavore_proto::v1::RunnerState::Running && runner.host == now.host;
-        Ok(!now.live
-            || now.state == "lost"
-            || (runs && !matches!(now.state.as_str(), "starting" | "pending")))
+    app.client()?.mutate(&operation, None, call).await?;
+    let has_arrived = async |current: &Session| {
+        let runner = describe::get(app, &current.runner).await?.runner.unwrap_or_default();
+        let runs = runner.state() == stratavore_proto::v1::RunnerState::Running && runner.host == current.host;
+        Ok(!current.live
+            || current.state == "lost"
+            || (runs && !matches!(current.state.as_str(), "starting" | "pending")))
     };
-    let moved = Box::pin(until(app, &session, &format!("its start on {target}"), tell, has_arrived)).await?;
+    let moved = Box::pin(poll_until(app, &session, &format!("its start on {target}"), notify, has_arrived)).await?;
     if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
         let cause = format!("it is {} on {}: {}", moved.state, moved.host, view::session::last(&moved));
-        return Err(Failure::new(Exit::Generic, format!("cannot {doing}"))
+        return Err(Failure::new(Exit::Generic, format!("cannot {operation}"))
             .cause(cause)
             .next(format!("stratavore logs {}", moved.runner)));
     }
     Ok(moved)
 }
 
-async fn until(
+async fn poll_until(
     app: &App,
     session: &Session,
     what: &str,
-    tell: &dyn Fn(&str),
-    is_so: impl AsyncFn(&Session) -> Result<bool>,
+    notify: &dyn Fn(&str),
+    condition: impl AsyncFn(&Session) -> Result<bool>,
 ) -> Result<Session> {
-    let (began, mut told) = (Instant::now(), false);
+    let (began, mut notified) = (Instant::now(), false);
     loop {
-        let now = session::get(app, &session.id).await?;
-        if is_so(&now).await? {
-            return Ok(now);
+        let current = session::get(app, &session.id).await?;
+        if condition(&current).await? {
+            return Ok(current);
         }
         if app.globals.timeout.is_some_and(|timeout| began.elapsed() > timeout) {
             let failure = Failure::new(Exit::Timeout, format!("timed out waiting for {what}"));
             return Err(failure
-                .cause(format!("{} is {}", now.name, now.state))
-                .next(format!("stratavore sessions show {}", now.name)));
+                .cause(format!("{} is {}", current.name, current.state))
+                .next(format!("stratavore sessions show {}", current.name)));
         }
-        if began.elapsed() > QUIET && !std::mem::replace(&mut told, true) {
-            tell(&format!("{}: waiting for {what}", now.name));
+        if began.elapsed() > WAIT_MESSAGE_DELAY && !std::mem::replace(&mut notified, true) {
+            notify(&format!("{}: waiting for {what}", current.name));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,6 +1,6 @@
-//! Updates a command's context when its connection shows that this is due: a certificate is renewed after two thirds of its lifetime,
-//! and when the cluster has another CA, that one is trusted from now on (P18). Nothing waits for it, and it is reported only with
-//! --debug.
+//! Keeps the user's context (saved login) up to date after each command. The certificate is renewed after two thirds of its
+//! lifetime. If the cluster has switched to a new CA, which it does when a node is removed, the context trusts that CA from now
+//! on (rule P18 in docs/protocol.md). A failure does not affect the command, and is reported only with `--debug`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,17 +14,17 @@ use crate::client::{self, Client};
 use crate::context::Target;
 use crate::view;
 
-/// The command has done its work; a cluster that is slow now is asked again at the next one.
+/// The timeout is short because the command has already done its work. If the cluster is slow, the next command tries again.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Renews what the command used, if it is due.
+/// Updates the certificate or the CA of the context that the command used, if that is due.
 pub(crate) async fn if_due(app: &App) {
-    let Some((target, client)) = app.used() else { return };
-    let Ok(present) = target.credentials() else { return };
-    let other_ca = client.present_ca().filter(|ca| ca != present.ca_der());
+    let Some((target, client)) = app.target_and_client_if_used() else { return };
+    let Ok(current) = target.credentials() else { return };
+    let other_ca = client.current_ca().filter(|ca| ca != current.ca_der());
     let (what, renewed) = match other_ca {
-        Some(ca) => ("CA", present.trusting(&ca).map_err(|error| chain(&error))),
-        None if is_old(&present) => ("certificate", renewed(client, &present).await),
+        Some(ca) => ("CA", current.trusting(&ca).map_err(|error| chain(&error))),
+        None if is_renewal_due(&current) => ("certificate", request_renewal(client, &current).await),
         None => return,
     };
     let outcome = renewed.and_then(|renewed| store(target, &renewed));
@@ -37,14 +37,15 @@ pub(crate) async fn if_due(app: &App) {
     }
 }
 
-/// Whether the certificate is old enough to renew. An expired one works as well: nodes check the registry.
-fn is_old(present: &Credentials) -> bool {
+/// Whether the certificate is old enough to renew. Even an expired one can be renewed, because nodes admit a key by their list of
+/// registered keys and not by the certificate's dates.
+fn is_renewal_due(current: &Credentials) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    present.validity().is_ok_and(|validity| validity.renewal_due(now))
+    current.validity().is_ok_and(|validity| validity.renewal_due(now))
 }
 
-async fn renewed(client: &Client, present: &Credentials) -> Result<Credentials, String> {
-    let csr_der = present.key().csr_der().map_err(|error| chain(&error))?;
+async fn request_renewal(client: &Client, current: &Credentials) -> Result<Credentials, String> {
+    let csr_der = current.key().csr_der().map_err(|error| chain(&error))?;
     let answer = client
         .read_within(TIMEOUT, "renew the certificate", async |channel| {
             let request = RenewCertificateRequest { csr_der: csr_der.clone().into() };
@@ -52,10 +53,10 @@ async fn renewed(client: &Client, present: &Credentials) -> Result<Credentials, 
         })
         .await
         .map_err(|failure| failure.render().trim_end().to_owned())?;
-    let renewed = present.renewed(&answer.ca_der, &answer.certificate_der);
-    // Only the cluster could have answered; still check that what it sent is for us.
+    let renewed = current.renewed(&answer.ca_der, &answer.certificate_der);
+    // Only the cluster could have answered, but still check that the new certificate names the same identity.
     renewed.map_err(|error| chain(&error)).and_then(|renewed| {
-        if renewed.identity() == present.identity() {
+        if renewed.identity() == current.identity() {
             Ok(renewed)
         } else {
             Err("it is for somebody else".into())
@@ -63,7 +64,7 @@ async fn renewed(client: &Client, present: &Credentials) -> Result<Credentials, 
     })
 }
 
-/// Stores into the context that was read, unless it has been changed since.
+/// Writes the new certificate and CA into the context, unless another process has changed the context since it was read.
 fn store(target: &Target, renewed: &Credentials) -> Result<(), String> {
     Contexts::edit(&target.file, |contexts| {
         let context = contexts.contexts.get_mut(&target.name);
@@ -119,17 +120,17 @@ mod tests {
     }
 
     #[test]
-    fn it_is_due_after_two_thirds_of_a_year_and_ever_after() {
+    fn renewal_is_due_from_two_thirds_of_the_lifetime_on() {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::generate(CLUSTER, now() - 500 * DAY_S).unwrap();
         for (days_ago, is_due) in [(0, false), (240, false), (250, true), (360, true), (470, true)] {
             let target = target(dir.path(), &issued(&ca, days_ago));
-            assert_eq!(is_old(&target.credentials().unwrap()), is_due, "{days_ago} days old");
+            assert_eq!(is_renewal_due(&target.credentials().unwrap()), is_due, "{days_ago} days old");
         }
     }
 
     #[test]
-    fn a_context_that_somebody_has_changed_meanwhile_stays() {
+    fn a_context_that_was_changed_meanwhile_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::generate(CLUSTER, now() - 500 * DAY_S).unwrap();
         let (old, fresh) = (issued(&ca, 300), issued(&ca, 0));

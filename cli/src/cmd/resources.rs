@@ -1,4 +1,5 @@
-//! `resources`: what the projects have reserved of what the hosts offer.
+//! The `resources` command, which compares the slots, CPU and memory that each project has reserved with the total of the ready
+//! hosts.
 
 use std::process::ExitCode;
 
@@ -9,8 +10,10 @@ use crate::app::App;
 use crate::errors::Result;
 use crate::{read, view};
 
+/// Prints the reservations and the hosts' total.
+///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let (projects, hosts) =
         (read::projects(app, "", false).await?, read::hosts(app, false, false).await?.hosts);

@@ -1,4 +1,4 @@
-//! `restart`: same id, new epoch.
+//! The `restart` command, which starts a live or ended runner again under the same id.
 
 use std::process::ExitCode;
 
@@ -23,15 +23,15 @@ pub(crate) struct RestartArgs {
     pub(crate) request_id: Option<Uuid>,
 }
 
-/// Restarts; returns when that is committed.
+/// Requests the restart, and returns when the cluster has committed the request.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: RestartArgs) -> Result<ExitCode> {
-    let doing = format!("restart {}", args.runner);
+    let operation = format!("restart {}", args.runner);
     let answer = app
         .client()?
-        .mutate(&doing, args.request_id, async |channel, request_id| {
+        .mutate(&operation, args.request_id, async |channel, request_id| {
             let request = RestartRunnerRequest { request_id, runner: args.runner.clone() };
             client::runners(channel).restart_runner(request).await
         })

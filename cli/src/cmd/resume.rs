@@ -1,4 +1,9 @@
-//! `resume` and `fork`: launches of a session that exists.
+//! The `resume` and `fork` commands. A session is a coding agent's conversation together with its files, and it outlives its
+//! runners. `resume` launches a new runner for a session that has none. `fork` launches a new session from a copy of an existing
+//! one.
+//!
+//! A session runs in one of three modes: with the agent's own terminal screen, as a chat of text lines, or as a task that exits
+//! when its work is done.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -20,18 +25,19 @@ use crate::session::{self, content};
 use crate::term::raw;
 use crate::view;
 
+// The options that `resume`, `fork` and `salvage restore` share.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct GoOnArgs {
+pub(crate) struct ResumeOptions {
     /// Resume on this host.
     #[arg(long, value_name = "HOST", add = complete::hosts())]
     host: Option<String>,
-    /// A name for it.
+    /// Name of the new runner.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Tell the agent this first; a task ends when that is done.
+    /// Send the agent this message first; a task exits when it has dealt with it.
     #[arg(short = 'm', long, value_name = "TEXT")]
     message: Option<String>,
-    /// Lines of text instead of the agent's own screen; a task without --message goes on like this.
+    /// Chat in lines of text instead of the agent's own screen; the default for a task without --message.
     #[arg(long)]
     chat: bool,
     /// Set one more environment variable.
@@ -57,7 +63,7 @@ pub(crate) struct ResumeArgs {
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
     #[command(flatten)]
-    how: GoOnArgs,
+    options: ResumeOptions,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -65,24 +71,24 @@ pub(crate) struct ForkArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// With the conversation and the files at the end of this turn; 0 is the beginning.
+    /// Copy the conversation and the files as of the end of this turn; 0 is the beginning.
     #[arg(long, value_name = "TURN")]
     at: Option<u32>,
     #[command(flatten)]
-    how: GoOnArgs,
+    options: ResumeOptions,
 }
 
 pub(crate) async fn run(app: &App, args: ResumeArgs) -> Result<ExitCode> {
-    resume(app, &args.session, &args.how).await
+    resume(app, &args.session, &args.options).await
 }
 
-/// Whoever comes second is attached to the one that lives, or told.
-pub(crate) async fn resume(app: &App, name: &str, how: &GoOnArgs) -> Result<ExitCode> {
+/// Resumes a session. If it is already running, an interactive user is attached to it; other callers get the cluster's error.
+pub(crate) async fn resume(app: &App, name: &str, options: &ResumeOptions) -> Result<ExitCode> {
     let session = session::adopted(app, name).await?;
-    let wanted = SessionSpec { origin: None, ..session::spec(&session) };
-    match Box::pin(start(app, &session, wanted, how)).await {
+    let session_spec = SessionSpec { origin: None, ..session::spec(&session) };
+    match Box::pin(start(app, &session, session_spec, options)).await {
         Err(failure)
-            if failure.reason() == "session_owned" && attaches(app, how) && how.message.is_none() =>
+            if failure.reason() == "session_owned" && attaches(app, options) && options.message.is_none() =>
         {
             let live = session::get(app, &session.id).await?;
             view::tell(&format!("{} is live already", live.name));
@@ -98,91 +104,91 @@ pub(crate) async fn fork(app: &App, args: ForkArgs) -> Result<ExitCode> {
     if args.at.is_some() || content.end.offset == 0 {
         content.mark(&session, args.at)?;
     }
-    fork_at(app, &session, content.end, args.at, &args.how).await
+    fork_at(app, &session, content.end, args.at, &args.options).await
 }
 
-/// A new session that begins as the conversation up to `end`.
+/// Launches a new session that starts with a copy of `parent` up to the position `end` in its stored records.
 pub(crate) async fn fork_at(
     app: &App,
     parent: &Session,
     end: Point,
     turn: Option<u32>,
-    how: &GoOnArgs,
+    options: &ResumeOptions,
 ) -> Result<ExitCode> {
     let origin = Some(SessionOrigin { scope: parent.id.clone(), epoch: end.epoch, offset: end.offset, turn });
-    let wanted = SessionSpec {
+    let session_spec = SessionSpec {
         id: String::new(),
         origin,
         workspace: Workspace::Worktree.into(),
         ..session::spec(parent)
     };
-    Box::pin(start(app, parent, wanted, how)).await
+    Box::pin(start(app, parent, session_spec, options)).await
 }
 
-fn attaches(app: &App, how: &GoOnArgs) -> bool {
-    !how.detach && launch::is_watched(app)
+fn attaches(app: &App, options: &ResumeOptions) -> bool {
+    !options.detach && launch::is_interactive_output(app)
 }
 
-/// Lets a resting session go on as a chat without a terminal, and prints nothing.
+/// Resumes a session as a chat without a terminal, and does not print the new runner.
 pub(super) async fn as_chat(app: &App, name: &str, message: Option<&str>, no_queue: bool) -> Result<()> {
     let session = session::adopted(app, name).await?;
-    let how = GoOnArgs { message: message.map(String::from), chat: true, detach: true, ..Default::default() };
-    let wanted = SessionSpec { origin: None, ..session::spec(&session) };
+    let options = ResumeOptions { message: message.map(String::from), chat: true, detach: true, ..Default::default() };
+    let session_spec = SessionSpec { origin: None, ..session::spec(&session) };
     let mut request =
-        LaunchRunnersRequest { no_queue, ..Box::pin(request(app, &session, wanted, &how)).await? };
+        LaunchRunnersRequest { no_queue, ..Box::pin(request(app, &session, session_spec, &options)).await? };
     request.spec.iter_mut().for_each(|spec| (spec.tty, spec.no_stdin) = (false, false));
     launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
 }
 
-async fn start(app: &App, session: &Session, wanted: SessionSpec, how: &GoOnArgs) -> Result<ExitCode> {
-    let doing = format!("{} {}", if wanted.id.is_empty() { "fork" } else { "resume" }, session.name);
-    let request = Box::pin(request(app, session, wanted, how)).await?;
-    launch::finish(app, launch::send(app, &doing, how.request_id, &request).await?, attaches(app, how)).await
+async fn start(app: &App, session: &Session, session_spec: SessionSpec, options: &ResumeOptions) -> Result<ExitCode> {
+    let operation = format!("{} {}", if session_spec.id.is_empty() { "fork" } else { "resume" }, session.name);
+    let request = Box::pin(request(app, session, session_spec, options)).await?;
+    launch::finish(app, launch::send(app, &operation, options.request_id, &request).await?, attaches(app, options)).await
 }
 
 async fn request(
     app: &App,
     session: &Session,
-    mut wanted: SessionSpec,
-    how: &GoOnArgs,
+    mut session_spec: SessionSpec,
+    options: &ResumeOptions,
 ) -> Result<LaunchRunnersRequest> {
     let (mut spec, kind, is_fork) =
-        (session.spec.clone().unwrap_or_default(), session::kind(session), wanted.id.is_empty());
-    if kind == Kind::Command && (how.chat || how.message.is_some()) {
+        (session.spec.clone().unwrap_or_default(), session::kind(session), session_spec.id.is_empty());
+    if kind == Kind::Command && (options.chat || options.message.is_some()) {
         return Err(Failure::usage(format!("{} takes no messages", session.name))
             .cause("it is a plain command")
             .next("stratavore send types into it"));
     }
-    // The session may be newer than the backup that the cluster came from, and so may its project.
+    // The project may be missing if the cluster was restored from a backup that is older than the session.
     new::ensure(app, &session.project, Path::new(&spec.workdir), 1, None).await?;
-    spec.env.retain(|var| how.env.iter().all(|(name, _)| *name != var.name));
+    spec.env.retain(|var| options.env.iter().all(|(name, _)| *name != var.name));
     spec.env
-        .extend(how.env.iter().cloned().map(|(name, value)| stratavore_proto::v1::EnvVar { name, value }));
-    if !how.command.is_empty() {
-        spec.command.clone_from(&how.command);
-        wanted.chat = false;
+        .extend(options.env.iter().cloned().map(|(name, value)| stratavore_proto::v1::EnvVar { name, value }));
+    if !options.command.is_empty() {
+        spec.command.clone_from(&options.command);
+        session_spec.chat = false;
     }
     let is_task = kind != Kind::Command && kind.mode(&spec.command, false, spec.tty) == Mode::Task;
     let has_begun = !session::summary(session).own_id.is_empty();
-    wanted.chat = how.chat || if is_task { how.message.is_none() && has_begun } else { wanted.chat };
-    (wanted.message, wanted.program) =
-        (how.message.clone().unwrap_or_default(), session_args::program(&spec));
-    if wanted.home.is_empty() {
-        wanted.home = upload_settings(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
+    session_spec.chat = options.chat || if is_task { options.message.is_none() && has_begun } else { session_spec.chat };
+    (session_spec.message, session_spec.program) =
+        (options.message.clone().unwrap_or_default(), session_args::program(&spec));
+    if session_spec.home.is_empty() {
+        session_spec.home = upload_settings(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
     }
-    if is_fork || how.host.is_some() {
-        spec.host = how.host.clone().unwrap_or_default();
+    if is_fork || options.host.is_some() {
+        spec.host = options.host.clone().unwrap_or_default();
     }
-    if let Some(window) = raw::window_size().filter(|_| attaches(app, how)) {
+    if let Some(window) = raw::window_size().filter(|_| attaches(app, options)) {
         (spec.rows, spec.cols) = (window.rows, window.cols);
     }
-    // The user who resumes it need not be an operator.
+    // A priority above 0 needs the operator role, which the user who resumes the session may not have.
     spec.priority = spec.priority.min(0);
-    spec.god = launch::god(app)?;
-    if how.isolation.is_some() {
-        spec.isolation = isolation::number(how.isolation);
+    spec.god = launch::god_reason(app)?;
+    if options.isolation.is_some() {
+        spec.isolation = isolation::to_proto(options.isolation);
     }
-    spec.session = Some(wanted);
-    let (project, name) = (session.project.clone(), how.name.clone().unwrap_or_default());
+    spec.session = Some(session_spec);
+    let (project, name) = (session.project.clone(), options.name.clone().unwrap_or_default());
     Ok(LaunchRunnersRequest { project, name, spec: Some(spec), ..Default::default() })
 }

@@ -1,4 +1,5 @@
-//! `rewind`: the files of an earlier turn, in place. The conversation stays.
+//! The `rewind` command, which resets a session's files to their state at the end of an earlier turn (one message and the agent's
+//! work on it). The conversation is not changed.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! `runners` (`ps`).
+//! The `runners` command (alias `ps`). It lists runners, adopts a runner that a restored cluster does not know, or declares a
+//! lost runner (one whose host is silent) dead.
 
 use std::process::ExitCode;
 
@@ -8,7 +9,7 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::{OK, confirm_or_abort, describe, seen};
+use super::{OK, confirm_or_abort, describe, observed_position};
 use crate::app::App;
 use crate::args::{Output, State};
 use crate::client;
@@ -33,7 +34,7 @@ pub(crate) enum RunnersCommand {
         /// Name, id or unique id prefix.
         #[arg(value_name = "RUNNER", add = complete::runners())]
         runner: String,
-        /// Where it belongs; it counts against that quota.
+        /// The project to move it to; it counts against that project's quota.
         #[arg(long, value_name = "PROJECT", add = complete::projects())]
         project: String,
         /// Its new name.
@@ -60,13 +61,13 @@ pub(crate) enum RunnersCommand {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RunnersListArgs {
-    /// Only this project's (same as --project).
+    /// Only runners of this project (same as --project).
     #[arg(value_name = "PROJECT", add = complete::projects())]
     pub(crate) only: Option<String>,
-    /// Only this project's.
+    /// Only runners of this project.
     #[arg(long, conflicts_with = "only", add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Ended ones too.
+    /// Include runners that have ended.
     #[arg(short = 'a', long)]
     pub(crate) all: bool,
     /// Only those in these states; `failed` also finds commands that ended with an error.
@@ -83,7 +84,7 @@ pub(crate) struct RunnersListArgs {
 /// Prints runners, the live ones by default, or adopts one, or declares one dead.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: RunnersArgs) -> Result<ExitCode> {
     match args.command {
         None => show(app, args.list).await,
@@ -93,7 +94,7 @@ pub(crate) async fn run(app: &App, args: RunnersArgs) -> Result<ExitCode> {
             adopt(app, request, request_id).await
         }
         Some(RunnersCommand::DeclareDead { runner, yes, request_id }) => {
-            let seen = seen(describe::get(app, &runner).await?.info);
+            let seen = observed_position(describe::get(app, &runner).await?.info);
             confirm_or_abort(
                 app,
                 yes,
@@ -137,7 +138,7 @@ async fn show(app: &App, args: RunnersListArgs) -> Result<ExitCode> {
     let filter = RunnerFilter {
         runners: Vec::new(),
         project: args.project.or(args.only).unwrap_or_default(),
-        states: args.state.iter().map(|state| state.wire().into()).collect(),
+        states: args.state.iter().map(|state| state.to_proto().into()).collect(),
         include_ended: args.all || args.state.iter().copied().any(State::is_ended),
     };
     let mut runners = list(app, filter, args.stale).await?;
@@ -150,11 +151,11 @@ async fn show(app: &App, args: RunnersListArgs) -> Result<ExitCode> {
     OK
 }
 
-/// The live runners of a project that can be attached to: those that run before those that wait or are lost, and the
-/// newest first.
+/// Returns a project's live runners as candidates for attaching. Running and starting ones come first, and within each group the
+/// newest.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn live_of(app: &App, project: &str) -> Result<Vec<Runner>> {
     let filter = RunnerFilter { project: project.to_owned(), ..Default::default() };
     let mut runners = list(app, filter, false).await?;
@@ -168,10 +169,11 @@ pub(crate) async fn live_of(app: &App, project: &str) -> Result<Vec<Runner>> {
     Ok(runners)
 }
 
-/// All runners of a filter; says at which index when the answer is stale.
+/// Returns all runners that match the filter. With `stale`, the node answers from its own state, and a note says at which Raft
+/// index that is.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 async fn list(app: &App, filter: RunnerFilter, stale: bool) -> Result<Vec<Runner>> {
     let (runners, index) = read::runners(app, &filter, stale).await?;
     if stale {

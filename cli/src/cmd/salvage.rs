@@ -1,4 +1,6 @@
-//! `salvage`: work that no running session has in its tree.
+//! The `salvage` command, which finds and recovers file changes that no running session has. There are three sources: a session
+//! without a runner ("resting"), changes that a disconnected host made after the session had continued elsewhere ("late"), and
+//! the files from before a `rewind` ("rewound"). Each is stored as a checkpoint, a saved state of the session's files.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,7 +11,7 @@ use stratavore_journal::{Mark, Point, Why, names};
 use stratavore_proto::v1::{ListSessionsRequest, Session};
 
 use super::OK;
-use super::resume::{self, GoOnArgs};
+use super::resume::{self, ResumeOptions};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
 use crate::session::{self, content, tree};
@@ -24,25 +26,25 @@ pub(crate) struct SalvageArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// List changed trees of resting sessions, work of hosts that were cut off, and trees from before a rewind.
+    /// List the changes of resting sessions, the work of hosts that were cut off, and files from before a rewind.
     #[command(after_help = "Example:\n  stratavore salvage list web-1")]
     List {
-        /// Only of this one.
+        /// Only items of this session.
         #[arg(add = crate::complete::sessions())]
         session: Option<String>,
     },
-    /// Start a new session with it.
+    /// Start a new session from an item.
     #[command(after_help = "Example:\n  stratavore salvage restore 3f2a9c1e")]
     Restore {
-        /// As `list` names it.
+        /// The item, as `salvage list` names it.
         item: String,
         #[command(flatten)]
-        how: GoOnArgs,
+        options: ResumeOptions,
     },
-    /// Write its files into a new directory on this machine.
+    /// Write an item's files into a new directory on this machine.
     #[command(after_help = "Example:\n  stratavore salvage export 3f2a9c1e rescued")]
     Export {
-        /// As `list` names it.
+        /// The item, as `salvage list` names it.
         item: String,
         dir: PathBuf,
     },
@@ -53,11 +55,13 @@ struct Item {
     item: String,
     session: String,
     name: String,
-    /// resting, late or rewound.
+    /// The source of the item: "resting", "late" or "rewound".
     why: &'static str,
     files_changed: u32,
     taken_at: Option<String>,
+    /// A hint at the content: the agent's last sentence, or the turn after which the files were rewound.
     last: String,
+    /// The item's position in the session's stored records. `None` means their current end.
     #[serde(skip)]
     end: Option<Point>,
 }
@@ -65,9 +69,9 @@ struct Item {
 pub(crate) async fn run(app: &App, args: SalvageArgs) -> Result<ExitCode> {
     match args.action.unwrap_or(Action::List { session: None }) {
         Action::List { session } => list(app, session).await?,
-        Action::Restore { item, how } => {
+        Action::Restore { item, options } => {
             let (session, end) = find(app, &item).await?;
-            return resume::fork_at(app, &session, end, None, &how).await;
+            return resume::fork_at(app, &session, end, None, &options).await;
         }
         Action::Export { item, dir } => {
             let (session, end) = find(app, &item).await?;
@@ -105,26 +109,27 @@ async fn list(app: &App, only: Option<String>) -> Result<()> {
     })
 }
 
-/// Journals are read where the row says that it is worth it, or `thoroughly`.
-async fn items(app: &App, session: &Session, thoroughly: bool) -> Result<Vec<Item>> {
-    let (told, short) = (session::summary(session), view::session::short(session));
+/// Lists a session's items. Late and rewound items require reading the session's stored records, which is done only if the
+/// session's summary says that there are some, or if `always_read_records` is set.
+async fn items(app: &App, session: &Session, always_read_records: bool) -> Result<Vec<Item>> {
+    let (summary, short) = (session::summary(session), view::session::short_id(session));
     let item = |suffix: String, why, end, mark: Option<&Mark>, last| Item {
         item: format!("{short}{suffix}"),
         session: session.id.clone(),
         name: session.name.clone(),
         why,
-        files_changed: mark.map_or(told.files_changed, |mark| mark.checkpoint.files_changed),
+        files_changed: mark.map_or(summary.files_changed, |mark| mark.checkpoint.files_changed),
         taken_at: time::rfc3339(
-            mark.map_or(told.checkpoint_at_ms, |mark| mark.at_ms).try_into().unwrap_or(0),
+            mark.map_or(summary.checkpoint_at_ms, |mark| mark.at_ms).try_into().unwrap_or(0),
         ),
         last,
         end,
     };
     let mut all = Vec::new();
-    if !session.live && told.files_changed > 0 {
-        all.push(item(String::new(), "resting", None, None, told.last_sentence.clone()));
+    if !session.live && summary.files_changed > 0 {
+        all.push(item(String::new(), "resting", None, None, summary.last_sentence.clone()));
     }
-    if told.apart || thoroughly {
+    if summary.apart || always_read_records {
         for mut late in content::late(app, session).await? {
             let suffix = format!("@late-{}", view::event::epoch_text(&names::epoch(late.end.epoch)));
             let last = late.said.pop().map(|said| said.text).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! `schedules`, and the options of `launch` that make one.
+//! The `schedules` command, which lists and removes scheduled launches, and the options of `launch` (`--at`, `--cron`) that
+//! create one.
 
 use std::process::ExitCode;
 
@@ -21,7 +22,7 @@ pub(crate) struct WhenArgs {
     /// Launch later: 03:00, '2027-01-31 03:00', an RFC 3339 time, or 2h (from now).
     #[arg(long, value_name = "TIME", group = "later", conflicts_with = "from")]
     at: Option<String>,
-    /// Launch again and again: '0 3 * * mon-fri', @daily.
+    /// Launch repeatedly, by a cron pattern: '0 3 * * mon-fri', @daily.
     #[arg(long, value_name = "PATTERN", group = "later", conflicts_with = "from")]
     cron: Option<String>,
     /// Time zone of --at and --cron, like Europe/Berlin; by default the project's, else this machine's.
@@ -30,7 +31,7 @@ pub(crate) struct WhenArgs {
 }
 
 impl WhenArgs {
-    pub(super) fn is_later(&self) -> bool {
+    pub(super) fn is_scheduled(&self) -> bool {
         self.at.is_some() || self.cron.is_some()
     }
 }
@@ -39,7 +40,7 @@ impl WhenArgs {
 pub(crate) struct SchedulesArgs {
     #[command(subcommand)]
     command: Option<SchedulesCommand>,
-    /// Only this project's.
+    /// Only schedules of this project.
     #[arg(long, add = complete::projects())]
     project: Option<String>,
 }
@@ -57,8 +58,10 @@ enum SchedulesCommand {
     },
 }
 
+/// Lists the schedules, or removes one.
+///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: SchedulesArgs) -> Result<ExitCode> {
     if let Some(SchedulesCommand::Remove { schedule, request_id }) = args.command {
         let call = async |channel, request_id| {
@@ -84,28 +87,28 @@ pub(super) async fn create(
     id: Option<Uuid>,
     launch: LaunchRunnersRequest,
 ) -> Result<ExitCode> {
-    let unknown = |why: &str| {
+    let unknown_zone = |why: &str| {
         Failure::usage("the time zone is not known")
             .cause(why)
             .next("give one like --time-zone Europe/Berlin")
     };
     let project = crate::read::project_for_launch(app, &launch.project).await?;
-    let of_project = project.map(|project| project.time_zone).filter(|zone| !zone.is_empty());
-    let zone = match when.time_zone.as_ref().or(of_project.as_ref()) {
+    let project_zone = project.map(|project| project.time_zone).filter(|zone| !zone.is_empty());
+    let zone = match when.time_zone.as_ref().or(project_zone.as_ref()) {
         Some(name) => {
-            TimeZone::get(name).map_err(|_| unknown(&format!("this machine has no zone {name:?}")))?
+            TimeZone::get(name).map_err(|_| unknown_zone(&format!("this machine has no zone {name:?}")))?
         }
         None => TimeZone::try_system().unwrap_or(TimeZone::UTC),
     };
     let name = when
         .cron
         .as_ref()
-        .map(|_| zone.iana_name().ok_or_else(|| unknown("this machine's zone has no name")))
+        .map(|_| zone.iana_name().ok_or_else(|| unknown_zone("this machine's zone has no name")))
         .transpose()?;
     let at = when
         .at
         .as_ref()
-        .map(|text| instant(text, &Timestamp::now().to_zoned_datetime(zone.clone())))
+        .map(|text| parse_launch_time(text, &Timestamp::now().to_zoned_datetime(zone.clone())))
         .transpose()?;
     let call = async |channel, request_id| {
         let request = CreateScheduleRequest {
@@ -118,16 +121,17 @@ pub(super) async fn create(
     };
     let answer =
         Box::pin(app.client()?.mutate(&format!("schedule a launch in {}", launch.project), id, call)).await?;
-    super::tuning::tell(&answer.notes);
+    super::tuning::print_notes(&answer.notes);
     view::schedule::print(app.output(), answer.schedule.as_slice())?;
     OK
 }
 
-fn instant(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
+/// Parses the value of `--at`. A time of day means its next occurrence in the time zone of `now`.
+fn parse_launch_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
     let local =
         |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp());
-    let of_day = || {
-        // A bare number could be an hour or a length.
+    let next_time_of_day = || {
+        // A time of day needs a colon, because a bare number could be an hour or a duration.
         let time: Time = format!("{text:0>5}").parse().ok().filter(|_| text.contains(':'))?;
         local(now.date().to_datetime(time))
             .filter(|at| *at > now.timestamp())
@@ -135,15 +139,15 @@ fn instant(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
     };
     let from_now =
         || now.timestamp().checked_add(humantime::parse_duration(text.trim_start_matches('+')).ok()?).ok();
-    let wrong = |why| {
+    let invalid = |why| {
         Failure::usage(format!("--at {text} cannot be used"))
             .cause(why)
             .next("write it like 03:00, '2027-01-31 03:00' or 2h")
     };
-    match text.parse().ok().or_else(|| local(text.parse().ok()?)).or_else(of_day).or_else(from_now) {
+    match text.parse().ok().or_else(|| local(text.parse().ok()?)).or_else(next_time_of_day).or_else(from_now) {
         Some(at) if at >= now.timestamp() => Ok(at),
-        Some(_) => Err(wrong("that time is over")),
-        None => Err(wrong("it is not a time, or is ambiguous")),
+        Some(_) => Err(invalid("that time is over")),
+        None => Err(invalid("it is not a time, or is ambiguous")),
     }
 }
 
@@ -152,13 +156,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_the_next_one_in_the_persons_zone() {
+    fn launch_times_are_parsed_in_the_users_time_zone() {
         let now: ZonedDateTime = "2027-01-30T22:00[Europe/Berlin]".parse().unwrap();
         for text in ["03:00", "3:00", "2027-01-31 03:00", "2027-01-31T02:00:00Z", "5h", "+5h"] {
-            assert_eq!(instant(text, &now).unwrap().to_string(), "2027-01-31T02:00:00Z", "{text}");
+            assert_eq!(parse_launch_time(text, &now).unwrap().to_string(), "2027-01-31T02:00:00Z", "{text}");
         }
         for text in ["3", "0300", "01/02/2027", "2027-01-30 21:00", "25:00"] {
-            assert!(instant(text, &now).is_err(), "{text}");
+            assert!(parse_launch_time(text, &now).is_err(), "{text}");
         }
     }
 }

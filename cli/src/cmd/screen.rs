@@ -1,4 +1,4 @@
-//! `screen`: a runner's grid as text.
+//! The `screen` command, which prints the current content of a runner's terminal as text.
 
 use std::process::ExitCode;
 
@@ -30,30 +30,30 @@ struct ScreenJson {
 /// Prints the screen.
 ///
 /// # Errors
-/// A runner without a terminal, or the cluster's refusal.
+/// Fails when the runner has no terminal, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
-    let doing = format!("read the screen of {}", args.runner);
+    let operation = format!("read the screen of {}", args.runner);
     let screen = app
         .client()?
-        .read(&doing, async |channel| {
+        .read(&operation, async |channel| {
             client::terminal(channel).get_screen(GetScreenRequest { runner: args.runner.clone() }).await
         })
         .await?;
     match app.output() {
-        Output::Json => json::print(&Object::new("Screen", shape(screen)))?,
+        Output::Json => json::print(&Object::new("Screen", to_json(screen)))?,
         Output::Table => view::print(&text(&screen))?,
     }
     OK
 }
 
-/// The rows down to the last one that is not blank.
+/// Joins the rows into text, without the blank rows at the bottom.
 fn text(screen: &GetScreenResponse) -> String {
     let used = screen.rows.iter().rposition(|row| !row.trim_end().is_empty()).map_or(0, |last| last + 1);
     let rows = screen.rows.iter().take(used);
     rows.map(|row| filter::one_line(row) + "\n").collect()
 }
 
-fn shape(screen: GetScreenResponse) -> ScreenJson {
+fn to_json(screen: GetScreenResponse) -> ScreenJson {
     let size = screen.size.unwrap_or_default();
     ScreenJson {
         rows: screen.rows,
@@ -88,7 +88,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            serde_json::to_string(&Object::new("Screen", shape(screen))).unwrap(),
+            serde_json::to_string(&Object::new("Screen", to_json(screen))).unwrap(),
             r#"{"apiVersion":"stratavore.v1","kind":"Screen","rows":["x"],"height":40,"width":120,"cursor_row":0,"cursor_col":1,"cursor_hidden":false,"alternate":false,"title":null}"#
         );
     }

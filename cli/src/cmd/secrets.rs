@@ -1,4 +1,5 @@
-//! `secrets`: variables that every runner of a person, or of a project, has. No value is ever an argument.
+//! The `secrets` command. A secret is an environment variable that the cluster gives to every runner of a person or of a project.
+//! Values are read from a prompt or from stdin, never from arguments, which other users could see.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -18,12 +19,12 @@ use crate::view::table::Table;
 use crate::view::time;
 use crate::{client, complete, view};
 
-/// More than the cluster takes, in any encoding.
+/// Reading stops here. This is more than the largest value that the cluster accepts, even in UTF-16.
 const READ_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SecretsArgs {
-    /// Of this project, for everybody's runners in it; by default your own, for your runners in all projects.
+    /// Use this project's secrets, which all its runners get; by default your own, which your runners get in all projects.
     #[arg(long, global = true, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
     #[command(subcommand)]
@@ -32,12 +33,12 @@ pub(crate) struct SecretsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum Action {
-    /// Set one, from a hidden prompt or from stdin: ANTHROPIC_API_KEY, CLAUDE_CODE_OAUTH_TOKEN, OPENAI_API_KEY, GIT_TOKEN, …
+    /// Set a secret, from a hidden prompt or from stdin: ANTHROPIC_API_KEY, CLAUDE_CODE_OAUTH_TOKEN, OPENAI_API_KEY, GIT_TOKEN, …
     #[command(after_help = "Examples:\n  \
         stratavore secrets set ANTHROPIC_API_KEY\n  \
         stratavore secrets set GIT_TOKEN --project web <token.txt")]
     Set { name: String },
-    /// Show their names.
+    /// Show the names of the secrets.
     #[command(after_help = "Example:\n  stratavore secrets list --project web")]
     List,
     /// Remove a secret; running runners keep it until their next start.
@@ -56,7 +57,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
                 .cause("arguments show in `ps` and in your shell's history")
                 .next("stratavore secrets set NAME, and type or pipe the value"));
         }
-        Some(Action::Set { name }) => Some((Some(value(&name).await?), name)),
+        Some(Action::Set { name }) => Some((Some(read_value(&name).await?), name)),
         Some(Action::Remove { name }) => Some((None, name)),
         Some(Action::List) | None => None,
     };
@@ -94,11 +95,11 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     OK
 }
 
-/// The terminal's echo is off until this is dropped, also by Ctrl-C.
-struct Hidden(Termios);
+/// A guard that keeps the terminal's echo off. Dropping it restores the echo, which also happens on Ctrl-C.
+struct HiddenInput(Termios);
 
-impl Hidden {
-    fn ask(name: &str) -> std::io::Result<Self> {
+impl HiddenInput {
+    fn prompt(name: &str) -> std::io::Result<Self> {
         let before = Self(tcgetattr(std::io::stdin())?);
         let mut hidden = before.0.clone();
         hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
@@ -108,32 +109,32 @@ impl Hidden {
     }
 }
 
-impl Drop for Hidden {
+impl Drop for HiddenInput {
     fn drop(&mut self) {
         tcsetattr(std::io::stdin(), OptionalActions::Flush, &self.0).ok();
     }
 }
 
-/// From a hidden prompt, or from stdin.
-pub(super) async fn value(name: &str) -> Result<String> {
-    let unread = cannot("read the value");
-    let hidden = std::io::stdin().is_terminal().then(|| Hidden::ask(name)).transpose().map_err(&unread)?;
-    let (mut input, mut bytes) = (Input::open().map_err(&unread)?, Vec::new());
+/// Reads a secret value from a hidden prompt on a terminal, or else from stdin.
+pub(super) async fn read_value(name: &str) -> Result<String> {
+    let read_failure = cannot("read the value");
+    let hidden = std::io::stdin().is_terminal().then(|| HiddenInput::prompt(name)).transpose().map_err(&read_failure)?;
+    let (mut input, mut bytes) = (Input::open().map_err(&read_failure)?, Vec::new());
     while bytes.len() < READ_BYTES_MAX && !(hidden.is_some() && bytes.ends_with(b"\n")) {
-        match input.next().await.map_err(&unread)? {
+        match input.next().await.map_err(&read_failure)? {
             chunk if chunk.is_empty() => break,
             chunk => bytes.extend(chunk),
         }
     }
-    text(&bytes).ok_or_else(|| {
+    decode_value(&bytes).ok_or_else(|| {
         Failure::usage("the value cannot be used")
             .cause("it is empty, or no text in UTF-8 or UTF-16")
             .next("give it again")
     })
 }
 
-/// Without what editors and shells put around it.
-fn text(bytes: &[u8]) -> Option<String> {
+/// Decodes a value, and strips the byte order mark, surrounding white space and CRLF line ends that editors and shells add.
+fn decode_value(bytes: &[u8]) -> Option<String> {
     known(&stratavore_settings::file::decode(bytes).ok()?.trim().replace("\r\n", "\n"))
 }
 
@@ -143,7 +144,7 @@ mod tests {
     fn a_value_is_the_same_however_it_was_saved() {
         let saved: [&[u8]; 5] =
             [b"k1", b" k1\r\n\r\n", b"\xef\xbb\xbfk1\n", b"\xff\xfek\x001\0\r\0\n\0", b"\xfe\xff\0k\x001"];
-        assert!(saved.iter().all(|bytes| super::text(bytes).as_deref() == Some("k1")));
-        assert_eq!((super::text(b"\n"), super::text(b"k\xe4")), (None, None));
+        assert!(saved.iter().all(|bytes| super::decode_value(bytes).as_deref() == Some("k1")));
+        assert_eq!((super::decode_value(b"\n"), super::decode_value(b"k\xe4")), (None, None));
     }
 }

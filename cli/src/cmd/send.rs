@@ -1,4 +1,7 @@
-//! `send`: types into a runner's terminal without attaching.
+//! The `send` command, which types into a runner's terminal without attaching.
+//!
+//! A retry must not type the text twice. Current nodes and agents prevent that by counting the bytes received under each request
+//! id, but those of the first release do not. So before a retry, the command checks that the bytes are counted.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -26,68 +29,68 @@ pub(crate) struct SendArgs {
     /// A key to press after the text: enter, tab, esc, up, f5, ctrl-c, alt-x, …
     #[arg(short = 'k', long = "key", value_name = "KEY", add = complete::keys())]
     pub(crate) keys: Vec<String>,
-    /// Even if somebody else has the keyboard.
+    /// Type even if another attached user is in control of the keyboard.
     #[arg(long)]
     pub(crate) steal: bool,
-    /// Idempotency key: under the same one it is typed once.
+    /// Idempotency key: repeating the command with the same key types nothing again.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
 }
 
-/// What is known of the attempts before.
+/// What is known about earlier attempts under the same request id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum EarlierAttempts {
-    /// There was none.
+    /// There was no earlier attempt.
     Nothing,
-    /// A node has refused it for the moment.
+    /// A node refused the last attempt, so nothing was typed.
     Refused,
-    /// Nobody has said what came of it.
+    /// An earlier attempt may have typed the text.
     Unknown,
 }
 
-/// Sends the text, then the keys; under one request id it is typed once.
+/// Sends the text, and then the keys.
 ///
 /// # Errors
-/// An unknown key, somebody else driving, or the cluster's refusal.
+/// Fails when a key name is unknown, when another user controls the keyboard, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
-    let data = typed(&args)?;
-    let doing = format!("type into {}", args.runner);
+    let data = input_bytes(&args)?;
+    let operation = format!("type into {}", args.runner);
     let request =
         SendInputRequest { runner: args.runner, data: data.into(), steal: args.steal, ..Default::default() };
-    let before = Cell::new(if args.request_id.is_some() {
+    let earlier = Cell::new(if args.request_id.is_some() {
         EarlierAttempts::Unknown
     } else {
         EarlierAttempts::Nothing
     });
     let in_doubt = Cell::new(false);
-    let sent = app.client()?.mutate(&doing, args.request_id, async |channel, request_id| {
+    let sent = app.client()?.mutate(&operation, args.request_id, async |channel, request_id| {
         let mut terminal = client::terminal(channel);
         let request = SendInputRequest { request_id, ..request.clone() };
-        if before.get() != EarlierAttempts::Nothing {
-            // Without data it types nothing, and shows whether this path supports request ids: the first release does not.
-            let question = SendInputRequest { data: Default::default(), ..request.clone() };
-            let counted = terminal.send_input(question).await?.into_inner().taken.is_some();
-            if !counted && before.get() == EarlierAttempts::Unknown {
+        if earlier.get() != EarlierAttempts::Nothing {
+            // A request without data types nothing. Its reply shows whether the node and the agent count the bytes.
+            let probe = SendInputRequest { data: Default::default(), ..request.clone() };
+            let counts_bytes = terminal.send_input(probe).await?.into_inner().taken.is_some();
+            if !counts_bytes && earlier.get() == EarlierAttempts::Unknown {
                 in_doubt.set(true);
                 return Err(Status::failed_precondition("an older version cannot tell"));
             }
         }
-        before.set(EarlierAttempts::Unknown);
+        earlier.set(EarlierAttempts::Unknown);
         let sent = terminal.send_input(request).await;
         if sent.as_ref().is_err_and(client::is_reply) {
-            before.set(EarlierAttempts::Refused);
+            earlier.set(EarlierAttempts::Refused);
         }
         sent
     });
     match sent.await {
-        Err(_) if in_doubt.get() => Err(Failure::new(Exit::Timeout, format!("cannot {doing}"))
+        Err(_) if in_doubt.get() => Err(Failure::new(Exit::Timeout, format!("cannot {operation}"))
             .cause("it may have been typed already: an older version on the way cannot tell")
             .next("stratavore screen RUNNER shows whether it was; if not, send it without --request-id")),
         sent => sent.and(OK),
     }
 }
 
-fn typed(args: &SendArgs) -> Result<Vec<u8>> {
+fn input_bytes(args: &SendArgs) -> Result<Vec<u8>> {
     let mut data = args.text.join(" ").into_bytes();
     for key in &args.keys {
         let bytes = keys::bytes(key).map_err(|why| {
@@ -115,9 +118,9 @@ mod tests {
 
     #[test]
     fn text_comes_before_keys_and_nothing_is_added() {
-        assert_eq!(typed(&args(&["echo", "hi"], &["enter"])).unwrap(), b"echo hi\r");
-        assert_eq!(typed(&args(&["ls"], &[])).unwrap(), b"ls");
-        assert_eq!(typed(&args(&[], &["ctrl-c", "up"])).unwrap(), b"\x03\x1b[A");
-        assert_eq!(typed(&args(&[], &["nokey"])).unwrap_err().exit(), Exit::Usage);
+        assert_eq!(input_bytes(&args(&["echo", "hi"], &["enter"])).unwrap(), b"echo hi\r");
+        assert_eq!(input_bytes(&args(&["ls"], &[])).unwrap(), b"ls");
+        assert_eq!(input_bytes(&args(&[], &["ctrl-c", "up"])).unwrap(), b"\x03\x1b[A");
+        assert_eq!(input_bytes(&args(&[], &["nokey"])).unwrap_err().exit(), Exit::Usage);
     }
 }

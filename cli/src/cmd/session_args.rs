@@ -1,4 +1,7 @@
-//! The arguments that make a launch a session: its adapter, and what is sent with it from this machine.
+//! The options of `launch` that turn a runner into a session, and the code that prepares the session. A session is a coding
+//! agent's conversation together with its files (its tree), which the cluster stores so that it can continue on any host. An
+//! adapter is the code that drives one kind of agent, such as Claude Code; [`Kind::Command`] means a plain command without an
+//! agent.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +21,7 @@ use crate::session::store::{Store, upload_settings};
 use crate::session::tree;
 use crate::{read, view};
 
-/// Where a session works.
+/// Where a session's files are: in the project's directory itself, in a clone on its own branch, or in an empty directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workspace {
     Path,
@@ -28,27 +31,29 @@ pub(crate) enum Workspace {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SessionArgs {
-    /// The adapter; by default the one that knows the command. `command` runs it as it is.
+    /// The kind of coding agent; by default it is recognised from the command. `command` runs it as a plain command.
     #[arg(long, value_parser = value::agent())]
     pub(crate) agent: Option<Kind>,
     /// Lines of text instead of the agent's own screen: each typed line is a message.
     #[arg(long)]
     pub(crate) chat: bool,
-    /// The directory itself, a clone on its own branch, or an empty one; by default the first unless a session works there.
+    /// Work in the directory itself, in a clone on its own branch, or in an empty one; by default `path`, unless a session works
+    /// there.
     #[arg(long, value_enum, ignore_case = true, conflicts_with = "from")]
     pub(crate) workspace: Option<Workspace>,
-    /// Take this directory along, uncommitted work included; the project is made if it is missing.
+    /// Upload this directory, with its uncommitted work; the project is created if it is missing.
     #[arg(long, value_name = "DIR")]
     pub(crate) from: Option<PathBuf>,
 }
 
-/// Gives `spec` its session, if it is to have one; the adapter.
-pub(crate) async fn complete(app: &App, launch: &LaunchArgs, spec: &mut RunnerSpec) -> Result<Kind> {
+/// Adds a session to `spec` if the launch needs one, and uploads the user's agent settings and the `--from` directory. Returns
+/// the adapter.
+pub(crate) async fn prepare_session(app: &App, launch: &LaunchArgs, spec: &mut RunnerSpec) -> Result<Kind> {
     let (project, count, args) = (launch.project.as_str(), launch.count, &launch.session);
     let from = args.from.as_deref().map(tree::source).transpose()?;
     let has_tree = from.is_some() || matches!(args.workspace, Some(Workspace::Worktree | Workspace::Scratch));
-    let is_asked_for = has_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
-    if !is_asked_for
+    let is_requested = has_tree || args.chat || args.agent.is_some_and(|kind| kind != Kind::Command);
+    if !is_requested
         && (args.agent.is_some() || (!spec.command.is_empty() && recognise(&spec.command) == Kind::Command))
     {
         return Ok(Kind::Command);
@@ -56,21 +61,22 @@ pub(crate) async fn complete(app: &App, launch: &LaunchArgs, spec: &mut RunnerSp
     if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
         new::ensure(app, project, from, count, args.agent).await?;
     }
-    // A missing project is left for the launch to report.
+    // A dry run does not create the project, so assume an empty one. Without `--from`, the launch itself reports a missing
+    // project.
     let would_be_made = || from.as_ref().map(|_| v1::Project::default());
     let Some(defaults) = read::project_for_launch(app, project).await?.or_else(would_be_made) else {
         return Ok(Kind::Command);
     };
-    let kind = adapter(args, &defaults, spec)?;
+    let kind = choose_adapter(args, &defaults, spec)?;
     if kind == Kind::Command && !has_tree {
         return Ok(kind);
     }
-    let sent = match launch.dry_run {
+    let uploaded_settings = match launch.dry_run {
         true => Ok(String::new()),
         false => upload_settings(app, project, kind, from.as_deref().unwrap_or_else(|| Path::new("."))).await,
     };
-    let home = match sent {
-        Err(failure) if !is_asked_for && matches!(failure.reason(), "not_finalized" | "unknown_method") => {
+    let home = match uploaded_settings {
+        Err(failure) if !is_requested && matches!(failure.reason(), "not_finalized" | "unknown_method") => {
             view::tell(
                 "this cluster's version has no sessions, so it runs as a plain command; next: stratavore cluster finalize",
             );
@@ -83,7 +89,7 @@ pub(crate) async fn complete(app: &App, launch: &LaunchArgs, spec: &mut RunnerSp
         home => home?,
     };
     let origin = match from.filter(|_| !launch.dry_run) {
-        Some(from) => Some(Box::pin(seed(app, project, from)).await?),
+        Some(from) => Some(Box::pin(upload_initial_tree(app, project, from)).await?),
         None => None,
     };
     let workspace = match args.workspace {
@@ -105,15 +111,16 @@ pub(crate) async fn complete(app: &App, launch: &LaunchArgs, spec: &mut RunnerSp
     Ok(kind)
 }
 
-/// The typed one, else the project's, else the one that knows the command; which is filled in where none was typed.
-fn adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSpec) -> Result<Kind> {
-    let usual = Kind::parse(&project.agent);
-    let of_project = usual.unwrap_or_else(|| recognise(&project.command));
+/// Chooses the adapter: the one given with `--agent`, else the project's, else the one that recognises the command. If no command
+/// was typed, it also fills in the agent's command.
+fn choose_adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSpec) -> Result<Kind> {
+    let project_agent = Kind::parse(&project.agent);
+    let project_kind = project_agent.unwrap_or_else(|| recognise(&project.command));
     let kind = match (args.agent, spec.command.is_empty()) {
         (Some(kind), _) => kind,
-        (None, true) => of_project,
+        (None, true) => project_kind,
         (None, false) => {
-            usual.filter(|usual| *usual == Kind::Command).unwrap_or_else(|| recognise(&spec.command))
+            project_agent.filter(|kind| *kind == Kind::Command).unwrap_or_else(|| recognise(&spec.command))
         }
     };
     if kind == Kind::Command {
@@ -123,7 +130,7 @@ fn adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSpec) -> 
         return if args.chat { Err(failure) } else { Ok(kind) };
     }
     if spec.command.is_empty() {
-        spec.command = if kind == of_project && !project.command.is_empty() {
+        spec.command = if kind == project_kind && !project.command.is_empty() {
             project.command.clone()
         } else {
             kind.default_command()
@@ -132,7 +139,8 @@ fn adapter(args: &SessionArgs, project: &v1::Project, spec: &mut RunnerSpec) -> 
     Ok(kind)
 }
 
-/// The program that a host must have, where hosts can tell.
+/// Returns the agent program that a host must have installed. It is empty if hosts do not report that program, or if the launch
+/// sets its own PATH.
 pub(crate) fn program(spec: &RunnerSpec) -> String {
     let is_known = |program: &&String| {
         PROGRAMS.contains(&program.as_str()) && !spec.env.iter().any(|var| var.name == "PATH")
@@ -140,8 +148,8 @@ pub(crate) fn program(spec: &RunnerSpec) -> String {
     spec.command.first().filter(is_known).cloned().unwrap_or_default()
 }
 
-/// Sends a tree once, for all sessions of the launch to begin with.
-async fn seed(app: &App, project: &str, from: PathBuf) -> Result<SessionOrigin> {
+/// Uploads the `--from` directory once. Returns the origin from which all sessions of this launch copy their files.
+async fn upload_initial_tree(app: &App, project: &str, from: PathBuf) -> Result<SessionOrigin> {
     let scope = format!("{}{}", names::SEED, Uuid::now_v7());
     let mark = tree::send(app, Trees { scope: &scope, project }, from, 0).await?;
     let mut journal = Vec::new();

@@ -1,5 +1,6 @@
-//! Bare `stratavore PROJECT`: attaches to the project's live runner, else resumes a session that rests, else launches;
-//! and never takes a mistyped command for a project.
+//! Handles `stratavore PROJECT` without a command name. It attaches to the project's live runner if there is one. Otherwise it
+//! resumes a resting session (a stored agent conversation without a runner), or else launches a new runner. If the name is not a
+//! project but resembles a command, it reports a mistyped command.
 
 use std::process::ExitCode;
 
@@ -15,21 +16,21 @@ use crate::line::usage;
 use crate::term::prompt::{ask, ask_yes_no};
 use crate::{session, term, view};
 
-/// Resting sessions to choose from.
+/// The most resting sessions that the user is offered to choose from.
 const OFFERED_MAX: usize = 9;
 
-/// `stratavore PROJECT …`: what `launch` takes, and `--new`.
+/// The arguments of `stratavore PROJECT …`: those of `launch`, and `--new`.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct SmartArgs {
     #[command(flatten)]
     pub(crate) launch: LaunchArgs,
-    /// Launch another one even if one is live.
+    /// Launch a new runner even if one is live.
     #[arg(long)]
     pub(crate) new: bool,
 }
 
 impl SmartArgs {
-    /// Only a project was named, so its live runner will do.
+    /// Whether no launch option was typed, so that an existing runner satisfies the command.
     pub(crate) fn is_bare(&self, typed: &ArgMatches) -> bool {
         let ids = ["name", "env", "workdir", "host", "labels", "cpu", "memory", "command", "request_id"];
         let options =
@@ -57,43 +58,45 @@ impl SmartArgs {
     }
 }
 
-/// Attaches or launches.
+/// Attaches, resumes or launches.
 ///
 /// # Errors
-/// A mistyped command as a usage failure; else the failure of the attach or launch.
+/// Fails with a usage error for a mistyped command, and otherwise when the attach or the launch fails.
 pub(crate) async fn run(app: &App, args: SmartArgs) -> Result<ExitCode> {
     let project = args.launch.project.clone();
-    match Box::pin(attempt(app, args)).await {
-        Err(failure) if is_unknown(&failure) => Err(usage::mistyped_command(&project).unwrap_or(failure)),
+    match Box::pin(attach_or_launch(app, args)).await {
+        Err(failure) if may_be_mistyped_command(&failure) => Err(usage::mistyped_command(&project).unwrap_or(failure)),
         other => other,
     }
 }
 
-/// There is no such project, or nobody to ask: then a name that looks like a command was meant as one.
-fn is_unknown(failure: &Failure) -> bool {
+/// Whether the failure means that the project does not exist, or that no cluster could be asked. In both cases, a name that
+/// resembles a command was probably meant as one.
+fn may_be_mistyped_command(failure: &Failure) -> bool {
     failure.reason() == "project_not_found"
         || failure.reason() == "bad_name"
         || matches!(failure.exit(), Exit::Unreachable)
         || failure.is_no_context()
 }
 
-async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
-    if args.launch.file.is_some() || args.launch.dry_run || args.launch.when.is_later() {
+async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
+    if args.launch.file.is_some() || args.launch.dry_run || args.launch.when.is_scheduled() {
         return Box::pin(launch::run(app, args.launch)).await;
     }
     let attached = launch::attaches(app, &args.launch);
     if attached && !args.new {
         let mut live = match runners::live_of(app, &args.launch.project).await {
-            // The launch offers to create it.
+            // The launch below offers to create the project.
             Err(failure) if failure.reason() == "project_not_found" => Vec::new(),
             live => live?,
         };
-        // A runner that ran when its host rebooted is listed until its end is certain, and there is nothing to attach to.
+        // A runner whose host has rebooted stays listed as lost until the cluster has confirmed its end, but it has no terminal
+        // to attach to.
         live.retain(|r| r.state() != v1::RunnerState::Lost || r.reason != "host_rebooted");
         match live.as_slice() {
             [] => {
-                if let Some(id) = resting(app, &args.launch.project).await? {
-                    return Box::pin(resume::resume(app, &id, &resume::GoOnArgs::default())).await;
+                if let Some(id) = choose_resting_session(app, &args.launch.project).await? {
+                    return Box::pin(resume::resume(app, &id, &resume::ResumeOptions::default())).await;
                 }
             }
             [only] => return Box::pin(attach::to(app, &only.name)).await,
@@ -125,14 +128,14 @@ async fn attempt(app: &App, args: SmartArgs) -> Result<ExitCode> {
     }
 }
 
-/// The session to resume: the only one that rests, or the person's choice among the last ones.
-async fn resting(app: &App, project: &str) -> Result<Option<String>> {
+/// Returns the id of the session to resume: the only resting one, or the user's choice among the most recent.
+async fn choose_resting_session(app: &App, project: &str) -> Result<Option<String>> {
     let request = v1::ListSessionsRequest {
         project: project.into(),
         states: vec!["resting".into(), "storing".into(), "failed".into()],
         ..Default::default()
     };
-    // Nodes of the first release have none; any other failure is the launch's, too.
+    // Errors are ignored. Nodes of the first release have no sessions, and the launch will report any other failure.
     let (mut sessions, _) = session::list(app, request).await.unwrap_or_default();
     sessions.retain(|session| {
         !session.live && (session.state != "failed" || session::summary(session).turns > 0)
@@ -162,7 +165,7 @@ fn runner_line(runner: &v1::Runner) -> String {
     format!("{}  {state}  {age}  {}", runner.name, view::runner::command_text(runner))
 }
 
-/// Lets the person choose; `None` launches another one.
+/// Asks the user to choose an item. Returns `None` if the user wants a new launch instead.
 fn pick<'a, T>(verb: &str, several: &'a [T], line: impl Fn(&T) -> String) -> Result<Option<&'a T>> {
     for (number, one) in (1..).zip(several) {
         view::tell(&crate::filter::one_line(&format!("{number:>3}  {}", line(one))));

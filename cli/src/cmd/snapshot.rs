@@ -1,4 +1,5 @@
-//! `cluster snapshot FILE`: a backup, made by a node and written here atomically, accessible only to its owner.
+//! The `cluster snapshot FILE` command, which has a node make a backup of the cluster's state and writes it atomically to a local
+//! file.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -13,15 +14,15 @@ use crate::client;
 use crate::errors::{Exit, Failure, Result};
 use crate::view::cluster::Changed;
 
-/// The cluster's signing key is inside.
+/// Only the owner may read the file, because it contains the cluster's signing key.
 const MODE: u32 = 0o600;
 
-const DOING: &str = "save a snapshot of the cluster";
+const OPERATION: &str = "save a snapshot of the cluster";
 
 /// Asks for a backup and writes it.
 ///
 /// # Errors
-/// Exit 5 when the file exists; what the disk or the cluster says.
+/// Fails with exit code 5 when the file exists, and when the disk or the cluster reports an error.
 pub(crate) async fn save(app: &App, file: &Path) -> Result<Changed> {
     if file.exists() {
         return Err(Failure::new(Exit::Conflict, format!("{} exists", file.display()))
@@ -30,11 +31,11 @@ pub(crate) async fn save(app: &App, file: &Path) -> Result<Changed> {
     }
     let mut stream = app
         .client()?
-        .open(DOING, false, async |channel| {
+        .open(OPERATION, false, async |channel| {
             client::cluster(channel).save_snapshot(SaveSnapshotRequest {}).await
         })
         .await?;
-    let part = Part::create(file)?;
+    let part = PartialFile::create(file)?;
     let end = receive(&mut stream, &part).await?;
     part.finish(file)?;
     Ok(Changed::Snapshot {
@@ -46,10 +47,10 @@ pub(crate) async fn save(app: &App, file: &Path) -> Result<Changed> {
     })
 }
 
-async fn receive(stream: &mut Streaming<SaveSnapshotResponse>, part: &Part) -> Result<SaveSnapshotResponse> {
+async fn receive(stream: &mut Streaming<SaveSnapshotResponse>, part: &PartialFile) -> Result<SaveSnapshotResponse> {
     let mut received = 0;
     loop {
-        let message = stream.message().await.map_err(|status| Failure::from_status(&status, DOING))?;
+        let message = stream.message().await.map_err(|status| Failure::from_status(&status, OPERATION))?;
         match message {
             Some(message) if !message.data.is_empty() => {
                 part.write(&message.data)?;
@@ -57,7 +58,7 @@ async fn receive(stream: &mut Streaming<SaveSnapshotResponse>, part: &Part) -> R
             }
             Some(end) if end.bytes == received && received > 0 => return Ok(end),
             _ => {
-                return Err(Failure::new(Exit::Generic, format!("cannot {DOING}"))
+                return Err(Failure::new(Exit::Generic, format!("cannot {OPERATION}"))
                     .cause(format!("the node ended after {received} bytes, before the snapshot was complete"))
                     .next("try again; nothing was written"));
             }
@@ -65,13 +66,13 @@ async fn receive(stream: &mut Streaming<SaveSnapshotResponse>, part: &Part) -> R
     }
 }
 
-/// The file while it is incomplete; removed when dropped.
-struct Part {
+/// The temporary file that receives the backup. It is removed on drop unless it has been renamed.
+struct PartialFile {
     path: PathBuf,
     file: File,
 }
 
-impl Part {
+impl PartialFile {
     fn create(target: &Path) -> Result<Self> {
         let mut path = target.as_os_str().to_owned();
         path.push(".part");
@@ -91,9 +92,9 @@ impl Part {
     }
 }
 
-impl Drop for Part {
+impl Drop for PartialFile {
     fn drop(&mut self) {
-        // It has been renamed if it is complete.
+        // This fails harmlessly if `finish` has renamed the file.
         std::fs::remove_file(&self.path).ok();
     }
 }
@@ -111,17 +112,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_private_and_becomes_the_file_or_nothing() {
+    fn a_partial_file_is_private_and_is_either_renamed_or_removed() {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join("backup");
-        drop(Part::create(&target).unwrap());
+        drop(PartialFile::create(&target).unwrap());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "a part is left");
-        let part = Part::create(&target).unwrap();
+        let part = PartialFile::create(&target).unwrap();
         part.write(b"whole").unwrap();
         part.finish(&target).unwrap();
         assert_eq!(std::fs::read(&target).unwrap(), b"whole");
         assert_eq!(std::fs::metadata(&target).unwrap().permissions().mode() & 0o777, MODE);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
-        assert!(Part::create(&dir.path().join("none/backup")).is_err());
+        assert!(PartialFile::create(&dir.path().join("none/backup")).is_err());
     }
 }

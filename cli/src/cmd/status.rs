@@ -1,4 +1,5 @@
-//! `status`: the cluster at a glance. Answers without quorum too, labelled.
+//! The `status` command, which prints an overview of the cluster. Without quorum it shows one node's own state, and labels it as
+//! stale.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,8 +14,8 @@ use crate::errors::{Exit, Result};
 use crate::read;
 use crate::view;
 
-/// A fresh answer is worth this long a wait before the node's own state must do.
-const FRESH_WITHIN: Duration = Duration::from_secs(3);
+/// How long to wait for an answer that a quorum confirms, before falling back to the node's own state.
+const QUORUM_READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StatusArgs {
@@ -27,7 +28,7 @@ pub(crate) struct StatusArgs {
 pub(crate) struct OverviewArgs {
     #[command(flatten)]
     read: StatusArgs,
-    /// With figures: slots, uptime, how far nodes lag, and today's tokens and dollars.
+    /// Also show slots, uptime, how far nodes lag, and today's tokens and dollars.
     #[arg(long, conflicts_with = "stale")]
     metrics: bool,
 }
@@ -35,7 +36,7 @@ pub(crate) struct OverviewArgs {
 /// Prints the status.
 ///
 /// # Errors
-/// Exit 7 when no node replies.
+/// Fails with exit code 7 when no node replies.
 pub(crate) async fn run(app: &App, args: OverviewArgs) -> Result<ExitCode> {
     let status = get(app, args.read.stale).await?;
     let mut metrics = None;
@@ -50,14 +51,14 @@ pub(crate) async fn run(app: &App, args: OverviewArgs) -> Result<ExitCode> {
     OK
 }
 
-/// Asks for the status: a fresh one, else (or with `stale`) a node's own.
+/// Returns the status as a quorum confirms it. If that times out, or if `stale` is set, returns the answering node's own state.
 ///
 /// # Errors
-/// As [`run`].
+/// Fails in the same cases as [`run`].
 pub(crate) async fn get(app: &App, stale: bool) -> Result<GetStatusResponse> {
     let client = app.client()?;
     if !stale {
-        match read::status(client, false, FRESH_WITHIN).await {
+        match read::status(client, false, QUORUM_READ_TIMEOUT).await {
             Err(failure) if failure.exit() == Exit::Timeout => {}
             other => return other,
         }

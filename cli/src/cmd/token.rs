@@ -1,4 +1,5 @@
-//! `token`: lets nodes, hosts and people join, and programs call the REST API.
+//! The `token` command, which creates, lists and revokes tokens. A join token lets one node, host or person join the cluster. An
+//! API token lets a program call the REST API.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -25,7 +26,7 @@ pub(crate) struct TokenArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token for one join, and print it with the line to run on the other side; or one for REST calls.
+    /// Create a single-use join token and print the command that uses it; or create a token for REST calls.
     #[command(after_help = "Examples:\n  \
         stratavore token create --role host --label gpu=yes\n  \
         stratavore token create --role user --as developer --project web\n  \
@@ -33,7 +34,7 @@ pub(crate) enum TokenCommand {
     Create {
         #[arg(long, value_enum, ignore_case = true)]
         role: TokenRole,
-        /// What a user may do (default developer; admin in a cluster that the first release has made), or an API token.
+        /// The role of the user or API token (default developer; admin in a cluster created by the first release).
         #[arg(long = "as", value_name = "ROLE", ignore_case = true, value_parser = ["viewer", "developer", "operator", "admin"])]
         user_role: Option<String>,
         /// Only in these projects.
@@ -42,7 +43,7 @@ pub(crate) enum TokenCommand {
         /// How long it may be used (default 300s; an API token 30d).
         #[arg(long, value_name = "DURATION", value_parser = value::duration)]
         ttl: Option<Duration>,
-        /// Given to the host that joins with it.
+        /// A label for the host that joins with this token.
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::pair, action = ArgAction::Append)]
         labels: Vec<(String, String)>,
         /// Idempotency key.
@@ -63,10 +64,10 @@ pub(crate) enum TokenCommand {
     },
 }
 
-/// Creates, lists or revokes.
+/// Runs a subcommand of `token`.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: TokenArgs) -> Result<ExitCode> {
     match args.command {
         TokenCommand::Create { role, user_role, projects, ttl, labels, request_id } => {
@@ -108,12 +109,12 @@ fn roles(role: Option<String>, projects: Vec<String>) -> Option<Roles> {
     })
 }
 
-async fn print_created(app: &App, wanted: TokenSpec) -> Result<ExitCode> {
-    if wanted.role == TokenRole::Api {
-        return print_for_api(app, wanted).await;
+async fn print_created(app: &App, spec: TokenSpec) -> Result<ExitCode> {
+    if spec.role == TokenRole::Api {
+        return print_for_api(app, spec).await;
     }
-    let (role, is_default) = (wanted.role, wanted.roles.is_none());
-    let (token, answer) = create(app, wanted).await?;
+    let (role, is_default) = (spec.role, spec.roles.is_none());
+    let (token, answer) = create(app, spec).await?;
     let text = token.reveal();
     let line = join_line(role, &text, &answer.join_addresses);
     let info = answer.token.unwrap_or_default();
@@ -134,8 +135,8 @@ async fn print_created(app: &App, wanted: TokenSpec) -> Result<ExitCode> {
     OK
 }
 
-async fn print_for_api(app: &App, wanted: TokenSpec) -> Result<ExitCode> {
-    let (token, info) = create_for_api(app, wanted).await?;
+async fn print_for_api(app: &App, spec: TokenSpec) -> Result<ExitCode> {
+    let (token, info) = create_for_api(app, spec).await?;
     if app.output() == Output::Json {
         json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&token, "")]))?;
         return OK;
@@ -149,7 +150,7 @@ async fn print_for_api(app: &App, wanted: TokenSpec) -> Result<ExitCode> {
     OK
 }
 
-/// The line to run on the other side, the token by stdin, where no list of processes shows it.
+/// Returns the shell command to run on the joining machine. It passes the token on stdin, so that `ps` does not show it.
 fn join_line(role: TokenRole, token: &str, addresses: &[String]) -> String {
     let servers = if addresses.is_empty() { "NODE:50054".to_owned() } else { addresses.join(",") };
     let join = match role {

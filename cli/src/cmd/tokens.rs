@@ -1,4 +1,4 @@
-//! `tokens`: the bill.
+//! The `tokens` command, which prints the bill: the model tokens and dollars that coding-agent sessions have spent.
 
 use std::process::ExitCode;
 
@@ -19,15 +19,15 @@ pub(crate) struct TokensArgs {
     #[arg(long, value_delimiter = ',', default_value = "project")]
     #[arg(value_parser = ["project", "person", "model", "host", "account", "day"])]
     by: Vec<String>,
-    /// From this day of UTC on: 2026-01-01, or 7d (ago).
-    #[arg(long, value_name = "TIME", value_parser = day)]
+    /// From this day (UTC) on: 2026-01-01, or 7d (ago).
+    #[arg(long, value_name = "TIME", value_parser = parse_day)]
     since: Option<i64>,
     /// Before this day.
-    #[arg(long, value_name = "TIME", value_parser = day)]
+    #[arg(long, value_name = "TIME", value_parser = parse_day)]
     until: Option<i64>,
 }
 
-fn day(text: &str) -> std::result::Result<i64, String> {
+fn parse_day(text: &str) -> std::result::Result<i64, String> {
     let time = value::point_in_time(&format!("{text}T00:00Z")).or_else(|_| value::point_in_time(text));
     time.map_err(|_| "write it like 2026-01-31, or 7d (ago)".into())
 }

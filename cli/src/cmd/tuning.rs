@@ -1,4 +1,6 @@
-//! The settings for the agent's model and tokens, from a launch and from `.stratavore.yaml` in a tree on this machine.
+//! The launch settings that choose a coding agent's model and limit its tokens. They come from options of `launch`, and from the
+//! `.stratavore.yaml` file of a directory that is uploaded with `--from`. This module also prints the notes and warnings of a
+//! launch.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,15 +16,15 @@ use stratavore_settings::quotas::Quota;
 use crate::errors::{Failure, Result};
 use crate::{filter, view};
 
-/// The notes that this command has printed.
-static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+/// The notes that this process has already printed.
+static PRINTED_NOTES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TuningArgs {
     /// The model of Claude Code or Codex.
     #[arg(long, value_name = "MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     model: Option<String>,
-    /// Tokens that each session may spend in all, like 500k; then its requests fail.
+    /// Total tokens that each session may spend, like 500k; after that its requests fail.
     #[arg(long, value_name = "TOKENS", value_parser = tokens)]
     token_limit: Option<u64>,
     /// Refused: neither Claude Code nor Codex has such an option.
@@ -35,7 +37,7 @@ fn tokens(text: &str) -> std::result::Result<u64, &'static str> {
 }
 
 impl TuningArgs {
-    /// What is wrong whatever the agent is.
+    /// Rejects the options that no agent supports.
     pub(super) fn check(&self) -> Result<()> {
         self.temperature.as_ref().map_or(Ok(()), |_| {
             Err(Failure::usage("--temperature cannot be passed on")
@@ -48,7 +50,7 @@ impl TuningArgs {
         self.model.is_some() || self.token_limit.is_some()
     }
 
-    /// For a spec whose command is complete.
+    /// Applies the model and the token limit to `spec`, whose command must already be filled in.
     pub(super) fn apply(&self, kind: Kind, spec: &mut RunnerSpec) -> Result<()> {
         if kind == Kind::Command && self.needs_agent() {
             let flag = if self.model.is_some() { "--model" } else { "--token-limit" };
@@ -77,14 +79,14 @@ impl TuningArgs {
     }
 }
 
-/// The file of a tree that is taken along; its warnings are told.
+/// Reads the `.stratavore.yaml` in the directory `tree`, and prints its warnings.
 pub(super) fn read(tree: &Path) -> Result<ProjectFile> {
     let file = ProjectFile::read(tree).map_err(|why| {
         Failure::usage(format!("cannot use {}", tree.join(NAME).display()))
             .cause(why)
             .next("correct that file; nothing was launched")
     })?;
-    tell(&file.warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>());
+    print_notes(&file.warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>());
     Ok(file)
 }
 
@@ -103,18 +105,18 @@ pub(super) fn to_proto(file: ProjectFile) -> v1::ProjectFile {
     }
 }
 
-/// Each once, though a file of launches brings it a thousand times.
-pub(super) fn tell(notes: &[String]) {
-    let mut told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
-    for note in notes.iter().filter(|note| told.insert((*note).clone())) {
+/// Prints each note only once, because every entry of a `launch -f` file may produce the same note.
+pub(super) fn print_notes(notes: &[String]) {
+    let mut printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
+    for note in notes.iter().filter(|note| printed.insert((*note).clone())) {
         view::tell(&filter::one_line(note));
     }
 }
 
-/// After an attach, which has scrolled them away before they could be read.
+/// Prints the warnings again after an attach, which scrolled them away before the user could read them.
 pub(super) fn repeat_warnings() {
-    let told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
-    for warning in told.iter().filter(|note| note.starts_with("warning:")) {
+    let printed = PRINTED_NOTES.lock().unwrap_or_else(PoisonError::into_inner);
+    for warning in printed.iter().filter(|note| note.starts_with("warning:")) {
         view::tell(&filter::one_line(warning));
     }
 }

@@ -1,4 +1,5 @@
-//! `up`: starts a cluster on this machine, a new one or the existing one.
+//! The `up` command, which starts a cluster on this machine, and creates it first if there is none. A supervisor process restarts
+//! its nodes and agents when they die. The `Record` is the file that lists these processes.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::args::{Output, UpArgs};
 use crate::check::Check;
 use crate::context::LOCAL;
 use crate::errors::{Exit, Failure, Result};
-use crate::local::child::Readers;
+use crate::local::child::LogFormat;
 use crate::local::foreground::Tails;
 use crate::local::programs::Programs;
 use crate::local::record::Record;
@@ -21,13 +22,13 @@ use crate::local::{Layout, logout, servers, start, stop};
 use crate::view;
 use crate::view::json::{self, Object};
 
-/// What the smallest cluster needs.
+/// The number of threads that the smallest cluster needs.
 const THREADS_MIN: usize = 32;
 
-/// Starts what is missing and waits until it answers.
+/// Starts the processes that are not running, and waits until the cluster is ready.
 ///
 /// # Errors
-/// A count this release cannot do, a taken port, a missing program, or what died while starting.
+/// Fails when the number of nodes is invalid, a port is taken, a program is missing, or a process dies while starting.
 pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     let layout = Layout::of_user()?;
     start::counts(&args, Record::load(&layout)?.as_ref())?;
@@ -37,7 +38,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     let programs = Programs::find()?;
     servers::start(&layout, &args, Record::load(&layout)?.as_ref()).await?;
     let record = start::prepare(&app.globals, &layout, &programs, &args).await?;
-    // Everything below talks to this cluster, whatever context is set elsewhere.
+    // The code below must talk to the local cluster, even if the user has selected another one.
     let local = App::new(app.globals.with_context(LOCAL));
     if args.foreground {
         crate::signals::leave_to_command();
@@ -47,7 +48,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     start::until_ready(&local, &layout, &programs).await?;
     drop(lock);
     let record = Record::load(&layout)?.unwrap_or(record);
-    start::say_ready(&record);
+    start::print_ready(&record);
     if let Some(Check { detail, next: Some(next), .. }) = logout::check(&record) {
         view::tell(&format!("warning: {detail}; to prevent that: {next}"));
     }
@@ -69,12 +70,12 @@ async fn foreground(app: &App, layout: &Layout, programs: &Programs, record: Rec
     }
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut tails = Tails::new(&record);
-    let mut supervisor = Supervisor::new(layout.clone(), Readers::Person)?;
+    let mut supervisor = Supervisor::new(layout.clone(), LogFormat::Human)?;
     let ready = async {
-        // The supervisor writes the record that this looks at.
+        // Give the supervisor time to write the record, which `until_ready` reads.
         tokio::time::sleep(Duration::from_millis(50)).await;
         start::until_ready(app, layout, programs).await?;
-        start::say_ready(&record);
+        start::print_ready(&record);
         view::tell("Ctrl-C stops everything");
         std::future::pending::<Result<()>>().await
     };

@@ -1,4 +1,4 @@
-//! `users`: who may do what.
+//! The `users` command, which manages people, their roles, and the browsers that they have admitted to the web page.
 
 use std::process::ExitCode;
 
@@ -31,7 +31,7 @@ enum UsersCommand {
     Set {
         #[arg(add = complete::users())]
         user: String,
-        /// Each includes those before it.
+        /// The role; each one includes the rights of those before it.
         #[arg(long = "as", ignore_case = true, value_parser = ["none", "viewer", "developer", "operator", "admin"])]
         role: String,
         /// Only in these projects.
@@ -49,7 +49,7 @@ enum UsersCommand {
         after_help = "Examples:\n  stratavore users devices\n  stratavore users devices --remove 3f2a9c1b7e"
     )]
     Devices {
-        /// Revoke this one's access.
+        /// Revoke this browser's access.
         #[arg(long, value_name = "DEVICE")]
         remove: Option<String>,
     },
@@ -67,8 +67,10 @@ enum UsersCommand {
     },
 }
 
+/// Runs a subcommand of `users`.
+///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
     match args.command.unwrap_or(UsersCommand::List) {
         UsersCommand::List => {
@@ -76,10 +78,10 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
             view::user::print(app.output(), &app.client()?.read("list the users", call).await?.users)?;
         }
         UsersCommand::Set { user, role, projects, keep, request_id } => {
-            let doing = format!("set the roles of {user}");
+            let operation = format!("set the roles of {user}");
             let request = SetRolesRequest {
                 request_id: String::new(),
-                user: name(&user),
+                user: user_name(&user),
                 role: role.to_lowercase(),
                 projects,
                 keeps_others: keep,
@@ -89,7 +91,7 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
             };
             view::user::print(
                 app.output(),
-                app.client()?.mutate(&doing, request_id, call).await?.user.as_slice(),
+                app.client()?.mutate(&operation, request_id, call).await?.user.as_slice(),
             )?;
         }
         UsersCommand::Devices { remove: None } => {
@@ -108,7 +110,7 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
         UsersCommand::Remove { user, yes, request_id } => {
             confirm_or_abort(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;
             let call = async |channel, request_id| {
-                client::users(channel).remove_user(RemoveUserRequest { request_id, user: name(&user) }).await
+                client::users(channel).remove_user(RemoveUserRequest { request_id, user: user_name(&user) }).await
             };
             app.client()?.mutate(&format!("remove {user}"), request_id, call).await?;
             view::tell(&format!("{user} is removed; their runners and sessions stay with their projects"));
@@ -117,7 +119,7 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
     OK
 }
 
-/// The audit log and `runners --verbose` write `user/NAME`.
-fn name(typed: &str) -> String {
+/// Normalises a typed user name. It accepts `user/NAME`, because the audit log and `runners --verbose` print that form.
+fn user_name(typed: &str) -> String {
     typed.strip_prefix("user/").unwrap_or(typed).to_lowercase()
 }

@@ -1,4 +1,4 @@
-//! `version`: this program's, and the node's if one can be asked at once.
+//! The `version` command, which prints this program's version, and also a node's if one answers quickly.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::errors::Result;
 use crate::view;
 use crate::view::json::{self, Object};
 
-/// Nobody waits long for a version.
-const NODE_WITHIN: Duration = Duration::from_secs(1);
+/// The timeout is short, so that `version` stays fast when the cluster is down.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize)]
 struct VersionJson {
@@ -27,10 +27,10 @@ struct VersionJson {
 /// Prints the versions.
 ///
 /// # Errors
-/// When stdout is closed; an unreachable node is not an error.
+/// Fails when stdout is closed; an unreachable node is not an error.
 pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     let client = env!("CARGO_PKG_VERSION");
-    let node = ask(app).await.ok();
+    let node = node_version(app).await.ok();
     if app.output() == Output::Json {
         let (node, cluster) = node.unzip();
         json::print(&Object::new("Version", VersionJson { client, node, cluster }))?;
@@ -44,12 +44,13 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
     OK
 }
 
-async fn ask(app: &App) -> Result<(String, String)> {
-    let asked = app.client()?.read_within(NODE_WITHIN, "ask for the version", async |channel| {
+/// Returns a node's version and the cluster's id.
+async fn node_version(app: &App) -> Result<(String, String)> {
+    let request = app.client()?.read_within(NODE_TIMEOUT, "ask for the version", async |channel| {
         client::cluster(channel)
             .get_status(GetStatusRequest { read: Some(ReadOptions { stale: true }), local: false })
             .await
     });
-    let status = asked.await?;
+    let status = request.await?;
     Ok((status.version, status.cluster_id))
 }

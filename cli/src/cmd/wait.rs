@@ -1,4 +1,4 @@
-//! `wait`: until a runner ends, or reaches a state.
+//! The `wait` command, which waits until a runner ends or reaches a given state.
 
 use std::process::ExitCode;
 
@@ -26,41 +26,41 @@ pub(crate) struct WaitArgs {
     pub(crate) propagate_exit: bool,
 }
 
-/// What a runner's present state means to the one who waits.
+/// Whether a runner has reached the state that the command waits for.
 #[derive(Debug, PartialEq, Eq)]
 enum WaitOutcome {
     Reached,
     NotYet,
-    /// It ended without getting there.
+    /// The runner has ended without reaching that state.
     Never,
 }
 
-/// Waits, without limit unless `--timeout` says one.
+/// Waits for the runner. There is no time limit unless `--timeout` is given.
 ///
 /// # Errors
-/// Exit 8 when the time is over, 5 when the state can no longer be reached.
+/// Fails with exit code 8 on timeout, and with exit code 5 when the state can no longer be reached.
 pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
     let wanted = args.state;
     let max_wait = app.globals.timeout;
     let mut runner = describe::get(app, &args.runner).await?.runner.unwrap_or_default();
     match max_wait {
-        None => until(app, &mut runner, wanted).await?,
-        Some(max_wait) => match tokio::time::timeout(max_wait, until(app, &mut runner, wanted)).await {
+        None => watch_until(app, &mut runner, wanted).await?,
+        Some(max_wait) => match tokio::time::timeout(max_wait, watch_until(app, &mut runner, wanted)).await {
             Ok(result) => result?,
-            Err(_) => return Err(overdue(&runner, wanted, max_wait)),
+            Err(_) => return Err(timeout_failure(&runner, wanted, max_wait)),
         },
     }
-    if judge(&runner, wanted) != WaitOutcome::Reached {
-        return Err(never(&runner, wanted));
+    if wait_outcome(&runner, wanted) != WaitOutcome::Reached {
+        return Err(unreachable_state_failure(&runner, wanted));
     }
     view::runner::print(app.output(), std::slice::from_ref(&runner), false)?;
-    if args.propagate_exit { Ok(propagated(&runner)) } else { OK }
+    if args.propagate_exit { Ok(propagated_exit_code(&runner)) } else { OK }
 }
 
-async fn until(app: &App, runner: &mut Runner, wanted: Option<State>) -> Result<()> {
+async fn watch_until(app: &App, runner: &mut Runner, wanted: Option<State>) -> Result<()> {
     let filter = RunnerFilter { runners: vec![runner.id.clone()], include_ended: true, ..Default::default() };
     let mut changes = Changes::new(app, filter);
-    while judge(runner, wanted) == WaitOutcome::NotYet {
+    while wait_outcome(runner, wanted) == WaitOutcome::NotYet {
         let change = changes.next().await?;
         if change.removed.contains(&runner.id) {
             return Err(Failure::new(Exit::NotFound, format!("cannot wait for {}", runner.name))
@@ -74,18 +74,18 @@ async fn until(app: &App, runner: &mut Runner, wanted: Option<State>) -> Result<
     Ok(())
 }
 
-fn judge(runner: &Runner, wanted: Option<State>) -> WaitOutcome {
+fn wait_outcome(runner: &Runner, wanted: Option<State>) -> WaitOutcome {
     let ended = view::runner::is_ended(runner);
     match wanted {
         None if ended => WaitOutcome::Reached,
-        Some(state) if runner.state() == state.wire() => WaitOutcome::Reached,
+        Some(state) if runner.state() == state.to_proto() => WaitOutcome::Reached,
         Some(_) if ended => WaitOutcome::Never,
         _ => WaitOutcome::NotYet,
     }
 }
 
-/// The command's own exit code, or 128 + signal; a runner that never started has neither.
-fn propagated(runner: &Runner) -> ExitCode {
+/// Returns the command's exit code, or 128 plus the signal that ended it. For a runner that never started it returns 1.
+fn propagated_exit_code(runner: &Runner) -> ExitCode {
     let code = match runner.exit.as_ref().map(|exit| (exit.code, exit.signal)) {
         Some((_, Some(signal))) => 128 + signal,
         Some((Some(code), None)) => code,
@@ -94,11 +94,11 @@ fn propagated(runner: &Runner) -> ExitCode {
     ExitCode::from(u8::try_from(code & 0xff).unwrap_or(u8::MAX))
 }
 
-fn overdue(runner: &Runner, wanted: Option<State>, max_wait: std::time::Duration) -> Failure {
+fn timeout_failure(runner: &Runner, wanted: Option<State>, max_wait: std::time::Duration) -> Failure {
     let name = &runner.name;
     let what = wanted.map_or_else(
         || "has not ended".to_owned(),
-        |state| format!("is not {}", view::runner::state_word(state.wire())),
+        |state| format!("is not {}", view::runner::state_word(state.to_proto())),
     );
     let state = view::runner::state_word(runner.state());
     let why = if runner.reason.is_empty() { String::new() } else { format!(" ({})", runner.reason) };
@@ -107,8 +107,8 @@ fn overdue(runner: &Runner, wanted: Option<State>, max_wait: std::time::Duration
         .next(format!("stratavore explain {name}"))
 }
 
-fn never(runner: &Runner, wanted: Option<State>) -> Failure {
-    let wanted = wanted.map_or("", |state| view::runner::state_word(state.wire()));
+fn unreachable_state_failure(runner: &Runner, wanted: Option<State>) -> Failure {
+    let wanted = wanted.map_or("", |state| view::runner::state_word(state.to_proto()));
     let how = runner.exit.as_ref().map_or_else(|| runner.reason.clone(), view::runner::exit_detail);
     Failure::new(Exit::Conflict, format!("{} will not be {wanted}", runner.name))
         .cause(format!("it is {}: {how}", view::runner::state_word(runner.state())))
@@ -126,23 +126,23 @@ mod tests {
     }
 
     #[test]
-    fn the_end_or_the_state_asked_for() {
-        assert_eq!(judge(&runner(RunnerState::Running), None), WaitOutcome::NotYet);
-        assert_eq!(judge(&runner(RunnerState::Failed), None), WaitOutcome::Reached);
-        assert_eq!(judge(&runner(RunnerState::Running), Some(State::Running)), WaitOutcome::Reached);
-        assert_eq!(judge(&runner(RunnerState::Terminated), Some(State::Running)), WaitOutcome::Never);
-        assert_eq!(judge(&runner(RunnerState::Pending), Some(State::Running)), WaitOutcome::NotYet);
-        assert_eq!(judge(&runner(RunnerState::Lost), None), WaitOutcome::NotYet);
+    fn the_wait_ends_at_the_wanted_state_or_when_the_runner_ends() {
+        assert_eq!(wait_outcome(&runner(RunnerState::Running), None), WaitOutcome::NotYet);
+        assert_eq!(wait_outcome(&runner(RunnerState::Failed), None), WaitOutcome::Reached);
+        assert_eq!(wait_outcome(&runner(RunnerState::Running), Some(State::Running)), WaitOutcome::Reached);
+        assert_eq!(wait_outcome(&runner(RunnerState::Terminated), Some(State::Running)), WaitOutcome::Never);
+        assert_eq!(wait_outcome(&runner(RunnerState::Pending), Some(State::Running)), WaitOutcome::NotYet);
+        assert_eq!(wait_outcome(&runner(RunnerState::Lost), None), WaitOutcome::NotYet);
     }
 
     #[test]
     fn exit_codes_are_propagated_as_a_shell_would() {
         let mut ended = runner(RunnerState::Terminated);
         ended.exit = Some(v1::Exit { code: Some(3), ..Default::default() });
-        assert_eq!(format!("{:?}", propagated(&ended)), format!("{:?}", ExitCode::from(3)));
+        assert_eq!(format!("{:?}", propagated_exit_code(&ended)), format!("{:?}", ExitCode::from(3)));
         ended.exit = Some(v1::Exit { signal: Some(9), ..Default::default() });
-        assert_eq!(format!("{:?}", propagated(&ended)), format!("{:?}", ExitCode::from(137)));
+        assert_eq!(format!("{:?}", propagated_exit_code(&ended)), format!("{:?}", ExitCode::from(137)));
         ended.exit = None;
-        assert_eq!(format!("{:?}", propagated(&ended)), format!("{:?}", ExitCode::from(1)));
+        assert_eq!(format!("{:?}", propagated_exit_code(&ended)), format!("{:?}", ExitCode::from(1)));
     }
 }

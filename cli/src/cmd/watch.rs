@@ -1,4 +1,5 @@
-//! `watch`: runners as they change, by a stream from the node and not by asking again and again.
+//! The `watch` command, which shows runners as they change. It uses a stream from the node instead of polling. Other commands
+//! that wait for runners use the same stream through [`Changes`].
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -24,11 +25,11 @@ use crate::view::{self, json};
 /// Pause before a lost stream is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// Ages move on even when nothing happens.
+/// The table is redrawn this often even without changes, to update the AGE column.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// However many changes come, the table is drawn at most this often.
-const FRAME: Duration = Duration::from_millis(100);
+const FRAME_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WatchArgs {
@@ -38,7 +39,7 @@ pub(crate) struct WatchArgs {
     /// Only this project's runners.
     #[arg(long, conflicts_with = "only", add = complete::projects())]
     pub(crate) project: Option<String>,
-    /// Begin with the live ones only, as on a terminal; a pipe gets the ended ones too.
+    /// Start with the live runners only, as on a terminal; by default a pipe also gets the ended ones.
     #[arg(long)]
     pub(crate) live: bool,
 }
@@ -46,7 +47,7 @@ pub(crate) struct WatchArgs {
 /// Shows the runners until interrupted.
 ///
 /// # Errors
-/// The cluster's refusal.
+/// Fails when the cluster refuses the request or cannot be reached.
 pub(crate) async fn run(app: &App, args: WatchArgs) -> Result<ExitCode> {
     let project = args.project.or(args.only).unwrap_or_default();
     let filter = RunnerFilter { project, ..Default::default() };
@@ -76,11 +77,12 @@ fn line(runner: &Runner) -> String {
     crate::filter::one_line(&text) + "\n"
 }
 
-/// One table, drawn in place; what ended stays until the next one of its name.
+/// Draws the table of runners, and keeps redrawing it in place. A runner that ends stays in the table until the cluster removes
+/// its record.
 async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
-    let mut shown = Shown::default();
+    let mut visible = VisibleRunners::default();
     let mut lines_drawn = 0;
-    // As a stream, a call that is still being opened survives the time for a frame.
+    // Wrap the changes in a `Stream`, so that the timeout below does not cancel a call that is still being opened.
     let mut changes =
         Box::pin(futures::stream::unfold(
             changes,
@@ -89,28 +91,28 @@ async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
     let (mut earliest, mut due) = (Instant::now(), Instant::now());
     loop {
         if let Ok(Some(change)) = tokio::time::timeout_at(due, changes.next()).await {
-            shown.take(change?);
+            visible.apply(change?);
             due = earliest;
             if Instant::now() < due {
                 continue;
             }
         }
         due = Instant::now() + REDRAW_INTERVAL;
-        if !shown.complete {
+        if !visible.has_initial_list {
             continue;
         }
-        earliest = Instant::now() + FRAME;
-        let rows = shown.rows();
+        earliest = Instant::now() + FRAME_INTERVAL_MIN;
+        let rows = visible.rows();
         let mut text = view::runner::table(&rows, false).render(view::table::stdout_columns());
-        if rows.len() < shown.runners.len() {
-            writeln!(text, "… {} more", shown.runners.len() - rows.len()).ok();
+        if rows.len() < visible.runners.len() {
+            writeln!(text, "… {} more", visible.runners.len() - rows.len()).ok();
         }
         let mut frame = String::new();
         if lines_drawn > 0 {
             // Writing into a String cannot fail.
             write!(frame, "\x1b[{lines_drawn}A").ok();
         }
-        // A line that wrapped would spoil the count of lines.
+        // Turn line wrapping off, because a wrapped line would make `lines_drawn` wrong.
         frame.push_str("\r\x1b[?7l");
         let has_colours = anstream::AutoStream::choice(&std::io::stdout()) != anstream::ColorChoice::Never;
         let text = if has_colours { text } else { anstream::adapter::strip_str(&text).to_string() };
@@ -119,32 +121,32 @@ async fn redraw(changes: &mut Changes<'_>) -> Result<ExitCode> {
         }
         frame.push_str("\x1b[J\x1b[?7h");
         lines_drawn = text.lines().count();
-        // Not by `view::print`, which under NO_COLOR takes out the cursor's moves too.
+        // `view::print` is not used, because with NO_COLOR it would also strip the cursor movements.
         raw::Sink::stdout()?.write(frame.as_bytes())?;
     }
 }
 
 #[derive(Debug, Default)]
-struct Shown {
+struct VisibleRunners {
     runners: BTreeMap<String, Runner>,
-    /// The state at subscription has come in whole; what ended before it is not shown.
-    complete: bool,
+    /// Whether the initial list of runners has arrived completely. Ended runners in that list are not shown.
+    has_initial_list: bool,
 }
 
-impl Shown {
-    fn take(&mut self, change: WatchRunnersResponse) {
+impl VisibleRunners {
+    fn apply(&mut self, change: WatchRunnersResponse) {
         for runner in change.runners {
-            if self.complete || !view::runner::is_ended(&runner) {
+            if self.has_initial_list || !view::runner::is_ended(&runner) {
                 self.runners.insert(runner.id.clone(), runner);
             }
         }
         for id in change.removed {
             self.runners.remove(&id);
         }
-        self.complete |= change.snapshot_end;
+        self.has_initial_list |= change.snapshot_end;
     }
 
-    /// As many as fit a terminal, the newest last. Ended ones give way first.
+    /// Returns as many runners as fit the terminal, the newest last. Ended runners are dropped first.
     fn rows(&self) -> Vec<Runner> {
         let mut rows: Vec<&Runner> = self.runners.values().collect();
         let fit = raw::window_size().map_or(usize::MAX, |size| (size.rows as usize).saturating_sub(2));
@@ -163,8 +165,8 @@ impl Shown {
     }
 }
 
-/// The changes of some runners. A lost stream is opened again, and begins with their present state, so nothing is
-/// missed.
+/// A stream of changes to the runners that match a filter. A lost stream is reopened and starts with the runners' current state,
+/// so no final state is missed.
 #[derive(Debug)]
 pub(crate) struct Changes<'a> {
     app: &'a App,
@@ -175,15 +177,16 @@ pub(crate) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Nothing is asked before the first [`Self::next`].
+    /// The stream is opened by the first call of [`Self::next`].
     pub(crate) fn new(app: &'a App, filter: RunnerFilter) -> Self {
         Self { app, filter, stream: None, opened: false, ended_after_unix_ms: 0 }
     }
 
-    /// The next change. Cancel-safe, but for a stream that is just being opened.
+    /// Returns the next change. It is cancel-safe, except that cancelling it while the stream is being opened discards that
+    /// attempt.
     ///
     /// # Errors
-    /// The cluster's refusal, or exit 7 when no node replies any more.
+    /// Fails when the cluster refuses the request, or when no node replies any more.
     pub(crate) async fn next(&mut self) -> Result<WatchRunnersResponse> {
         loop {
             let stream = match &mut self.stream {
@@ -236,19 +239,19 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_before_is_not_shown_and_what_ends_now_is() {
-        let mut shown = Shown::default();
-        shown.take(WatchRunnersResponse {
+    fn only_runners_that_end_during_the_watch_are_shown_as_ended() {
+        let mut visible = VisibleRunners::default();
+        visible.apply(WatchRunnersResponse {
             runners: vec![runner("old", RunnerState::Terminated), runner("live", RunnerState::Running)],
             snapshot_end: true,
             ..Default::default()
         });
-        shown.take(WatchRunnersResponse {
+        visible.apply(WatchRunnersResponse {
             runners: vec![runner("live", RunnerState::Failed)],
             ..Default::default()
         });
-        assert_eq!(shown.rows().iter().map(|r| r.id.as_str()).collect::<Vec<_>>(), ["live"]);
-        shown.take(WatchRunnersResponse { removed: vec!["live".to_owned()], ..Default::default() });
-        assert!(shown.rows().is_empty());
+        assert_eq!(visible.rows().iter().map(|r| r.id.as_str()).collect::<Vec<_>>(), ["live"]);
+        visible.apply(WatchRunnersResponse { removed: vec!["live".to_owned()], ..Default::default() });
+        assert!(visible.rows().is_empty());
     }
 }

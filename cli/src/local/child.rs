@@ -1,5 +1,5 @@
-//! Starting nodes, agents and the supervisor, each in a process group of its own, so that Ctrl-C in a terminal
-//! reaches none of them.
+//! Starts the nodes and agents (the members) of the local cluster that `up` runs on this machine. Each gets its own process
+//! group, so that Ctrl-C in a terminal does not reach it.
 
 use std::io;
 use std::process::Stdio;
@@ -12,16 +12,16 @@ use super::programs::Programs;
 use super::record::Member;
 use super::servers::Servers;
 
-/// For whom the logs are written.
+/// The format in which the members write their logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Readers {
-    /// Programs, later.
-    Programs,
-    /// A person, now.
-    Person,
+pub(crate) enum LogFormat {
+    /// The members' default for a file, which is JSON.
+    Json,
+    /// Readable text, for `up --foreground`.
+    Human,
 }
 
-/// The command that runs a member.
+/// Builds the command that runs a member. A member with ports is a node, and any other is an agent.
 pub(crate) fn member_command(programs: &Programs, member: &Member) -> Command {
     let program = if member.ports.is_some() { &programs.node } else { &programs.agent };
     let mut command = Command::new(program);
@@ -33,22 +33,23 @@ pub(crate) fn member_command(programs: &Programs, member: &Member) -> Command {
     command
 }
 
-/// Starts a member, its log in its file.
+/// Starts a member, with its output appended to its log file.
 ///
 /// # Errors
-/// When the program or its log cannot be used.
+/// Fails when the program or its log cannot be used.
 pub(crate) fn start(
     layout: &Layout,
     programs: &Programs,
     member: &Member,
-    readers: Readers,
+    log_format: LogFormat,
 ) -> io::Result<Child> {
     let mut command = member_command(programs, member);
-    if readers == Readers::Person {
+    if log_format == LogFormat::Human {
         command.args(["--log-format", "human"]);
     }
     if member.ports.is_some() {
-        // What `up` has checked; an unreadable file stops no node.
+        // Point the node at the local Postgres and RabbitMQ, if any. `up` has already checked their file, so an error here does
+        // not stop the node.
         command.envs(Servers::load(layout).unwrap_or_default().environment());
     }
     let log = open_log(&member.log)?;

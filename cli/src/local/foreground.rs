@@ -1,6 +1,8 @@
-//! `up --foreground`: every log in one terminal, each line with the name of its process in front.
+//! Shows the logs of all processes of the local cluster in one terminal, for `up --foreground`. Each line is prefixed with the
+//! name of its process.
 //!
-//! The processes log to their files as usual, and the files are shown: a process must not fail because a terminal is gone.
+//! The processes write to their log files as usual, and this module follows the files. That way no process fails when the
+//! terminal goes away.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -12,12 +14,12 @@ use crate::filter;
 use crate::view;
 
 /// Poll interval for the logs.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Bytes read per poll; more waits for the next.
+/// The most bytes that are read from one log in one poll.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
-/// The logs of a local cluster, from now on.
+/// Follows the log files of all nodes and agents.
 #[derive(Debug)]
 pub(crate) struct Tails(Vec<Tail>);
 
@@ -27,7 +29,7 @@ struct Tail {
     path: PathBuf,
     offset: u64,
     /// The beginning of a line that is not complete yet.
-    begun: Vec<u8>,
+    partial_line: Vec<u8>,
 }
 
 impl Tails {
@@ -37,20 +39,20 @@ impl Tails {
             name: name.to_owned(),
             path: path.clone(),
             offset: std::fs::metadata(path).map_or(0, |metadata| metadata.len()),
-            begun: Vec::new(),
+            partial_line: Vec::new(),
         };
         Self(record.members().map(|member| tail(&member.name, &member.log)).collect())
     }
 
-    /// Shows new lines for ever.
+    /// Prints new lines until the future is dropped.
     pub(crate) async fn run(&mut self) {
         loop {
             self.show();
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Shows what is new.
+    /// Prints the lines that were added since the last call.
     pub(crate) fn show(&mut self) {
         for tail in &mut self.0 {
             for line in tail.lines() {
@@ -62,22 +64,22 @@ impl Tails {
 
 impl Tail {
     fn lines(&mut self) -> Vec<String> {
-        // A log that is not there yet, or cannot be read now, is looked at again.
+        // If the log is missing or unreadable, the next poll tries again.
         self.read().unwrap_or(0);
-        let Some(end) = self.begun.iter().rposition(|byte| *byte == b'\n') else { return Vec::new() };
-        let rest = self.begun.split_off(end + 1);
-        let complete = std::mem::replace(&mut self.begun, rest);
+        let Some(end) = self.partial_line.iter().rposition(|byte| *byte == b'\n') else { return Vec::new() };
+        let rest = self.partial_line.split_off(end + 1);
+        let complete = std::mem::replace(&mut self.partial_line, rest);
         String::from_utf8_lossy(&complete).lines().map(str::to_owned).collect()
     }
 
     fn read(&mut self) -> std::io::Result<usize> {
         let mut file = File::open(&self.path)?;
         if file.metadata()?.len() < self.offset {
-            // It was begun anew.
+            // The log was rotated or truncated.
             self.offset = 0;
         }
         file.seek(SeekFrom::Start(self.offset))?;
-        let read = file.take(CHUNK_BYTES).read_to_end(&mut self.begun)?;
+        let read = file.take(CHUNK_BYTES).read_to_end(&mut self.partial_line)?;
         self.offset += read as u64;
         Ok(read)
     }
@@ -91,7 +93,7 @@ mod tests {
     fn complete_new_lines_are_shown_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.log");
-        let mut tail = Tail { name: "x".to_owned(), path: path.clone(), offset: 0, begun: Vec::new() };
+        let mut tail = Tail { name: "x".to_owned(), path: path.clone(), offset: 0, partial_line: Vec::new() };
         assert!(tail.lines().is_empty());
         std::fs::write(&path, "a\nb").unwrap();
         assert_eq!(tail.lines(), ["a"]);

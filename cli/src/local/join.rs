@@ -1,41 +1,42 @@
-//! Joins further nodes and the agents to the local cluster as any outside machine would, each with its own token.
+//! Joins the further nodes and the agents (the members) to the local cluster that `up` starts. Each joins with its own token,
+//! exactly as a remote machine would. The supervisor process then starts it.
 
 use tokio::process::Command;
 
 use super::programs::Programs;
 use super::record::{Member, Record};
-use super::supervisor::nudge_supervisor;
+use super::supervisor::wake_supervisor;
 use super::{Layout, ports, tool};
 use crate::app::App;
 use crate::errors::Result;
 use crate::token::{self, TokenRole, TokenSpec};
 use crate::view;
 
-/// Joins every member that has not joined yet, nodes first, one at a time: each takes a few milliseconds.
+/// Joins every member that has not joined yet, nodes first. They join one at a time, since each takes only a few milliseconds.
 ///
 /// # Errors
-/// The joining program's error.
-pub(crate) async fn all(app: &App, layout: &Layout, programs: &Programs, record: &Record) -> Result<()> {
-    let servers = servers(layout, record);
+/// Returns the error of the `join` command that failed.
+pub(crate) async fn join_members(app: &App, layout: &Layout, programs: &Programs, record: &Record) -> Result<()> {
+    let servers = join_addresses(layout, record);
     for node in record.nodes.iter().filter(|node| !layout.is_initialised(&node.name)) {
         let mut command = Command::new(&programs.node);
         command.arg("join").arg("--advertise").arg(record.listen.to_string());
         command.args(node.ports.map(ports::Ports::flags).unwrap_or_default());
         join(app, layout, command, TokenRole::Node, node, &servers).await?;
-        // A registered node that is not running holds up the others.
-        nudge_supervisor(layout)?;
+        // Have the node started at once, because a node that has joined but is not running delays the joins of the others.
+        wake_supervisor(layout)?;
     }
     for agent in record.agents.iter().filter(|agent| !layout.has_joined(&agent.name)) {
         let mut command = Command::new(&programs.agent);
         command.arg("join").arg("--name").arg(&agent.name);
         join(app, layout, command, TokenRole::Host, agent, &servers).await?;
-        nudge_supervisor(layout)?;
+        wake_supervisor(layout)?;
     }
     Ok(())
 }
 
-/// Join addresses of the nodes that are part of the cluster already.
-fn servers(layout: &Layout, record: &Record) -> String {
+/// Returns the join addresses of the nodes that are already in the cluster, separated by commas.
+fn join_addresses(layout: &Layout, record: &Record) -> String {
     let nodes = record.nodes.iter().filter(|node| layout.is_initialised(&node.name));
     let ports = nodes.filter_map(|node| node.ports);
     let addresses = ports.map(|ports| std::net::SocketAddr::from((record.listen, ports.join)).to_string());
@@ -50,11 +51,11 @@ async fn join(
     member: &Member,
     servers: &str,
 ) -> Result<()> {
-    let wanted = TokenSpec { role, roles: None, ttl: None, labels: Vec::new(), request_id: None };
-    let (token, _) = token::create(app, wanted).await?;
+    let spec = TokenSpec { role, roles: None, ttl: None, labels: Vec::new(), request_id: None };
+    let (token, _) = token::create(app, spec).await?;
     command.arg("--data-dir").arg(&member.data_dir).arg("--server").arg(servers).args(["--token-file", "-"]);
-    let doing = format!("let {} join", member.name);
-    tool::run(command, Some(&token.reveal()), &layout.log(&member.name), &doing).await?;
+    let operation = format!("let {} join", member.name);
+    tool::run(command, Some(&token.reveal()), &layout.log(&member.name), &operation).await?;
     view::tell(&format!("{} has joined", member.name));
     Ok(())
 }
@@ -73,6 +74,6 @@ mod tests {
             std::fs::create_dir(layout.data(name)).unwrap();
             std::fs::write(layout.data(name).join("node.json"), "{}").unwrap();
         }
-        assert_eq!(servers(&layout, &record), "127.0.0.1:4,127.0.0.1:24");
+        assert_eq!(join_addresses(&layout, &record), "127.0.0.1:4,127.0.0.1:24");
     }
 }

@@ -1,4 +1,4 @@
-//! The log files of the local cluster's programs.
+//! Opens and reads the log files of the processes in the local cluster that `up` starts.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -7,10 +7,10 @@ use std::path::Path;
 /// A log longer than this is rotated at the next start; one old log is kept beside it.
 const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Opens a log to append to, setting a long one aside first.
+/// Opens a log for appending, and rotates it first if it is too long.
 ///
 /// # Errors
-/// When the disk refuses.
+/// Fails when the file cannot be renamed or opened.
 pub(crate) fn open_log(path: &Path) -> io::Result<std::fs::File> {
     if std::fs::metadata(path).is_ok_and(|metadata| metadata.len() > LOG_BYTES_MAX) {
         std::fs::rename(path, path.with_extension("log.1"))?;
@@ -18,7 +18,8 @@ pub(crate) fn open_log(path: &Path) -> io::Result<std::fs::File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// The last lines of a log, for an error message: its last `error:` and what follows, else its last line.
+/// Summarises a log for an error message. Returns its last `error:` line with the `cause:` and `next:` lines that follow, or else
+/// its last line.
 pub(crate) fn log_tail(path: &Path) -> String {
     let text =
         std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
@@ -26,9 +27,9 @@ pub(crate) fn log_tail(path: &Path) -> String {
     let Some(at) = lines.iter().rposition(|line| line.starts_with("error: ")) else {
         return lines.last().copied().unwrap_or("its log is empty").to_owned();
     };
-    let said = |label| lines[at..].iter().take(3).find_map(|line| line.strip_prefix(label));
-    let said = [said("error: "), said("cause: "), said("next: ")];
-    said.into_iter().flatten().collect::<Vec<_>>().join("; ")
+    let find = |label| lines[at..].iter().take(3).find_map(|line| line.strip_prefix(label));
+    let parts = [find("error: "), find("cause: "), find("next: ")];
+    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 #[cfg(test)]

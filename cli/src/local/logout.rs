@@ -1,4 +1,5 @@
-//! Whether the local cluster outlives its owner's logout. Leaving the terminal is not enough where systemd-logind runs.
+//! Checks whether the local cluster that `up` starts will survive its owner's logout. Detaching from the terminal is not enough,
+//! because systemd-logind may kill all processes of a user who logs out.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,15 +7,15 @@ use std::process::Command;
 use super::record::Record;
 use crate::check::Check;
 
-/// A warning when it does not.
+/// Returns a warning if systemd will kill the cluster at logout.
 pub(crate) fn check(record: &Record) -> Option<Check> {
-    let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", record.live_supervisor()?.pid)).ok()?;
+    let cgroups = std::fs::read_to_string(format!("/proc/{}/cgroup", record.live_supervisor()?.pid)).ok()?;
     let is_in = |prefix, suffix| {
-        groups.split(['/', '\n']).any(|unit| unit.starts_with(prefix) && unit.ends_with(suffix))
+        cgroups.split(['/', '\n']).any(|unit| unit.starts_with(prefix) && unit.ends_with(suffix))
     };
-    let next = if is_in("user@", ".service") && !lingers()? {
+    let next = if is_in("user@", ".service") && !linger_is_enabled()? {
         "loginctl enable-linger"
-    } else if is_in("session-", ".scope") && kills_sessions() {
+    } else if is_in("session-", ".scope") && logind_kills_user_processes() {
         "loginctl enable-linger, and start it next time with systemd-run --user --scope stratavore up"
     } else {
         return None;
@@ -22,15 +23,16 @@ pub(crate) fn check(record: &Record) -> Option<Check> {
     Some(Check::warn("logout", "systemd ends the local cluster and its runners when you log out", next))
 }
 
-fn lingers() -> Option<bool> {
+/// Whether systemd's "linger" setting is on for this user, which keeps the user's services running after logout.
+fn linger_is_enabled() -> Option<bool> {
     Some(Path::new("/var/lib/systemd/linger").join(output("id", &["-un"])?).exists())
 }
 
-/// Root is excepted unless the administrator says otherwise.
-fn kills_sessions() -> bool {
+/// Whether logind kills a login session's processes at logout. Root is assumed to be exempt, which is logind's default.
+fn logind_kills_user_processes() -> bool {
     !rustix::process::geteuid().is_root()
         && output("loginctl", &["show-session", "--property=KillUserProcesses", "--value"])
-            .is_some_and(|said| said == "yes")
+            .is_some_and(|value| value == "yes")
 }
 
 fn output(program: &str, arguments: &[&str]) -> Option<String> {

@@ -1,4 +1,5 @@
-//! Checks, for `doctor`, what this machine can do for an agent, as far as that is visible without trying it.
+//! The checks of `stratavore doctor` that concern this machine: whether it has what a node or an agent needs. They only read
+//! system files and limits, and start no runner.
 
 use std::path::Path;
 
@@ -8,17 +9,17 @@ use super::record::Record;
 use super::{Layout, logout, programs};
 use crate::check::Check;
 
-/// A node keeps a few hundred files of its database open, an agent a few per runner.
+/// A node keeps a few hundred database files open, and an agent keeps a few files open for each runner.
 const OPEN_FILES_MIN: u64 = 4096;
 
-/// Checks that need no cluster.
+/// Runs all checks of this machine. They need no cluster.
 pub(crate) fn checks() -> Vec<Check> {
     let record = Layout::of_user().and_then(|layout| Record::load(&layout)).ok().flatten();
     let logout = record.as_ref().and_then(logout::check);
-    [programs_found(), cgroups(), namespaces(), open_files()].into_iter().chain(logout).collect()
+    [check_programs(), check_cgroups(), check_namespaces(), check_open_files()].into_iter().chain(logout).collect()
 }
 
-fn programs_found() -> Check {
+fn check_programs() -> Check {
     let missing: Vec<&str> = ["stratavored", "stratavore-agent"]
         .into_iter()
         .filter(|name| programs::find(name).is_err())
@@ -30,7 +31,7 @@ fn programs_found() -> Check {
     Check::warn("programs", detail, "make build; only needed to run nodes or agents on this machine")
 }
 
-fn cgroups() -> Check {
+fn check_cgroups() -> Check {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let Some(mount) = cgroup2_mount(&mounts) else {
         return Check::warn(
@@ -39,8 +40,8 @@ fn cgroups() -> Check {
             "mount -t cgroup2 none /sys/fs/cgroup/unified, or boot with systemd.unified_cgroup_hierarchy=1",
         );
     };
-    let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let path = own.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
+    let own_cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let path = own_cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
     let dir = Path::new(mount).join(path.trim_start_matches('/'));
     let writable = rustix::fs::access(dir.join("cgroup.procs"), rustix::fs::Access::WRITE_OK).is_ok();
     let controllers = std::fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
@@ -50,8 +51,8 @@ fn cgroups() -> Check {
         let detail = format!("{mount} is not ours to write: no limits, and trees are stopped by other means");
         return Check::warn("cgroup v2", detail, "run the agent by the units of `make install`, or as root");
     }
-    let limits = |controller: &str| controllers.contains(controller) || v1_controller(&mounts, controller);
-    if !(limits("memory") && limits("cpu")) {
+    let has_controller = |controller: &str| controllers.contains(controller) || has_v1_controller(&mounts, controller);
+    if !(has_controller("memory") && has_controller("cpu")) {
         let detail = format!("{mount}, writable, with {shown}: limits of memory or CPU may not be enforced");
         return Check::warn("cgroup v2", detail, "leave these controllers to cgroup v2 (cgroup_no_v1=all)");
     }
@@ -67,7 +68,7 @@ fn cgroup2_mount(mounts: &str) -> Option<&str> {
 }
 
 /// Whether a controller is mounted as cgroup v1, and we may use it.
-fn v1_controller(mounts: &str, controller: &str) -> bool {
+fn has_v1_controller(mounts: &str, controller: &str) -> bool {
     mounts.lines().any(|line| {
         let fields: Vec<&str> = line.split(' ').collect();
         let [_, path, "cgroup", options, ..] = fields.as_slice() else { return false };
@@ -76,7 +77,7 @@ fn v1_controller(mounts: &str, controller: &str) -> bool {
     })
 }
 
-fn namespaces() -> Check {
+fn check_namespaces() -> Check {
     if rustix::process::geteuid().is_root() {
         return Check::ok("PID namespaces", "running as root");
     }
@@ -95,7 +96,7 @@ fn namespaces() -> Check {
     )
 }
 
-fn open_files() -> Check {
+fn check_open_files() -> Check {
     let limit = getrlimit(Resource::Nofile);
     match limit.maximum {
         Some(maximum) if maximum < OPEN_FILES_MIN => Check::warn(

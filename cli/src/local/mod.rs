@@ -1,4 +1,5 @@
-//! The cluster of this machine: separate node and agent processes, a supervisor over them, and one state directory.
+//! The local cluster, which `up` starts on this machine. Its nodes and agents are separate processes, and a supervisor process
+//! restarts them when they die. All their files are in one state directory, which [`Layout`] describes.
 
 pub(crate) mod child;
 pub(crate) mod foreground;
@@ -32,10 +33,10 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Below the user's state directory.
+    /// Returns the layout in the user's state directory.
     ///
     /// # Errors
-    /// When there is no home directory.
+    /// Fails when there is no home directory.
     pub(crate) fn of_user() -> Result<Self> {
         let state = dirs::state_dir().map_err(|error| {
             Failure::new(Exit::Generic, "cannot tell where the local cluster is kept")
@@ -45,7 +46,7 @@ impl Layout {
         Ok(Self::at(state.join("local")))
     }
 
-    /// At a directory.
+    /// Returns the layout with `root` as its state directory.
     pub(crate) fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
@@ -70,31 +71,32 @@ impl Layout {
         self.logs().join(format!("{name}.log"))
     }
 
-    /// What runs, and where.
+    /// The file that lists the cluster's processes and ports.
     pub(crate) fn record(&self) -> PathBuf {
         self.root.join("processes.json")
     }
 
-    /// Left by a `down` that could not report to any node which runners it ended. Until that is reported, no agent is started: a restart
-    /// policy would bring those runners back.
-    pub(crate) fn unreported(&self) -> PathBuf {
+    /// A marker file that `down` creates when no node was running to record that the runners were stopped. While it exists, the
+    /// supervisor starts no agent, because restart policies would bring those runners back. The next `up` reports the stops and
+    /// removes it.
+    pub(crate) fn unreported_stop_marker(&self) -> PathBuf {
         self.root.join("ended-untold")
     }
 
-    /// Whether an agent has joined: its identity is the last file of a join.
+    /// Whether an agent has joined the cluster. Its identity file is the last one that a join writes.
     pub(crate) fn has_joined(&self, agent: &str) -> bool {
         self.data(agent).join("agent.json").exists()
     }
 
-    /// Whether a node has been initialised: its identity is the last file of `init`.
+    /// Whether a node has been initialised. Its identity file is the last one that `init` or `join` writes.
     pub(crate) fn is_initialised(&self, node: &str) -> bool {
         self.data(node).join("node.json").exists()
     }
 
-    /// Makes the directories, for this user only.
+    /// Creates the directories, accessible only to this user.
     ///
     /// # Errors
-    /// File system errors.
+    /// Fails when the file system reports an error.
     pub(crate) fn create(&self) -> Result<()> {
         use std::os::unix::fs::DirBuilderExt;
         let make = |path: &Path| std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -105,10 +107,10 @@ impl Layout {
         })
     }
 
-    /// One `up` or `down` at a time; released when dropped.
+    /// Takes the lock that allows only one `up` or `down` at a time. Dropping the file releases it.
     ///
     /// # Errors
-    /// Exit 5 when another one is running.
+    /// Fails with exit code 5 when another `up` or `down` holds the lock.
     pub(crate) fn lock(&self) -> Result<File> {
         let failed = |error: std::io::Error| {
             Failure::new(Exit::Generic, format!("cannot lock {}", self.root.display()))

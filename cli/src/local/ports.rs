@@ -1,4 +1,6 @@
-//! Chooses the local nodes' ports: the requested ones, or else the defaults, moving on to others if those are taken.
+//! Chooses the ports for the nodes of the local cluster that `up` starts. Ports that the user requested are used as they are. The
+//! others come from blocks: block 0 is the defaults, and each further block is [`STEP`] higher. A node gets the first block whose
+//! ports are free.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -20,10 +22,10 @@ pub(crate) struct Ports {
 /// The first node's ports when none are specified.
 const DEFAULT: Ports = Ports { grpc: 50051, quic: 50052, raft: 50053, join: 50054, metrics: 9091 };
 
-/// From one node's ports to the next one's, and from a block that is taken to the next.
+/// The distance between two blocks, and between the requested ports of two consecutive nodes.
 const STEP: u16 = 10;
 
-/// Blocks that are tried: a machine with more local clusters has other problems.
+/// The number of blocks that are tried before giving up.
 const BLOCKS_MAX: u16 = 100;
 
 /// Kinds of port that can be taken.
@@ -44,17 +46,17 @@ pub(crate) fn is_free(listen: IpAddr, kind: Kind, port: u16) -> bool {
     }
 }
 
-/// Ports for `nodes` nodes.
+/// Chooses the ports for `nodes` nodes. `free` says whether a port can be bound.
 ///
 /// # Errors
-/// Exit 5 when a wanted port is taken, 2 when two are the same.
+/// Fails with exit code 5 when a requested port is taken, and with exit code 2 when a port is requested twice.
 pub(crate) fn choose(wanted: PortArgs, nodes: u32, free: impl Fn(Kind, u16) -> bool) -> Result<Vec<Ports>> {
     let mut chosen: Vec<Ports> = Vec::new();
     let (mut block, mut metrics_block) = (0, 0);
     for node in 0..u16::try_from(nodes).unwrap_or(u16::MAX) {
         let wanted = shifted(wanted, node);
         refuse_taken(wanted, &free)?;
-        let unclaimed = |kind, port| free(kind, port) && !chosen.iter().any(|ports| ports.claims(kind, port));
+        let unclaimed = |kind, port| free(kind, port) && !chosen.iter().any(|ports| ports.uses(kind, port));
         let found = (block..BLOCKS_MAX).find_map(|at| {
             let candidate = candidate(wanted, at);
             let fits = [
@@ -75,7 +77,7 @@ pub(crate) fn choose(wanted: PortArgs, nodes: u32, free: impl Fn(Kind, u16) -> b
                 .next("give --grpc-port, --quic-port, --raft-port, --join-port and --metrics-port"));
         };
         ports.metrics = metrics;
-        refuse_equal(ports)?;
+        refuse_duplicates(ports)?;
         (block, metrics_block) = (at + 1, metrics_at + 1);
         chosen.push(ports);
     }
@@ -83,14 +85,14 @@ pub(crate) fn choose(wanted: PortArgs, nodes: u32, free: impl Fn(Kind, u16) -> b
 }
 
 impl Ports {
-    /// As flags of a node.
+    /// Returns the ports as command-line flags for a node.
     pub(crate) fn flags(self) -> Vec<String> {
         let Self { grpc, quic, raft, join, metrics } = self;
         let named = [("grpc", grpc), ("quic", quic), ("raft", raft), ("join", join), ("metrics", metrics)];
         named.into_iter().flat_map(|(name, port)| [format!("--{name}-port"), port.to_string()]).collect()
     }
 
-    fn claims(&self, kind: Kind, port: u16) -> bool {
+    fn uses(&self, kind: Kind, port: u16) -> bool {
         match kind {
             Kind::Udp => self.quic == port,
             Kind::Tcp | Kind::Metrics => [self.grpc, self.raft, self.join, self.metrics].contains(&port),
@@ -98,7 +100,8 @@ impl Ports {
     }
 }
 
-/// The requested ports of a later node are those of the first, shifted by a step.
+/// Returns the requested ports for the node with index `node`. The flags give the first node's ports, and each further node is
+/// one step higher.
 fn shifted(wanted: PortArgs, node: u16) -> PortArgs {
     let shift = |port: Option<u16>, step: u16| port.map(|port| port.saturating_add(node * step));
     PortArgs {
@@ -121,7 +124,7 @@ fn candidate(wanted: PortArgs, block: u16) -> Ports {
     }
 }
 
-/// A requested port is used or refused, never silently replaced.
+/// Fails if a requested port is 0 or taken. Such a port is never silently replaced by another.
 fn refuse_taken(wanted: PortArgs, free: impl Fn(Kind, u16) -> bool) -> Result<()> {
     let named = [
         ("--grpc-port", Kind::Tcp, wanted.grpc_port),
@@ -147,7 +150,7 @@ fn refuse_taken(wanted: PortArgs, free: impl Fn(Kind, u16) -> bool) -> Result<()
     Ok(())
 }
 
-fn refuse_equal(ports: Ports) -> Result<()> {
+fn refuse_duplicates(ports: Ports) -> Result<()> {
     let tcp = [ports.grpc, ports.raft, ports.join, ports.metrics];
     match (0..tcp.len()).find(|at| tcp[..*at].contains(&tcp[*at])) {
         None => Ok(()),
@@ -166,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_taken_when_free() {
+    fn the_defaults_are_used_when_free() {
         assert_eq!(choose(PortArgs::default(), 1, taken(&[])).unwrap(), [DEFAULT]);
     }
 
     #[test]
-    fn a_taken_default_moves_the_block_and_metrics_move_alone() {
+    fn a_taken_default_selects_the_next_block_and_the_metrics_port_is_chosen_separately() {
         let moved = choose(PortArgs::default(), 1, taken(&[50053, 9091, 9092])).unwrap();
         assert_eq!(moved, [Ports { grpc: 50061, quic: 50062, raft: 50063, join: 50064, metrics: 9093 }]);
     }
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_port_is_taken_or_refused() {
+    fn a_requested_port_is_used_or_refused() {
         let wanted = PortArgs { grpc_port: Some(20000), metrics_port: Some(20009), ..Default::default() };
         let ports = choose(wanted, 1, taken(&[50052])).unwrap()[0];
         assert_eq!((ports.grpc, ports.quic, ports.metrics), (20000, 50062, 20009));
@@ -197,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_and_doubled_ports_are_usage_errors() {
+    fn zero_and_duplicate_ports_are_usage_errors() {
         let zero = PortArgs { raft_port: Some(0), ..Default::default() };
         assert_eq!(choose(zero, 1, taken(&[])).unwrap_err().exit(), Exit::Usage);
         let doubled = PortArgs { grpc_port: Some(20000), join_port: Some(20000), ..Default::default() };

@@ -1,4 +1,5 @@
-//! Identifies processes by pid, without mistaking a new process for an old one with the same pid.
+//! Finds, signals and waits for the processes of the local cluster. A process is identified by its pid and its start time, so a
+//! new process that reuses the pid is never mistaken for it.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -18,13 +19,13 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// The running process with this pid.
+    /// Returns the running process with this pid.
     pub(crate) fn find(pid: u32) -> Option<Self> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         parse_stat(&stat).map(|started_ticks| Self { pid, started_ticks })
     }
 
-    /// This program itself.
+    /// Returns the current process.
     pub(crate) fn own() -> Option<Self> {
         Self::find(std::process::id())
     }
@@ -34,53 +35,54 @@ impl Process {
         Self::find(self.pid) == Some(self)
     }
 
-    /// Waits until a dead process's pid is free, or the time is up.
+    /// Waits until this dead process is no longer a zombie, or until `limit` has passed.
     pub(crate) async fn wait_until_reaped(self, limit: Duration) {
-        const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
         let entry = std::path::PathBuf::from(format!("/proc/{}", self.pid));
-        let buried = async {
-            // Another process with that pid is not ours.
+        let reaped = async {
+            // A zombie has an entry in /proc, but `find` does not return it. If `find` returns a process, the pid has been
+            // reused.
             while Self::find(self.pid).is_none() && entry.exists() {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        // The next step reports any problem.
-        tokio::time::timeout(limit, buried).await.ok();
+        // A timeout is not an error here, because the caller's next step reports any problem.
+        tokio::time::timeout(limit, reaped).await.ok();
     }
 
-    /// A handle on it, if it is running.
-    fn handle(self) -> Option<OwnedFd> {
+    /// Opens a pidfd for the process, if it is running.
+    fn pidfd(self) -> Option<OwnedFd> {
         let pid = Pid::from_raw(i32::try_from(self.pid).ok()?)?;
-        let handle = pidfd_open(pid, PidfdFlags::empty()).ok()?;
+        let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok()?;
         // The pid may have been reused before the handle was opened.
-        self.is_alive().then_some(handle)
+        self.is_alive().then_some(pidfd)
     }
 
     /// Sends a signal; does nothing if the process has ended.
     ///
     /// # Errors
-    /// When it belongs to another user.
+    /// Fails when the process belongs to another user.
     pub(crate) fn signal(self, signal: Signal) -> io::Result<()> {
-        match self.handle().map(|handle| pidfd_send_signal(handle, signal)) {
+        match self.pidfd().map(|pidfd| pidfd_send_signal(pidfd, signal)) {
             None | Some(Ok(()) | Err(rustix::io::Errno::SRCH)) => Ok(()),
             Some(Err(error)) => Err(error.into()),
         }
     }
 
-    /// Completes when it has ended.
+    /// Waits until the process has ended.
     ///
     /// # Errors
-    /// When the kernel cannot wait for it (before Linux 5.3).
+    /// Fails when the kernel cannot wait for it (before Linux 5.3).
     pub(crate) async fn ended(self) -> io::Result<()> {
-        let Some(handle) = self.handle() else { return Ok(()) };
-        // A process's handle becomes readable when it ends.
-        Readable::new(handle)?.wait().await
+        let Some(pidfd) = self.pidfd() else { return Ok(()) };
+        // A pidfd becomes readable when its process ends.
+        Readable::new(pidfd)?.wait().await
     }
 
-    /// SIGTERM, then after `grace` SIGKILL; returns when it has ended.
+    /// Sends SIGTERM, and SIGKILL if the process still runs after `grace`. Returns when it has ended.
     ///
     /// # Errors
-    /// When it cannot be signalled or waited for.
+    /// Fails when it cannot be signalled or waited for.
     pub(crate) async fn stop(self, grace: Duration) -> io::Result<Stopped> {
         self.signal(Signal::TERM)?;
         if tokio::time::timeout(grace, self.ended()).await.is_ok_and(|ended| ended.is_ok()) {
@@ -99,7 +101,8 @@ pub(crate) enum Stopped {
     Killed,
 }
 
-/// The start time in `/proc/PID/stat`; `None` for a zombie. The name in parentheses may hold anything.
+/// Returns the start time from the text of `/proc/PID/stat`, or `None` for a zombie. The process name in parentheses may contain
+/// any character, so parsing starts after the last parenthesis.
 fn parse_stat(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(") ")?;
     let mut fields = rest.split(' ');
@@ -124,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_given_away_is_not_the_same_process() {
+    fn a_reused_pid_is_not_the_same_process() {
         let own = Process::own().unwrap();
         assert!(own.is_alive());
         assert!(!Process { started_ticks: own.started_ticks + 1, ..own }.is_alive());
@@ -132,7 +135,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_that_ignores_term_is_killed() {
-        // The trap is set before it writes its line.
+        // The shell prints its line after setting the trap, so reading the line ensures that SIGTERM is ignored.
         let mut child = tokio::process::Command::new("sh")
             .args(["-c", "trap '' TERM; echo ready; exec sleep 1000"])
             .stdout(std::process::Stdio::piped())

@@ -1,4 +1,4 @@
-//! The programs that `up` starts: beside this one, else on PATH.
+//! Finds the node and agent programs that `up` starts. It searches the directory of this program first, and then PATH.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use rustix::fs::{Access, access};
 
 use crate::errors::{Exit, Failure, Result};
 
-/// Where the other two programs are.
+/// The paths of the node and agent programs.
 #[derive(Debug, Clone)]
 pub(crate) struct Programs {
     pub(crate) node: PathBuf,
@@ -15,10 +15,10 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
-    /// Finds both.
+    /// Finds both programs.
     ///
     /// # Errors
-    /// Names the one that is missing.
+    /// Fails with the name of the program that is missing.
     pub(crate) fn find() -> Result<Self> {
         Ok(Self { node: find("stratavored")?, agent: find("stratavore-agent")? })
     }
@@ -27,21 +27,21 @@ impl Programs {
 /// Finds one program.
 ///
 /// # Errors
-/// Exit 3 when it is in neither place.
+/// Fails with exit code 3 when it is in neither place.
 pub(crate) fn find(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe().ok();
-    let beside = own.as_deref().and_then(Path::parent);
+    let own_dir = own.as_deref().and_then(Path::parent);
     let path = std::env::var_os("PATH").unwrap_or_default();
-    search(name, beside, &path).ok_or_else(|| {
-        let place = beside.map_or_else(String::new, |dir| format!("in {} and ", dir.display()));
+    search(name, own_dir, &path).ok_or_else(|| {
+        let place = own_dir.map_or_else(String::new, |dir| format!("in {} and ", dir.display()));
         Failure::new(Exit::NotFound, format!("the program {name} is missing"))
             .cause(format!("it was looked for {place}on PATH"))
             .next("make build, or install all three programs in one directory")
     })
 }
 
-fn search(name: &str, beside: Option<&Path>, path: &OsStr) -> Option<PathBuf> {
-    let dirs = beside.map(Path::to_path_buf).into_iter().chain(std::env::split_paths(path));
+fn search(name: &str, own_dir: Option<&Path>, path: &OsStr) -> Option<PathBuf> {
+    let dirs = own_dir.map(Path::to_path_buf).into_iter().chain(std::env::split_paths(path));
     dirs.map(|dir| dir.join(name)).find(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok())
 }
 
@@ -59,15 +59,15 @@ mod tests {
     }
 
     #[test]
-    fn beside_comes_before_path_and_only_programs_count() {
-        let (beside, on_path) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    fn the_own_directory_comes_before_path_and_only_executables_count() {
+        let (own_dir, on_path) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let second = program(on_path.path(), 0o755);
         let path = on_path.path().as_os_str();
-        assert_eq!(search("p", Some(beside.path()), path), Some(second.clone()));
-        program(beside.path(), 0o644);
-        assert_eq!(search("p", Some(beside.path()), path), Some(second));
-        let first = program(beside.path(), 0o755);
-        assert_eq!(search("p", Some(beside.path()), path), Some(first));
+        assert_eq!(search("p", Some(own_dir.path()), path), Some(second.clone()));
+        program(own_dir.path(), 0o644);
+        assert_eq!(search("p", Some(own_dir.path()), path), Some(second));
+        let first = program(own_dir.path(), 0o755);
+        assert_eq!(search("p", Some(own_dir.path()), path), Some(first));
         assert_eq!(search("q", None, path), None);
     }
 }

@@ -1,5 +1,6 @@
-//! `processes.json`: the members of the local cluster, its ports, and which process is which. Written by `up` before there is a
-//! supervisor, afterwards only by the supervisor; always atomically.
+//! The file `processes.json`, which records the members (nodes and agents) of the local cluster with their ports and processes.
+//! `up` writes it first. While the supervisor (the process that restarts dead members) runs, only the supervisor writes it. Every
+//! write is atomic.
 
 use std::io;
 use std::net::IpAddr;
@@ -12,7 +13,7 @@ use super::ports::Ports;
 use super::process::Process;
 use crate::errors::{Exit, Failure, Result};
 
-/// The file's format version; another number means another release.
+/// The version of the file's format. A file with another version was written by another release.
 const VERSION: u32 = 1;
 
 /// The whole file.
@@ -31,11 +32,11 @@ pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
     pub(crate) log: PathBuf,
-    /// Absent while it does not run.
+    /// The member's most recent process. It is `None` before the first start and after `down`.
     pub(crate) process: Option<Process>,
-    /// How often the supervisor has started it again.
+    /// How often the supervisor has restarted the member.
     pub(crate) restarts: u32,
-    /// Nodes only.
+    /// The ports of a node. An agent has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ports: Option<Ports>,
 }
@@ -53,7 +54,8 @@ impl Member {
         }
     }
 
-    /// Exists when the cluster has removed the member. A node writes it itself; for an agent the supervisor does.
+    /// The path of a marker file that exists once the cluster has removed the member. A node writes it itself, and the supervisor
+    /// writes it for an agent.
     pub(crate) fn removed_mark(&self) -> PathBuf {
         self.data_dir.join("removed")
     }
@@ -70,7 +72,7 @@ impl Member {
 }
 
 impl Record {
-    /// A cluster of which nothing runs yet.
+    /// Creates the record of a new cluster, in which nothing runs yet.
     pub(crate) fn new(layout: &Layout, listen: IpAddr, nodes: &[Ports], agents: u32) -> Self {
         let number = |kind: &str, at: usize| format!("{kind}-{}", at + 1);
         Self {
@@ -86,10 +88,10 @@ impl Record {
         }
     }
 
-    /// The file, `None` when there is none.
+    /// Reads the file. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// When it cannot be read or is another release's.
+    /// Fails when the file cannot be read, or has another format version.
     pub(crate) fn load(layout: &Layout) -> Result<Option<Self>> {
         let path = layout.record();
         let failed = |why: String| {
@@ -112,19 +114,18 @@ impl Record {
     /// Replaces the file.
     ///
     /// # Errors
-    /// File system errors.
+    /// Fails when the file system reports an error.
     pub(crate) fn save(&self, layout: &Layout) -> io::Result<()> {
         let mut text = serde_json::to_string_pretty(self).map_err(io::Error::other)?;
         text.push('\n');
         stratavore_settings::write::replace_private(&layout.record(), text.as_bytes())
     }
 
-    /// Everything that is meant to run, nodes first.
+    /// Returns all members, nodes first.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Member> {
         self.nodes.iter().chain(&self.agents)
     }
 
-    /// The member of a name, to change it.
     pub(crate) fn member_mut(&mut self, name: &str) -> Option<&mut Member> {
         self.nodes.iter_mut().chain(&mut self.agents).find(|member| member.name == name)
     }
@@ -134,20 +135,20 @@ impl Record {
         self.supervisor.filter(|process| process.is_alive())
     }
 
-    /// "3 nodes, 2 agents".
+    /// Describes the cluster's size, as in "3 nodes, 2 agents".
     pub(crate) fn size(&self) -> String {
         let counted =
             |number: usize, what: &str| format!("{number} {what}{}", if number == 1 { "" } else { "s" });
         format!(
             "{}, {}",
-            counted(present(&self.nodes).count(), "node"),
-            counted(present(&self.agents).count(), "agent")
+            counted(not_removed(&self.nodes).count(), "node"),
+            counted(not_removed(&self.agents).count(), "agent")
         )
     }
 }
 
-/// Those that the cluster has not removed.
-pub(crate) fn present(members: &[Member]) -> impl Iterator<Item = &Member> {
+/// Returns the members that the cluster has not removed.
+pub(crate) fn not_removed(members: &[Member]) -> impl Iterator<Item = &Member> {
     members.iter().filter(|member| !member.is_removed())
 }
 
@@ -160,7 +161,7 @@ mod tests {
     const PORTS: Ports = Ports { grpc: 1, quic: 2, raft: 3, join: 4, metrics: 5 };
 
     #[test]
-    fn the_file_is_what_the_contract_says() {
+    fn the_file_format_is_stable() {
         let layout = Layout::at("/s");
         let mut record = Record::new(&layout, Ipv4Addr::LOCALHOST.into(), &[PORTS], 1);
         record.nodes[0].process = Some(Process { pid: 7, started_ticks: 9 });
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_replaced_whole_and_read_back() {
+    fn the_file_is_replaced_atomically_and_read_back() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::at(dir.path());
         assert_eq!(Record::load(&layout).unwrap(), None);
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_or_foreign_file_is_refused_with_the_way_out() {
+    fn a_truncated_file_or_another_version_is_refused_with_advice() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::at(dir.path());
         for text in [

@@ -1,5 +1,5 @@
-//! The local cluster's own Postgres and RabbitMQ, for `up --with-postgres --with-rabbitmq`: from the installed packages, on loopback,
-//! with their own directories and passwords. The system's own services are not touched.
+//! Creates, starts and stops the local cluster's own Postgres and RabbitMQ, for `up --with-postgres --with-rabbitmq`. They run
+//! from the installed packages, on loopback, with their own directories and passwords. The system's own services are not touched.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -27,26 +27,27 @@ const USER: &str = "stratavore";
 
 const DATABASE: &str = "stratavore_state";
 
-/// Where ports are looked for: below the range from which the kernel takes source ports.
+/// The search for free ports starts here, below the kernel's range of ephemeral ports.
 const FIRST_PORT: u16 = 25_400;
 
-/// RabbitMQ takes some seconds, on a busy machine many.
-const READY_WITHIN: Duration = Duration::from_secs(120);
+/// RabbitMQ takes a few seconds to start, and much longer on a busy machine.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 const RABBITMQ_STARTS_MAX: u16 = 3;
 
-/// The init of some containers reaps dead children only every few seconds.
-const BURIED_WITHIN: Duration = Duration::from_secs(30);
+/// How long to wait for a killed Postgres to be reaped. The init process of some containers reaps only every few seconds.
+const REAP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A database writes what it has in memory.
+/// The time between SIGTERM and SIGKILL, in which a server writes its data to disk.
 const STOP_GRACE: Duration = Duration::from_secs(30);
 
-/// A root-owned directory that the unprivileged Postgres user can reach; root's state directory is closed to that user.
-const SHARED: &str = "/var/lib/stratavore-local";
+/// The parent of the Postgres directory when `up` runs as root. Postgres then runs as an unprivileged user, who cannot enter
+/// root's state directory.
+const POSTGRES_PARENT_FOR_ROOT: &str = "/var/lib/stratavore-local";
 
-/// The servers that exist; a separate file, since the supervisor writes the record.
+/// The content of `servers.json`. It is separate from `processes.json`, because only the supervisor process may write that file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Servers {
     pub(crate) postgres: Option<Server>,
@@ -60,16 +61,16 @@ pub(crate) struct Server {
     pub(crate) port: u16,
     pub(crate) password: String,
     pub(crate) process: Option<Process>,
-    /// RabbitMQ's name server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) names: Option<Process>,
+    /// RabbitMQ's epmd, the daemon that maps Erlang node names to ports.
+    #[serde(default, rename = "names", skip_serializing_if = "Option::is_none")]
+    pub(crate) epmd: Option<Process>,
 }
 
 impl Servers {
-    /// The file, empty when there is none.
+    /// Reads `servers.json`. A missing file means that there are no servers.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Fails when it cannot be read.
     pub(crate) fn load(layout: &Layout) -> Result<Self> {
         let path = path(layout);
         let text = match std::fs::read_to_string(&path) {
@@ -83,16 +84,16 @@ impl Servers {
     fn save(&self, layout: &Layout) -> Result<()> {
         let text = serde_json::to_string_pretty(self)
             .map_err(|error| failed("cannot write servers.json", &error))?;
-        // For this user only: it holds the passwords.
+        // Only this user may read the file, because it contains the passwords.
         replace_private(&path(layout), text.as_bytes())
             .map_err(|error| failed("cannot write servers.json", &error))
     }
 
-    /// The environment variables that make the nodes use them.
+    /// Returns the environment variables that configure a node to use these servers.
     pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
-        let mut set = Vec::new();
+        let mut variables = Vec::new();
         if let Some(server) = &self.postgres {
-            set.extend([
+            variables.extend([
                 ("STRATAVORE_DATABASE__POSTGRESQL__HOST", Ipv4Addr::LOCALHOST.to_string()),
                 ("STRATAVORE_DATABASE__POSTGRESQL__PORT", server.port.to_string()),
                 ("STRATAVORE_DATABASE__POSTGRESQL__DATABASE", DATABASE.to_owned()),
@@ -101,14 +102,14 @@ impl Servers {
             ]);
         }
         if let Some(server) = &self.rabbitmq {
-            set.extend([
+            variables.extend([
                 ("STRATAVORE_MESSAGING__RABBITMQ__HOST", Ipv4Addr::LOCALHOST.to_string()),
                 ("STRATAVORE_MESSAGING__RABBITMQ__PORT", server.port.to_string()),
                 ("STRATAVORE_MESSAGING__RABBITMQ__USER", USER.to_owned()),
                 ("STRATAVORE_MESSAGING__RABBITMQ__PASSWORD", server.password.clone()),
             ]);
         }
-        set
+        variables
     }
 }
 
@@ -120,15 +121,15 @@ fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
     Failure::new(Exit::Generic, what).cause(error.to_string())
 }
 
-/// Starts the servers that are requested now or were before, and waits until they accept connections.
+/// Starts the servers that this or an earlier `up` requested, and waits until they accept connections.
 ///
 /// # Errors
-/// Missing packages, a cluster that runs without them, or a server's error.
+/// Fails when a package is missing, when the cluster already runs without a requested server, or when a server does not start.
 pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record>) -> Result<()> {
     let mut servers = Servers::load(layout)?;
-    let lacks = (args.with_postgres && servers.postgres.is_none())
+    let adds_server = (args.with_postgres && servers.postgres.is_none())
         || (args.with_rabbitmq && servers.rabbitmq.is_none());
-    if lacks && record.is_some_and(|record| record.nodes.iter().any(|node| node.alive().is_some())) {
+    if adds_server && record.is_some_and(|record| record.nodes.iter().any(|node| node.alive().is_some())) {
         return Err(Failure::new(Exit::Conflict, "the local cluster runs without these servers")
             .cause("its nodes learn of them when they start")
             .next("when its runners may end: stratavore down, then the same again"));
@@ -144,36 +145,36 @@ pub(crate) async fn start(layout: &Layout, args: &UpArgs, record: Option<&Record
         servers.save(layout)?;
     }
     if let Some(server) = servers.postgres.as_mut().filter(|server| server.alive().is_none()) {
-        // Its pid is in the lock file, and Postgres mistakes a zombie for a running server.
+        // The old pid is in the lock file of Postgres, which would mistake the zombie for a running server.
         if let Some(killed) = server.process {
-            killed.wait_until_reaped(BURIED_WITHIN).await;
+            killed.wait_until_reaped(REAP_TIMEOUT).await;
         }
         run_postgres(layout, server)?;
     }
     servers.save(layout)?;
     start_rabbitmq(layout, &mut servers).await?;
     if let Some(server) = &servers.postgres {
-        until_it_listens(layout, "postgres", server).await?;
+        wait_until_listening(layout, "postgres", server).await?;
     }
-    say_where(layout, &servers)
+    print_connection_info(layout, &servers)
 }
 
-/// Erlang uses its two ports seconds after they were found free, and the broker ends if another process has taken one by then.
-/// So one that ends while it starts gets new ones.
+/// Starts RabbitMQ, and retries with other Erlang ports if it exits during startup. Erlang binds its two ports some seconds after
+/// they were found free, and exits if another process has taken one by then.
 async fn start_rabbitmq(layout: &Layout, servers: &mut Servers) -> Result<()> {
     let mut starts = 0;
     while let Some(server) = &mut servers.rabbitmq {
         if server.alive().is_none() {
-            // The name server of a broker that was killed is still there.
-            if let Some(names) = server.names.take() {
-                names.stop(STOP_GRACE).await.map_err(|error| failed("cannot stop the old epmd", &error))?;
+            // A broker that was killed leaves its epmd running.
+            if let Some(epmd) = server.epmd.take() {
+                epmd.stop(STOP_GRACE).await.map_err(|error| failed("cannot stop the old epmd", &error))?;
             }
             run_rabbitmq(layout, server, starts)?;
             starts += 1;
         }
         let server = server.clone();
         servers.save(layout)?;
-        match until_it_listens(layout, "rabbitmq", &server).await {
+        match wait_until_listening(layout, "rabbitmq", &server).await {
             Err(_) if server.alive().is_none() && starts < RABBITMQ_STARTS_MAX => {
                 view::tell("RabbitMQ ended while it started; trying again with other ports");
             }
@@ -183,8 +184,8 @@ async fn start_rabbitmq(layout: &Layout, servers: &mut Servers) -> Result<()> {
     Ok(())
 }
 
-/// Prints how to reach them. Passwords stay in files, off the screen.
-fn say_where(layout: &Layout, servers: &Servers) -> Result<()> {
+/// Prints how to connect to the servers. It names the files that contain the passwords instead of printing them.
+fn print_connection_info(layout: &Layout, servers: &Servers) -> Result<()> {
     if let Some(Server { port, password, .. }) = &servers.postgres {
         let file = layout.root().join("pgpass");
         replace_private(&file, format!("127.0.0.1:{port}:*:{USER}:{password}\n").as_bytes())
@@ -203,14 +204,14 @@ fn say_where(layout: &Layout, servers: &Servers) -> Result<()> {
     Ok(())
 }
 
-/// Stops them, after the nodes.
+/// Stops the servers. Call it after the nodes have stopped.
 ///
 /// # Errors
-/// What could not be stopped.
+/// Fails when a server cannot be stopped.
 pub(crate) async fn stop(layout: &Layout) -> Result<()> {
     let mut servers = Servers::load(layout)?;
     for server in [&mut servers.rabbitmq, &mut servers.postgres].into_iter().flatten() {
-        for process in [server.process.take(), server.names.take()].into_iter().flatten() {
+        for process in [server.process.take(), server.epmd.take()].into_iter().flatten() {
             process
                 .stop(STOP_GRACE)
                 .await
@@ -220,13 +221,13 @@ pub(crate) async fn stop(layout: &Layout) -> Result<()> {
     if servers == Servers::default() { Ok(()) } else { servers.save(layout) }
 }
 
-/// Removes what lies outside of the state directory.
+/// Removes the Postgres directory if it is outside the state directory.
 pub(crate) fn purge(layout: &Layout) {
     let Ok(servers) = Servers::load(layout) else { return };
-    if let Some(server) = servers.postgres.filter(|server| server.directory.starts_with(SHARED)) {
-        // Leftovers would only take space; the parent directory is removed with its last entry.
+    if let Some(server) = servers.postgres.filter(|server| server.directory.starts_with(POSTGRES_PARENT_FOR_ROOT)) {
+        // Errors are ignored, because leftovers only waste space. Removing the parent succeeds only once it is empty.
         std::fs::remove_dir_all(server.directory).ok();
-        std::fs::remove_dir(SHARED).ok();
+        std::fs::remove_dir(POSTGRES_PARENT_FOR_ROOT).ok();
     }
 }
 
@@ -236,16 +237,16 @@ impl Server {
     }
 }
 
-async fn until_it_listens(layout: &Layout, name: &str, server: &Server) -> Result<()> {
+async fn wait_until_listening(layout: &Layout, name: &str, server: &Server) -> Result<()> {
     let begin = Instant::now();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, server.port));
-    while TcpStream::connect_timeout(&address, LOOK_INTERVAL).is_err() {
-        if server.alive().is_none() || begin.elapsed() > READY_WITHIN {
+    while TcpStream::connect_timeout(&address, POLL_INTERVAL).is_err() {
+        if server.alive().is_none() || begin.elapsed() > READY_TIMEOUT {
             return Err(Failure::new(Exit::Generic, format!("{name} does not start"))
                 .cause(log_tail(&layout.log(name)))
                 .next(format!("see {}", layout.log(name).display())));
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -269,13 +270,13 @@ impl From<Missing> for Failure {
 async fn make_postgres(layout: &Layout) -> Result<Server> {
     let postgres = Postgres::find()?;
     let directory = if postgres.changes_user() {
-        Path::new(SHARED).join(format!("postgres-{}", Uuid::new_v4().simple()))
+        Path::new(POSTGRES_PARENT_FOR_ROOT).join(format!("postgres-{}", Uuid::new_v4().simple()))
     } else {
         layout.data("postgres")
     };
     let make = || -> io::Result<()> {
         if postgres.changes_user() {
-            std::fs::DirBuilder::new().recursive(true).mode(0o755).create(SHARED)?;
+            std::fs::DirBuilder::new().recursive(true).mode(0o755).create(POSTGRES_PARENT_FOR_ROOT)?;
         }
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         postgres.give(&directory)
@@ -283,44 +284,44 @@ async fn make_postgres(layout: &Layout) -> Result<Server> {
     make().map_err(|error| failed("cannot make the directory of Postgres", &error))?;
     let password = Uuid::new_v4().simple().to_string();
     let (data, secret) = (directory.join("data"), directory.join("secret"));
-    let hand_over = || -> io::Result<()> {
+    let write_password_file = || -> io::Result<()> {
         std::fs::write(&secret, &password)?;
         postgres.give(&secret)
     };
-    hand_over().map_err(|error| failed("cannot write the password for initdb", &error))?;
+    write_password_file().map_err(|error| failed("cannot write the password for initdb", &error))?;
     let mut initdb = postgres.command("initdb", &directory);
     initdb.args(["--auth=scram-sha-256", "--username", USER, "--encoding=UTF8", "--pwfile"]).arg(&secret);
     initdb.arg("--pgdata").arg(&data);
-    fed(initdb, "", "initdb").await?;
+    run_with_input(initdb, "", "initdb").await?;
     std::fs::remove_file(&secret).map_err(|error| failed("cannot remove the password for initdb", &error))?;
     let mut single = postgres.command("postgres", &directory);
     single.arg("--single").arg("-D").arg(&data).arg("postgres");
-    fed(single, &format!("CREATE DATABASE {DATABASE};\n"), "postgres").await?;
-    Ok(Server { directory, port: free_port(FIRST_PORT)?, password, process: None, names: None })
+    run_with_input(single, &format!("CREATE DATABASE {DATABASE};\n"), "postgres").await?;
+    Ok(Server { directory, port: free_port(FIRST_PORT)?, password, process: None, epmd: None })
 }
 
-/// Runs a program to its end with something on its stdin.
-async fn fed(command: Command, input: &str, name: &str) -> Result<()> {
+/// Runs a program to completion with `input` on its stdin.
+async fn run_with_input(command: Command, input: &str, name: &str) -> Result<()> {
     let mut command = tokio::process::Command::from(command);
     let what = format!("{name} cannot be run");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| failed(&what, &error))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that exits before reading reports the reason itself.
+        // A write error is ignored: if the program has exited early, its own error is reported below.
         stdin.write_all(input.as_bytes()).await.ok();
     }
     let output = child.wait_with_output().await.map_err(|error| failed(&what, &error))?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(Failure::new(Exit::Generic, format!("{name} failed")).cause(said.trim().to_owned()))
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
+    Err(Failure::new(Exit::Generic, format!("{name} failed")).cause(stderr_text.trim().to_owned()))
 }
 
 fn run_postgres(layout: &Layout, server: &mut Server) -> Result<()> {
     let mut command = Postgres::find()?.server(&server.directory, server.port);
     command.args(["-c", "unix_socket_directories="]);
-    server.process = Some(detached(layout, "postgres", command)?);
+    server.process = Some(spawn_detached(layout, "postgres", command)?);
     Ok(())
 }
 
@@ -330,7 +331,7 @@ fn make_rabbitmq(layout: &Layout) -> Result<Server> {
     let port = free_port(FIRST_PORT + 200)?;
     Rabbitmq::prepare(&directory, port, &format!("default_user = {USER}\ndefault_pass = {password}\n"))
         .map_err(|error| failed("cannot make the directory of RabbitMQ", &error))?;
-    Ok(Server { directory, port, password, process: None, names: None })
+    Ok(Server { directory, port, password, process: None, epmd: None })
 }
 
 fn run_rabbitmq(layout: &Layout, server: &mut Server, earlier_starts: u16) -> Result<()> {
@@ -340,13 +341,13 @@ fn run_rabbitmq(layout: &Layout, server: &mut Server, earlier_starts: u16) -> Re
         epmd_port: free_port(FIRST_PORT + 600 + 10 * earlier_starts)?,
     };
     let command = Rabbitmq::find()?.server(&server.directory, &node);
-    server.names = Some(detached(layout, "epmd", node.epmd(&server.directory))?);
-    server.process = Some(detached(layout, "rabbitmq", command)?);
+    server.epmd = Some(spawn_detached(layout, "epmd", node.epmd(&server.directory))?);
+    server.process = Some(spawn_detached(layout, "rabbitmq", command)?);
     Ok(())
 }
 
 /// Starts a long-running program, with its log in a file.
-fn detached(layout: &Layout, name: &str, command: Command) -> Result<Process> {
+fn spawn_detached(layout: &Layout, name: &str, command: Command) -> Result<Process> {
     let mut command = tokio::process::Command::from(command);
     let what = format!("cannot start {name}");
     let log = open_log(&layout.log(name)).map_err(|error| failed(&what, &error))?;
@@ -365,16 +366,16 @@ mod tests {
 
     fn server(port: u16) -> Server {
         let password = "hush".to_owned();
-        Server { directory: "/d".into(), port, password, process: None, names: None }
+        Server { directory: "/d".into(), port, password, process: None, epmd: None }
     }
 
     #[test]
-    fn nodes_are_told_of_what_there_is() {
+    fn the_environment_names_only_the_servers_that_exist() {
         assert_eq!(Servers::default().environment(), []);
         let both = Servers { postgres: Some(server(1)), rabbitmq: Some(server(2)) };
-        let set = both.environment();
-        assert!(set.contains(&("STRATAVORE_DATABASE__POSTGRESQL__PORT", "1".to_owned())));
-        assert!(set.contains(&("STRATAVORE_MESSAGING__RABBITMQ__PORT", "2".to_owned())));
+        let variables = both.environment();
+        assert!(variables.contains(&("STRATAVORE_DATABASE__POSTGRESQL__PORT", "1".to_owned())));
+        assert!(variables.contains(&("STRATAVORE_MESSAGING__RABBITMQ__PORT", "2".to_owned())));
     }
 
     #[test]

@@ -1,4 +1,6 @@
-//! `up`: makes what is missing, starts the supervisor, and waits until everything answers.
+//! The steps of `up`: create whatever is missing of the local cluster, start the supervisor, and wait until the cluster is ready.
+//! The members are the cluster's nodes and agents, the supervisor is the process that starts and restarts them, and the
+//! [`Record`] is the file that lists them.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -11,8 +13,8 @@ use tokio::process::Command;
 use super::log::{log_tail, open_log};
 use super::ports::{self, Ports};
 use super::programs::Programs;
-use super::record::{Member, Record, present};
-use super::supervisor::nudge;
+use super::record::{Member, Record, not_removed};
+use super::supervisor::wake;
 use super::{Layout, join, stop, tool};
 use crate::app::App;
 use crate::args::{Globals, UpArgs};
@@ -21,37 +23,37 @@ use crate::errors::{Exit, Failure, Result};
 use crate::read;
 use crate::view;
 
-/// From nothing to ready; a cold start under load takes a few seconds.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+/// The base timeout for the cluster to become ready. A cold start under load takes a few seconds.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Extra time for every node and agent: they start concurrently, but on the same cores.
-const READY_WITHIN_EACH: Duration = Duration::from_secs(10);
+const READY_TIMEOUT_PER_MEMBER: Duration = Duration::from_secs(10);
 
 /// Timeout of one poll; a node that takes longer is asked again.
-const LOOK_WITHIN: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Poll interval for something that is starting.
-const LOOK_INTERVAL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The supervisor writes its pid within this.
-const SUPERVISOR_WITHIN: Duration = Duration::from_secs(10);
+/// How long the supervisor may take to write its pid into the record.
+const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A member that died this often while we wait will not come up by itself.
-const DEATHS_MAX: u32 = 3;
+/// `up` gives up when a member has been restarted this often during the wait.
+const RESTARTS_MAX: u32 = 3;
 
-/// The number of nodes and agents: as requested, else as they exist, else one of each.
+/// Returns the numbers of nodes and agents: those requested, else those of the existing cluster, else one of each.
 ///
 /// # Errors
-/// Exit 2 for an invalid count, 5 for one that differs from this cluster's.
-pub(crate) fn counts(args: &UpArgs, present: Option<&Record>) -> Result<(u32, u32)> {
+/// Fails with exit code 2 for an invalid number, and with exit code 5 for one that differs from the existing cluster's.
+pub(crate) fn counts(args: &UpArgs, existing: Option<&Record>) -> Result<(u32, u32)> {
     if let Some(nodes) = args.nodes.filter(|nodes| nodes.is_multiple_of(2) && !args.allow_even) {
         return Err(Failure::usage(format!("{nodes} nodes are refused"))
             .cause("an even number of nodes survives no more failures than one fewer")
             .next("give an odd number, or --allow-even"));
     }
-    let Some(present) = present else { return Ok((args.nodes.unwrap_or(1), args.agents.unwrap_or(1))) };
+    let Some(existing) = existing else { return Ok((args.nodes.unwrap_or(1), args.agents.unwrap_or(1))) };
     let count = |members: &[Member]| u32::try_from(members.len()).unwrap_or(u32::MAX);
-    let (nodes, agents) = (count(&present.nodes), count(&present.agents));
+    let (nodes, agents) = (count(&existing.nodes), count(&existing.agents));
     if args.nodes.is_some_and(|wanted| wanted != nodes) || args.agents.is_some_and(|wanted| wanted != agents)
     {
         return Err(Failure::new(Exit::Conflict, "the local cluster has another size")
@@ -61,10 +63,10 @@ pub(crate) fn counts(args: &UpArgs, present: Option<&Record>) -> Result<(u32, u3
     Ok((nodes, agents))
 }
 
-/// Creates the record, the first node and the context, whichever of them is missing.
+/// Creates the record, the first node and the user's context (saved login), if they are missing.
 ///
 /// # Errors
-/// Taken ports, a full disk, or the error of `stratavored init`.
+/// Fails when ports are taken, the disk is full, or `stratavored init` fails.
 pub(crate) async fn prepare(
     globals: &Globals,
     layout: &Layout,
@@ -85,7 +87,8 @@ pub(crate) async fn prepare(
             record
         }
     };
-    // The others join it; and one whose directory was lost must not become the first node of another cluster.
+    // Only the first node is initialised, and the others join it. If any node exists, a first node that has lost its directory
+    // must join too, or it would found a second cluster.
     if let Some(first) = record.nodes.first()
         && !record.nodes.iter().any(|node| layout.is_initialised(&node.name))
     {
@@ -111,16 +114,16 @@ async fn init(layout: &Layout, programs: &Programs, node: &Member, listen: std::
     tool::run(command, None, &layout.log(&node.name), "make the first node").await
 }
 
-/// The context `local`, current, with the ports that were taken.
+/// Writes the context `local` with the nodes' actual ports, and makes it the current one.
 fn write_context(globals: &Globals, layout: &Layout, record: &Record) -> Result<()> {
     let Some(first) = record.nodes.first() else { return Ok(()) };
     let admin = match read_single(&layout.data(&first.name).join("admin.yaml")) {
         Ok(admin) => admin,
-        // The first node's directory was lost: the context copied from it is still valid.
+        // The first node's directory was lost, but the context that was copied from it is still valid.
         Err(_) if has_context(globals)? => return Ok(()),
         Err(failure) => return Err(failure),
     };
-    let endpoints = present(&record.nodes).filter_map(|node| node.ports);
+    let endpoints = not_removed(&record.nodes).filter_map(|node| node.ports);
     let endpoints =
         endpoints.map(|ports| std::net::SocketAddr::from((record.listen, ports.grpc)).to_string());
     let context = Context { endpoints: endpoints.collect(), ..admin };
@@ -137,13 +140,13 @@ fn has_context(globals: &Globals) -> Result<bool> {
     Ok(contexts.is_ok_and(|contexts| contexts.contexts.contains_key(LOCAL)))
 }
 
-/// Starts a supervisor unless one is running; a running one is told to check again.
+/// Starts a supervisor. If one is already running, signals it to start any member that is not running.
 ///
 /// # Errors
-/// When it does not come up.
+/// Fails when the supervisor does not start.
 pub(crate) async fn ensure_supervisor(layout: &Layout, record: &Record) -> Result<()> {
     if let Some(supervisor) = record.live_supervisor() {
-        return nudge(supervisor);
+        return wake(supervisor);
     }
     let failed = |why: String| Failure::new(Exit::Generic, "cannot start the supervisor").cause(why);
     let own = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
@@ -166,98 +169,100 @@ pub(crate) async fn ensure_supervisor(layout: &Layout, record: &Record) -> Resul
             return Ok(());
         }
         let ended = child.try_wait().map_err(|error| failed(error.to_string()))?;
-        if ended.is_some() || begin.elapsed() > SUPERVISOR_WITHIN {
+        if ended.is_some() || begin.elapsed() > SUPERVISOR_TIMEOUT {
             return Err(failed(log_tail(&layout.log("supervisor"))));
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits for the first node, lets the others and the agents join, and waits until all of them are there.
+/// Waits for the first node, joins the other members, and waits until all of them are ready.
 ///
 /// # Errors
-/// Exit 8 when it takes too long; otherwise the error of the process that died.
+/// Fails with exit code 8 on timeout, or with the logged error of a member that keeps dying.
 pub(crate) async fn until_ready(app: &App, layout: &Layout, programs: &Programs) -> Result<()> {
     let Some(record) = Record::load(layout)? else { return Ok(()) };
     let members = u32::try_from(record.members().count()).unwrap_or(u32::MAX);
-    let within = app.globals.timeout.unwrap_or(READY_WITHIN + READY_WITHIN_EACH * members);
-    let wait = Wait { begin: Instant::now(), within, layout, deaths: Deaths::count(layout)? };
+    let timeout = app.globals.timeout.unwrap_or(READY_TIMEOUT + READY_TIMEOUT_PER_MEMBER * members);
+    let wait = Wait { begin: Instant::now(), timeout, layout, restart_counts: RestartCounts::count(layout)? };
     wait.until("a node answers with quorum", async || {
-        let status = read::status(app.client()?, true, LOOK_WITHIN).await;
+        let status = read::status(app.client()?, true, POLL_TIMEOUT).await;
         Ok(status.is_ok_and(|status| status.quorum))
     })
     .await?;
-    stop::report_unreported(app, layout, &record).await?;
-    join::all(app, layout, programs, &record).await?;
+    stop::report_earlier_stop(app, layout, &record).await?;
+    join::join_members(app, layout, programs, &record).await?;
 
     wait.until("all nodes are voters", async || {
-        let status = read::status(app.client()?, true, LOOK_WITHIN).await;
-        Ok(status.is_ok_and(|status| are_there(&status.nodes, present(&record.nodes).count())))
+        let status = read::status(app.client()?, true, POLL_TIMEOUT).await;
+        Ok(status.is_ok_and(|status| all_nodes_ready(&status.nodes, not_removed(&record.nodes).count())))
     })
     .await?;
     wait.until("the agents are ready", async || {
         let hosts = read::hosts(app, false, true).await.map(|answer| answer.hosts);
         Ok(hosts.is_ok_and(|hosts| {
-            hosts.iter().filter(|host| is_connected(host)).count() >= present(&record.agents).count()
+            hosts.iter().filter(|host| is_connected(host)).count() >= not_removed(&record.agents).count()
         }))
     })
     .await
 }
 
-/// P21: of an even number of nodes the last one stays without vote.
-fn are_there(shown: &[Node], wanted: usize) -> bool {
+/// Whether `wanted` nodes have joined and all expected voters are reachable. Nodes become voters in pairs, so with an even number
+/// one has no vote (rule P21 in docs/protocol.md).
+fn all_nodes_ready(shown: &[Node], wanted: usize) -> bool {
     let voters = shown.iter().filter(|node| node.voter && node.reachable).count();
     shown.len() >= wanted
         && voters >= if wanted.is_multiple_of(2) { wanted.saturating_sub(1) } else { wanted }
 }
 
-/// A host whose agent has just died still counts as ready for a while, but has no gateway.
+/// Whether the host is ready and connected to a node (its gateway). A host whose agent has just died still counts as ready for a
+/// while.
 fn is_connected(host: &Host) -> bool {
     host.state() == HostState::Ready && !host.gateway.is_empty()
 }
 
-/// One timeout for all the waits.
+/// A deadline that several consecutive waits share.
 struct Wait<'a> {
     begin: Instant,
-    within: Duration,
+    timeout: Duration,
     layout: &'a Layout,
-    deaths: Deaths,
+    restart_counts: RestartCounts,
 }
 
 impl Wait<'_> {
-    async fn until(&self, what: &str, is_so: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    async fn until(&self, what: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
         loop {
-            if is_so().await? {
+            if condition().await? {
                 return Ok(());
             }
-            self.deaths.refuse_more(self.layout)?;
-            if self.begin.elapsed() > self.within {
-                let doing = format!("the local cluster is not ready: waited until {what}");
-                return Err(Failure::new(Exit::Timeout, doing)
-                    .cause(format!("not within {}", humantime::format_duration(self.within)))
+            self.restart_counts.fail_if_crash_looping(self.layout)?;
+            if self.begin.elapsed() > self.timeout {
+                let message = format!("the local cluster is not ready: waited until {what}");
+                return Err(Failure::new(Exit::Timeout, message)
+                    .cause(format!("not within {}", humantime::format_duration(self.timeout)))
                     .next(format!("see the logs in {}", self.layout.logs().display())));
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// How often each member had been restarted when we began to wait.
-struct Deaths(Vec<(String, u32)>);
+struct RestartCounts(Vec<(String, u32)>);
 
-impl Deaths {
+impl RestartCounts {
     fn count(layout: &Layout) -> Result<Self> {
         let record = Record::load(layout)?;
         let members = record.iter().flat_map(Record::members);
         Ok(Self(members.map(|member| (member.name.clone(), member.restarts)).collect()))
     }
 
-    fn refuse_more(&self, layout: &Layout) -> Result<()> {
+    fn fail_if_crash_looping(&self, layout: &Layout) -> Result<()> {
         let Some(record) = Record::load(layout)? else { return Ok(()) };
         for member in record.members() {
             let before =
                 self.0.iter().find(|(name, _)| *name == member.name).map_or(0, |(_, restarts)| *restarts);
-            if member.restarts >= before + DEATHS_MAX {
+            if member.restarts >= before + RESTARTS_MAX {
                 return Err(Failure::new(Exit::Generic, format!("{} does not stay up", member.name))
                     .cause(log_tail(&member.log))
                     .next(format!("see {}", member.log.display())));
@@ -267,19 +272,19 @@ impl Deaths {
     }
 }
 
-/// Prints what is running, and the next commands.
-pub(crate) fn say_ready(record: &Record) {
+/// Prints the size and the ports of the running cluster, and a note about each removed member.
+pub(crate) fn print_ready(record: &Record) {
     for member in record.members().filter(|member| member.is_removed()) {
         let (name, dir) = (&member.name, member.data_dir.display());
         view::tell(&format!(
             "{name} was removed from the cluster; with {dir} moved away, up makes a new one"
         ));
     }
-    let ports = present(&record.nodes).filter_map(|node| node.ports).map(|ports| ports.grpc.to_string());
+    let ports = not_removed(&record.nodes).filter_map(|node| node.ports).map(|ports| ports.grpc.to_string());
     view::tell(&format!(
         "the local cluster is up: {} ({} {}); context {LOCAL}",
         record.size(),
-        if present(&record.nodes).count() == 1 { "port" } else { "ports" },
+        if not_removed(&record.nodes).count() == 1 { "port" } else { "ports" },
         ports.collect::<Vec<_>>().join(", "),
     ));
 }
@@ -290,10 +295,10 @@ mod tests {
     use crate::args::PortArgs;
 
     fn args(nodes: u32, agents: u32, allow_even: bool) -> UpArgs {
-        UpArgs { nodes: Some(nodes), agents: Some(agents), allow_even, ..none() }
+        UpArgs { nodes: Some(nodes), agents: Some(agents), allow_even, ..default_args() }
     }
 
-    fn none() -> UpArgs {
+    fn default_args() -> UpArgs {
         UpArgs {
             nodes: None,
             agents: None,
@@ -306,7 +311,7 @@ mod tests {
         }
     }
 
-    fn present(nodes: usize, agents: u32) -> Record {
+    fn existing_cluster(nodes: usize, agents: u32) -> Record {
         let ports = Ports { grpc: 1, quic: 2, raft: 3, join: 4, metrics: 5 };
         Record::new(&Layout::at("/s"), [127, 0, 0, 1].into(), &vec![ports; nodes], agents)
     }
@@ -325,13 +330,13 @@ mod tests {
     }
 
     #[test]
-    fn another_size_says_down_first_and_none_means_what_is_there() {
-        let present = present(3, 2);
-        assert_eq!(counts(&none(), Some(&present)).unwrap(), (3, 2));
-        assert_eq!(counts(&none(), None).unwrap(), (1, 1));
-        assert_eq!(counts(&args(3, 2, false), Some(&present)).unwrap(), (3, 2));
+    fn another_size_is_refused_and_the_default_is_the_existing_size() {
+        let existing = existing_cluster(3, 2);
+        assert_eq!(counts(&default_args(), Some(&existing)).unwrap(), (3, 2));
+        assert_eq!(counts(&default_args(), None).unwrap(), (1, 1));
+        assert_eq!(counts(&args(3, 2, false), Some(&existing)).unwrap(), (3, 2));
         for wrong in [args(1, 2, false), args(3, 1, false)] {
-            let failure = counts(&wrong, Some(&present)).unwrap_err();
+            let failure = counts(&wrong, Some(&existing)).unwrap_err();
             assert_eq!(failure.exit(), Exit::Conflict);
             assert!(failure.render().contains("stratavore down"), "{}", failure.render());
         }
@@ -340,10 +345,10 @@ mod tests {
     #[test]
     fn p21_a_second_node_is_not_waited_for_as_a_voter() {
         let node = |voter, reachable| Node { voter, reachable, ..Default::default() };
-        assert!(are_there(&[node(true, true), node(false, true)], 2));
-        assert!(!are_there(&[node(true, true), node(false, true), node(false, true)], 3));
-        assert!(!are_there(&[node(true, true), node(true, true), node(true, false)], 3));
-        assert!(are_there(&[node(true, true), node(true, true), node(true, true)], 3));
-        assert!(!are_there(&[node(true, true)], 2));
+        assert!(all_nodes_ready(&[node(true, true), node(false, true)], 2));
+        assert!(!all_nodes_ready(&[node(true, true), node(false, true), node(false, true)], 3));
+        assert!(!all_nodes_ready(&[node(true, true), node(true, true), node(true, false)], 3));
+        assert!(all_nodes_ready(&[node(true, true), node(true, true), node(true, true)], 3));
+        assert!(!all_nodes_ready(&[node(true, true)], 2));
     }
 }

@@ -1,4 +1,6 @@
-//! `down`: ends the supervisor, then the agents with everything they run, then the nodes. Works with all nodes dead.
+//! The steps of `down`, which stops the local cluster. It first stops the supervisor, which would restart the other processes,
+//! then the agents with their runners, and then the nodes. It also works when all nodes are dead. The [`Record`] is the file that
+//! lists these processes.
 
 use std::os::unix::fs::FileTypeExt;
 use std::process::Stdio;
@@ -13,7 +15,7 @@ use tokio::process::Command;
 use super::process::Stopped;
 use super::programs::Programs;
 use super::record::{Member, Record};
-use super::supervisor::nudge_supervisor;
+use super::supervisor::wake_supervisor;
 use super::{Layout, servers};
 use crate::app::App;
 use crate::args::Globals;
@@ -23,25 +25,26 @@ use crate::errors::{Exit, Failure, Result};
 use crate::read;
 use crate::view;
 
-/// A supervisor does nothing at its end.
+/// The time between SIGTERM and SIGKILL for the supervisor, which has nothing to clean up.
 const SUPERVISOR_GRACE: Duration = Duration::from_secs(5);
 
-/// A node finishes its writes.
+/// The time between SIGTERM and SIGKILL for a node, which must finish its writes.
 const NODE_GRACE: Duration = Duration::from_secs(15);
 
-/// An agent whose runners are stopped has nothing left to do.
+/// The time between SIGTERM and SIGKILL for an agent, whose runners are already stopped by then.
 const AGENT_GRACE: Duration = Duration::from_secs(5);
 
-/// Nodes of this machine answer at once.
-const ASK_WITHIN: Duration = Duration::from_secs(3);
+/// The timeout for requests to the nodes. It is short, because they are on this machine.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Every runner goes through its stop sequence, all concurrently.
-const RUNNERS_WITHIN: Duration = Duration::from_secs(60);
+/// The time allowed for stopping an agent's runners, which all stop concurrently.
+const RUNNERS_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Stops everything, in order; continues past failures and returns the first.
+/// Stops all processes in order, and continues after a failure. A supervisor with the pid `own_pid` is not stopped, because that
+/// is the caller.
 ///
 /// # Errors
-/// What could not be stopped.
+/// Returns the first failure.
 pub(crate) async fn stop_all(
     globals: &Globals,
     layout: &Layout,
@@ -54,16 +57,16 @@ pub(crate) async fn stop_all(
     {
         failures.push(cannot_stop("the supervisor", &error));
     }
-    // It may have started something in its last moments.
+    // Reload the record, because the supervisor may have started a process just before it ended.
     if let Some(latest) = Record::load(layout)? {
         *record = latest;
     }
     let agents = record.agents.iter().map(|agent| stop_agent(globals, layout, agent));
     failures.extend(join_all(agents).await.into_iter().filter_map(Result::err));
-    let told = record.nodes.iter().any(|node| node.alive().is_some()) && tell_waiting(globals).await;
-    if !told {
-        let noted = noted(std::fs::write(layout.unreported(), ""));
-        failures.extend(noted.map_err(|error| cannot_stop("what waits for its next start", &error)).err());
+    let is_reported = record.nodes.iter().any(|node| node.alive().is_some()) && kill_runners_awaiting_restart(globals).await;
+    if !is_reported {
+        let written = tolerate_read_only(std::fs::write(layout.unreported_stop_marker(), ""));
+        failures.extend(written.map_err(|error| cannot_stop("what waits for its next start", &error)).err());
     }
     failures.extend(join_all(record.nodes.iter().map(stop_node)).await.into_iter().filter_map(Result::err));
     failures.extend(servers::stop(layout).await.err());
@@ -72,15 +75,15 @@ pub(crate) async fn stop_all(
         member.process = None;
         member.restarts = 0;
     }
-    noted(record.save(layout)).map_err(|error| {
+    tolerate_read_only(record.save(layout)).map_err(|error| {
         Failure::new(Exit::Generic, format!("cannot write {}", layout.record().display()))
             .cause(error.to_string())
     })?;
     failures.into_iter().next().map_or(Ok(()), Err)
 }
 
-/// On a read-only file system everything can be stopped, but nothing can be recorded.
-fn noted(written: std::io::Result<()>) -> std::io::Result<()> {
+/// Turns a write error on a read-only file system into a warning, so that the cluster can still be stopped.
+fn tolerate_read_only(written: std::io::Result<()>) -> std::io::Result<()> {
     match written {
         Err(error) if error.kind() == std::io::ErrorKind::ReadOnlyFilesystem => {
             view::tell("the file system is read-only: the next up may report the stopped runners as lost");
@@ -90,35 +93,35 @@ fn noted(written: std::io::Result<()>) -> std::io::Result<()> {
     }
 }
 
-/// A runner that its restart policy would start again later is on no host that could be stopped, and must not come back with the next
-/// `up`. Returns whether a node has accepted that.
-async fn tell_waiting(globals: &Globals) -> bool {
-    let app = App::new(Globals { timeout: Some(ASK_WITHIN), ..globals.with_context(LOCAL) });
-    end(&app, backs_off).await.is_ok()
+/// Kills the runners that are waiting for a delayed restart. They are on no host, so stopping the agents does not end them, and
+/// they would come back with the next `up`. Returns whether the cluster accepted the request.
+async fn kill_runners_awaiting_restart(globals: &Globals) -> bool {
+    let app = App::new(Globals { timeout: Some(REQUEST_TIMEOUT), ..globals.with_context(LOCAL) });
+    kill_matching(&app, awaits_restart).await.is_ok()
 }
 
-/// Reports to the nodes the runners that an earlier `down` ended without them: those waiting for their next start, and those that were
-/// on this machine's hosts, whatever the hosts report about their end.
+/// Completes an earlier `down` that could not reach any node. It kills, in the cluster's state, the runners that were waiting for
+/// a restart and those on this machine's hosts, so that none of them starts again.
 ///
 /// # Errors
-/// The cluster's refusal.
-pub(crate) async fn report_unreported(app: &App, layout: &Layout, record: &Record) -> Result<()> {
-    if !layout.unreported().exists() {
+/// Fails when the cluster refuses the request or cannot be reached.
+pub(crate) async fn report_earlier_stop(app: &App, layout: &Layout, record: &Record) -> Result<()> {
+    if !layout.unreported_stop_marker().exists() {
         return Ok(());
     }
-    let ours = |runner: &Runner| record.agents.iter().any(|agent| agent.name == runner.host);
-    end(app, |runner| backs_off(runner) || ours(runner)).await?;
-    std::fs::remove_file(layout.unreported())?;
-    nudge_supervisor(layout)
+    let is_local = |runner: &Runner| record.agents.iter().any(|agent| agent.name == runner.host);
+    kill_matching(app, |runner| awaits_restart(runner) || is_local(runner)).await?;
+    std::fs::remove_file(layout.unreported_stop_marker())?;
+    wake_supervisor(layout)
 }
 
-fn backs_off(runner: &Runner) -> bool {
+fn awaits_restart(runner: &Runner) -> bool {
     runner.not_before_unix_ms != 0
 }
 
-async fn end(app: &App, is_meant: impl Fn(&Runner) -> bool) -> Result<()> {
+async fn kill_matching(app: &App, matches: impl Fn(&Runner) -> bool) -> Result<()> {
     let (live, _) = read::runners(app, &RunnerFilter::default(), false).await?;
-    let runners: Vec<String> = live.into_iter().filter(is_meant).map(|runner| runner.id).collect();
+    let runners: Vec<String> = live.into_iter().filter(matches).map(|runner| runner.id).collect();
     if runners.is_empty() {
         return Ok(());
     }
@@ -151,12 +154,13 @@ async fn stop_agent(globals: &Globals, layout: &Layout, agent: &Member) -> Resul
     stopped
 }
 
-/// The agent's own program does it, whether or not the agent is running: it finds the shims where they registered.
+/// Runs `stratavore-agent stop --runners`. This works even if the agent is dead, because that command finds the shims (the
+/// processes that own the runners' terminals) by itself.
 async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
-    let within = globals.timeout.unwrap_or(RUNNERS_WITHIN);
+    let timeout = globals.timeout.unwrap_or(RUNNERS_STOP_TIMEOUT);
     let output = Command::new(Programs::find()?.agent)
         .args(["stop", "--runners", "--timeout"])
-        .arg(humantime::format_duration(within).to_string().replace(' ', ""))
+        .arg(humantime::format_duration(timeout).to_string().replace(' ', ""))
         .arg("--data-dir")
         .arg(&agent.data_dir)
         .stdin(Stdio::null())
@@ -168,11 +172,11 @@ async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let line = |label: &str| said.lines().rev().find_map(|line| line.strip_prefix(label)).map(str::trim);
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
+    let line = |label: &str| stderr_text.lines().rev().find_map(|line| line.strip_prefix(label)).map(str::trim);
     let why = line("cause:")
         .or_else(|| line("error:"))
-        .or_else(|| said.lines().last())
+        .or_else(|| stderr_text.lines().last())
         .unwrap_or("it said nothing");
     Err(Failure::new(Exit::Timeout, format!("cannot stop every runner of {}", agent.name))
         .cause(why.to_owned())
@@ -183,10 +187,10 @@ fn cannot_stop(what: &str, error: &std::io::Error) -> Failure {
     Failure::new(Exit::Generic, format!("cannot stop {what}")).cause(error.to_string())
 }
 
-/// Removes data and context.
+/// Deletes the local cluster's data and its context (the saved login to it).
 ///
 /// # Errors
-/// When something cannot be removed.
+/// Fails when something cannot be removed.
 pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     let failed =
         |what: String, why: String| Failure::new(Exit::Generic, format!("cannot remove {what}")).cause(why);
@@ -210,7 +214,8 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     .map_err(|error| failed(format!("the context {LOCAL}"), chain(&error)))
 }
 
-/// Each agent has recorded where its sockets are, outside the state directory. Other files there are kept.
+/// Removes the agents' sockets and lock files, which are outside the state directory. Each agent has written their directory into
+/// its `sockets` file. Other files in that directory are kept.
 fn remove_sockets(layout: &Layout) {
     for member in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
         let Ok(dir) = std::fs::read_to_string(member.path().join("sockets")) else { continue };
@@ -223,7 +228,8 @@ fn remove_sockets(layout: &Layout) {
     }
 }
 
-/// The store goes with the cluster, so trees and transcripts on its hosts are the last copy of that work.
+/// Moves the sessions' working files and transcripts out of the state directory. The purge deletes the nodes' copies, so these
+/// are the last copies of that work.
 fn keep_sessions(layout: &Layout) -> std::io::Result<()> {
     let kept = layout.root().with_file_name("salvage").join(jiff::Timestamp::now().as_second().to_string());
     for member in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {

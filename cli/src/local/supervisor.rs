@@ -1,7 +1,8 @@
-//! Restarts nodes and agents that died. A hidden subcommand that `up` leaves behind; `down` ends it first.
+//! The supervisor of the local cluster, which restarts its members (nodes and agents) when they die. `up` starts it as a hidden
+//! subcommand and leaves it running, and `down` stops it first.
 //!
-//! It holds no state that the next supervisor cannot recover: the running processes are in `processes.json`, and a supervisor that was
-//! killed is replaced by the next `up`, which adopts them. Its own exit stops no process.
+//! The running processes are listed in `processes.json` (the record). So if the supervisor is killed, the members keep running,
+//! and the next `up` starts a new supervisor that adopts them.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -16,70 +17,71 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::Layout;
-use super::child::{self, Readers};
+use super::child::{self, LogFormat};
 use super::process::Process;
 use super::programs::Programs;
 use super::record::{Member, Record};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-/// The first restart comes almost at once: an agent's clients are waiting.
+/// The pause before the first restart. It is short, because clients may be waiting for the member.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// A program that dies again and again is not tried more often than this.
+/// The longest pause between restarts of a member that keeps dying.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// A program that ran this long has started successfully; its next death counts as the first.
-const GOOD_RUN: Duration = Duration::from_secs(20);
+/// A member that ran for this long has started successfully, so its backoff is reset.
+const STABLE_RUN_TIME: Duration = Duration::from_secs(20);
 
 /// The exit code of an agent whose host was removed.
 const AGENT_REMOVED: i32 = 20;
 
-/// Runs until it is told to end.
+/// Runs the supervisor until a signal ends it.
 ///
 /// # Errors
-/// When there is no local cluster, or its record cannot be kept.
+/// Fails when there is no local cluster, or when the record cannot be written.
 pub(crate) async fn run(state: &std::path::Path) -> Result<ExitCode> {
-    // Away from the terminal and the process group of the `up` that started us; fails only when that is done already.
+    // Detach from the terminal and the process group of `up`. This fails only if the process is already a group leader.
     setsid().ok();
     let layout = Layout::at(state);
-    let mut supervisor = Supervisor::new(layout, Readers::Programs)?;
+    let mut supervisor = Supervisor::new(layout, LogFormat::Json)?;
     supervisor.supervise().await
 }
 
-/// The restart backoff for a program that dies. Pure.
+/// The exponential backoff between restarts of a member.
 #[derive(Debug, Default)]
 struct Backoff {
     deaths: u32,
 }
 
 impl Backoff {
-    /// The pause before the next start, after a run of this length.
+    /// Returns the pause before the next start, for a member that died after running for `ran`.
     fn after(&mut self, ran: Duration) -> Duration {
-        self.deaths = if ran >= GOOD_RUN { 0 } else { self.deaths };
+        self.deaths = if ran >= STABLE_RUN_TIME { 0 } else { self.deaths };
         let pause = PAUSE_MIN.saturating_mul(1 << self.deaths.min(16));
         self.deaths += 1;
         pause.min(PAUSE_MAX)
     }
 }
 
-/// One program under supervision.
+/// The restart state of one member.
 #[derive(Debug, Default)]
-struct Watched {
+struct MemberState {
     backoff: Backoff,
     started: Option<Instant>,
-    /// When to start it again, while it does not run.
+    /// When to start the member. It is `None` while the member runs or must not be started.
     start_at: Option<TokioInstant>,
 }
 
-/// See the module.
+/// Starts the members, and restarts them when they die.
 pub(crate) struct Supervisor {
     layout: Layout,
     programs: Programs,
     record: Record,
-    readers: Readers,
-    watched: BTreeMap<String, Watched>,
-    ends: FuturesUnordered<LocalBoxFuture<'static, String>>,
+    log_format: LogFormat,
+    watched: BTreeMap<String, MemberState>,
+    /// One future for each running member. It yields the member's name when its process ends.
+    exits: FuturesUnordered<LocalBoxFuture<'static, String>>,
 }
 
 impl std::fmt::Debug for Supervisor {
@@ -89,11 +91,11 @@ impl std::fmt::Debug for Supervisor {
 }
 
 impl Supervisor {
-    /// Takes over the record.
+    /// Loads the record.
     ///
     /// # Errors
-    /// When there is none, or the programs are missing.
-    pub(crate) fn new(layout: Layout, readers: Readers) -> Result<Self> {
+    /// Fails when there is no record, or when the node or agent program is missing.
+    pub(crate) fn new(layout: Layout, log_format: LogFormat) -> Result<Self> {
         let programs = Programs::find()?;
         let Some(record) = Record::load(&layout)? else {
             return Err(
@@ -104,29 +106,29 @@ impl Supervisor {
             layout,
             programs,
             record,
-            readers,
+            log_format,
             watched: BTreeMap::new(),
-            ends: FuturesUnordered::new(),
+            exits: FuturesUnordered::new(),
         })
     }
 
-    /// Keeps everything running; never returns by itself.
+    /// Keeps the members running. It returns only with an error.
     ///
     /// # Errors
-    /// When the record cannot be written.
+    /// Fails when the record cannot be written.
     pub(crate) async fn supervise(&mut self) -> Result<ExitCode> {
-        let mut look_again = signal(SignalKind::user_defined1())?;
+        let mut wakeups = signal(SignalKind::user_defined1())?;
         self.record.supervisor = Process::own();
-        self.begin();
+        self.adopt_or_schedule();
         self.save()?;
         loop {
             let next = self.watched.values().filter_map(|watched| watched.start_at).min();
             tokio::select! {
-                Some(name) = self.ends.next(), if !self.ends.is_empty() => self.died(&name),
+                Some(name) = self.exits.next(), if !self.exits.is_empty() => self.handle_exit(&name),
                 () = sleep_until(next.unwrap_or_else(TokioInstant::now)), if next.is_some() => self.start_due(),
-                _ = look_again.recv() => {
-                    // A user is waiting: pending starts happen now, and earlier deaths are forgotten.
-                    self.begin();
+                _ = wakeups.recv() => {
+                    // `up` sends SIGUSR1 while a user is waiting, so start the members now and reset their backoff.
+                    self.adopt_or_schedule();
                     self.start_due();
                 }
             }
@@ -134,10 +136,10 @@ impl Supervisor {
         }
     }
 
-    /// Adopts the running members; the others are due to start now, if they have joined.
-    fn begin(&mut self) {
+    /// Adopts the members that are running, and schedules an immediate start for the others that have joined the cluster.
+    fn adopt_or_schedule(&mut self) {
         let members: Vec<Member> = self.record.members().cloned().collect();
-        let unreported = self.layout.unreported().exists();
+        let has_unreported_stop = self.layout.unreported_stop_marker().exists();
         for member in members {
             let running = self.watched.get(&member.name).is_some_and(|watched| watched.started.is_some());
             if running {
@@ -145,7 +147,7 @@ impl Supervisor {
             }
             let joined = match member.ports {
                 Some(_) => self.layout.is_initialised(&member.name),
-                None => self.layout.has_joined(&member.name) && !unreported,
+                None => self.layout.has_joined(&member.name) && !has_unreported_stop,
             };
             let watched = self.watched.entry(member.name.clone()).or_default();
             watched.backoff = Backoff::default();
@@ -153,7 +155,7 @@ impl Supervisor {
                 Some(process) => {
                     watched.started = Some(Instant::now());
                     let name = member.name;
-                    self.ends.push(Box::pin(async move {
+                    self.exits.push(Box::pin(async move {
                         process.ended().await.ok();
                         name
                     }));
@@ -174,16 +176,16 @@ impl Supervisor {
 
     fn start(&mut self, name: &str) {
         let Some(member) = self.record.member_mut(name) else { return };
-        let again = member.process.is_some();
-        let started = child::start(&self.layout, &self.programs, member, self.readers);
+        let is_restart = member.process.is_some();
+        let started = child::start(&self.layout, &self.programs, member, self.log_format);
         let watched = self.watched.entry(name.to_owned()).or_default();
         watched.start_at = None;
         match started {
             Ok(child) => {
                 member.process = child.id().and_then(Process::find);
-                member.restarts += u32::from(again);
+                member.restarts += u32::from(is_restart);
                 watched.started = Some(Instant::now());
-                self.ends.push(Box::pin(ended(member.clone(), child)));
+                self.exits.push(Box::pin(wait_for_exit(member.clone(), child)));
             }
             Err(error) => {
                 view::tell(&format!("{name} cannot be started: {error}"));
@@ -192,7 +194,7 @@ impl Supervisor {
         }
     }
 
-    fn died(&mut self, name: &str) {
+    fn handle_exit(&mut self, name: &str) {
         let Some(watched) = self.watched.get_mut(name) else { return };
         let ran = watched.started.take().map_or(Duration::ZERO, |started| started.elapsed());
         if self.record.members().any(|member| member.name == name && member.is_removed()) {
@@ -212,8 +214,9 @@ impl Supervisor {
     }
 }
 
-/// Completes when a child has ended, and reaps it.
-async fn ended(member: Member, mut child: Child) -> String {
+/// Waits for a child to end, reaps it, and returns the member's name. For an agent whose host was removed, it writes the marker
+/// that prevents a restart.
+async fn wait_for_exit(member: Member, mut child: Child) -> String {
     let name = member.name.clone();
     match child.wait().await {
         Ok(status)
@@ -224,16 +227,16 @@ async fn ended(member: Member, mut child: Child) -> String {
     name
 }
 
-/// Tells the supervisor, if one is running, to check which members may be started now.
+/// Signals the supervisor, if one is running, to start the members that may be started now.
 ///
 /// # Errors
-/// When it belongs to another user.
-pub(super) fn nudge_supervisor(layout: &Layout) -> Result<()> {
+/// Fails when the supervisor belongs to another user.
+pub(super) fn wake_supervisor(layout: &Layout) -> Result<()> {
     let supervisor = Record::load(layout)?.and_then(|record| record.live_supervisor());
-    supervisor.map_or(Ok(()), nudge)
+    supervisor.map_or(Ok(()), wake)
 }
 
-pub(super) fn nudge(supervisor: Process) -> Result<()> {
+pub(super) fn wake(supervisor: Process) -> Result<()> {
     supervisor.signal(Signal::USR1).map_err(|error| {
         Failure::new(Exit::Permission, "cannot reach the supervisor of the local cluster")
             .cause(error.to_string())
@@ -245,12 +248,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_death_is_answered_at_once_and_many_slowly() {
+    fn the_restart_pause_grows_to_a_limit_and_resets_after_a_stable_run() {
         let mut backoff = Backoff::default();
         let pauses: Vec<Duration> = (0..12).map(|_| backoff.after(Duration::from_secs(1))).collect();
         assert_eq!(pauses[0], PAUSE_MIN);
         assert!(pauses.windows(2).all(|pair| pair[0] <= pair[1]));
         assert_eq!(*pauses.last().unwrap(), PAUSE_MAX);
-        assert_eq!(backoff.after(GOOD_RUN), PAUSE_MIN);
+        assert_eq!(backoff.after(STABLE_RUN_TIME), PAUSE_MIN);
     }
 }

@@ -1,4 +1,4 @@
-//! Programs that do one thing and end: `init` and `join`.
+//! Runs the short-lived `init` and `join` commands that set up the nodes and agents of the local cluster.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -8,29 +8,30 @@ use tokio::process::Command;
 
 use crate::errors::{Exit, Failure, Result};
 
-/// Runs a program, with `input` on its stdin; its three lines become ours when it fails.
+/// Runs a program with `input` on its stdin. `operation` completes the error message "cannot …".
 ///
 /// # Errors
-/// The program's error, or that it could not be run.
-pub(crate) async fn run(mut command: Command, input: Option<&str>, log: &Path, doing: &str) -> Result<()> {
+/// Fails when the program cannot be started or exits with an error. The failure repeats the program's `error:`, `cause:` and
+/// `next:` lines.
+pub(crate) async fn run(mut command: Command, input: Option<&str>, log: &Path, operation: &str) -> Result<()> {
     let stdin = if input.is_some() { Stdio::piped() } else { Stdio::null() };
     command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let failed = |why: String| Failure::new(Exit::Generic, format!("cannot {doing}")).cause(why);
+    let failed = |why: String| Failure::new(Exit::Generic, format!("cannot {operation}")).cause(why);
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     if let (Some(input), Some(mut stdin)) = (input, child.stdin.take()) {
-        // A program that exits before reading reports the reason itself.
+        // A write error is ignored: if the program has exited early, its own error is reported below.
         stdin.write_all(input.as_bytes()).await.ok();
     }
     let output = child.wait_with_output().await.map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
     let line = |label: &str| {
-        said.lines().rev().find_map(|line| line.strip_prefix(label)).map(|l| l.trim().to_owned())
+        stderr_text.lines().rev().find_map(|line| line.strip_prefix(label)).map(|l| l.trim().to_owned())
     };
     let Some(error) = line("error:") else {
-        let last = said.lines().last().unwrap_or("it said nothing").to_owned();
+        let last = stderr_text.lines().last().unwrap_or("it said nothing").to_owned();
         return Err(failed(format!("{last} ({})", output.status)).next(format!("see {}", log.display())));
     };
     let cause = line("cause:").map_or_else(|| error.clone(), |cause| format!("{error}: {cause}"));
@@ -48,7 +49,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_gets_its_input_and_its_words_become_ours() {
+    async fn the_program_gets_its_input_and_its_error_lines_are_passed_on() {
         shell("read line && test \"$line\" = secret", Some("secret\n")).await.unwrap();
         let refused =
             shell("printf 'error: no\\ncause: why\\nnext: go\\n' >&2; exit 4", Some("unread")).await;
@@ -57,7 +58,7 @@ mod tests {
             text.contains("cannot do it") && text.contains("no: why") && text.contains("next: go"),
             "{text}"
         );
-        let mute = shell("exit 9", None).await.unwrap_err().render();
-        assert!(mute.contains("it said nothing") && mute.contains("/logs/x"), "{mute}");
+        let without_output = shell("exit 9", None).await.unwrap_err().render();
+        assert!(without_output.contains("it said nothing") && without_output.contains("/logs/x"), "{without_output}");
     }
 }

@@ -1,9 +1,10 @@
-//! Prints audit entries, and the results of verifying them.
+//! Prints audit entries, which record who requested what, and the results of verifying them. Each event contains a hash of the
+//! previous one. This chain is verified separately in each source: the cluster's event log, and its copy in Postgres.
 
 use serde::Serialize;
 use stratavore_proto::v1;
 
-use super::event::{ABANDONED, WIDE, id_text, narrow};
+use super::event::{ABANDONED, WIDE_TERMINAL_COLUMNS, id_text, narrow};
 use super::json::known;
 use super::style::{BAD, CAUTION, GOOD, PLAIN};
 use super::table::{Cell, Table, stdout_columns};
@@ -11,7 +12,7 @@ use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 
-/// The JSON shape of a request.
+/// The JSON form of an audit entry.
 #[derive(Debug, Serialize)]
 struct EntryJson {
     id: String,
@@ -22,6 +23,7 @@ struct EntryJson {
     project: Option<String>,
     outcome: String,
     arguments: Option<String>,
+    /// Whether a restore from a backup has undone the request.
     abandoned: bool,
 }
 
@@ -42,12 +44,12 @@ impl From<&v1::AuditEntry> for EntryJson {
     }
 }
 
-/// Prints requests.
+/// Prints audit entries.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
-    if let Some(columns) = stdout_columns().filter(|columns| output == Output::Table && *columns < WIDE) {
+    if let Some(columns) = stdout_columns().filter(|columns| output == Output::Table && *columns < WIDE_TERMINAL_COLUMNS) {
         return entries.iter().try_for_each(|entry| {
             let (style, outcome) =
                 if entry.outcome == "refused" { (CAUTION, " (refused)") } else { (PLAIN, "") };
@@ -76,12 +78,13 @@ fn arguments(entry: &v1::AuditEntry) -> String {
     if entry.abandoned { format!("{ABANDONED} {}", entry.arguments) } else { entry.arguments.clone() }
 }
 
-/// The JSON shape of the result for one source.
+/// The JSON form of the verification result for one source.
 #[derive(Debug, Serialize)]
 struct CheckJson {
     source: String,
     intact: bool,
     events: u64,
+    /// The number of events from before the hash chain began, which cannot be verified.
     uncovered: u64,
     first: Option<String>,
     upto: Option<String>,
@@ -124,10 +127,10 @@ impl From<&v1::VerifyAuditResponse> for CheckJson {
     }
 }
 
-/// Prints the check's results, a line for each source and for each lost range.
+/// Prints the verification results, with a line for each source and for each range of lost events.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print_checks(output: Output, checks: &[v1::VerifyAuditResponse]) -> Result<()> {
     super::list(output, "AuditCheckList", checks.iter().map(CheckJson::from).collect(), || table(checks))
 }
@@ -145,7 +148,7 @@ fn table(checks: &[v1::VerifyAuditResponse]) -> Table {
             count => format!("{count} of them are from before the chain began"),
         };
         table.row(vec![
-            place(&check.source).into(),
+            source_name(&check.source).into(),
             found,
             check.events.to_string().into(),
             text(check.first).into(),
@@ -161,7 +164,7 @@ fn table(checks: &[v1::VerifyAuditResponse]) -> Table {
 }
 
 /// The user-facing name of a source.
-pub(crate) fn place(source: &str) -> &str {
+pub(crate) fn source_name(source: &str) -> &str {
     match source {
         "event_log" => "the event log",
         "postgres" => "Postgres",

@@ -1,4 +1,5 @@
-//! Notification channels, as table and as JSON.
+//! Prints notification channels as a table or as JSON. A channel is one destination for a person's notifications, such as a
+//! webhook or a chat.
 
 use serde_json::{Value, json};
 use stratavore_proto::v1::NotifyChannel;
@@ -9,7 +10,7 @@ use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 
-fn item(channel: &NotifyChannel, made: Option<&str>) -> Value {
+fn item(channel: &NotifyChannel, new_secret: Option<&str>) -> Value {
     let failure = |why: &str, since| known(why).map(|why| json!({"why": why, "since": time::rfc3339(since)}));
     let mut item = json!({
         "name": channel.name,
@@ -32,7 +33,7 @@ fn item(channel: &NotifyChannel, made: Option<&str>) -> Value {
         "failure": failure(&channel.failure, channel.failing_since_unix_ms),
         "answers_failure": failure(&channel.answers_failure, channel.answers_failing_since_unix_ms),
     });
-    if let Some(secret) = made {
+    if let Some(secret) = new_secret {
         item["signing_secret"] = secret.into();
     }
     item
@@ -50,21 +51,21 @@ fn state(channel: &NotifyChannel) -> String {
     )
 }
 
-/// `made` is a signing secret that was just made, which is shown this once.
+/// Prints the channels. `new_secret` is a signing secret that was just generated, and is shown only this once.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(
     output: Output,
     channels: &[NotifyChannel],
-    of_all: bool,
-    made: Option<&str>,
+    show_owner: bool,
+    new_secret: Option<&str>,
 ) -> Result<()> {
-    super::list(output, "ChannelList", channels.iter().map(|channel| item(channel, made)).collect(), || {
-        let heads = ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
-        let wide: &[&str] = if of_all { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
+    super::list(output, "ChannelList", channels.iter().map(|channel| item(channel, new_secret)).collect(), || {
+        let headers = ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
+        let wide: &[&str] = if show_owner { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
         let mut table =
-            Table::new(&heads).wide(wide).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
+            Table::new(&headers).wide(wide).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
         for channel in channels {
             let quiet = known(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
             let cells = [
@@ -83,7 +84,7 @@ pub(crate) fn print(
         }
         table
     })?;
-    match made {
+    match new_secret {
         Some(secret) if matches!(output, Output::Table) => {
             super::print(&format!("\nIts signing secret, shown only now: {secret}\n"))
         }

@@ -1,4 +1,5 @@
-//! The control plane and the cluster at a glance.
+//! Prints the output of `status` and of the `cluster` subcommands, as text or as JSON. An answer is "stale" when it comes from
+//! one node's own state and no quorum has confirmed it.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::args::Output;
 use crate::errors::Result;
 use crate::filter;
 
-/// The JSON shape of a node.
+/// The JSON form of a node.
 #[derive(Debug, Serialize)]
 pub(crate) struct NodeJson {
     id: u64,
@@ -25,9 +26,10 @@ pub(crate) struct NodeJson {
     last_applied: u64,
     reachable: bool,
     voter: bool,
-    /// P24: why it serves nothing; null while it does.
+    /// Why the node is quarantined, or null if it is not. A node whose state differs from the majority's is quarantined and
+    /// serves no requests (rule P24 in docs/protocol.md).
     quarantined: Option<String>,
-    /// P4: how far its clock is ahead of the voters' median; null while unknown.
+    /// How far the node's clock is ahead of the median of the voters' clocks, or null while that is unknown.
     clock_ahead_ms: Option<i64>,
 }
 
@@ -47,21 +49,25 @@ impl From<&v1::Node> for NodeJson {
     }
 }
 
-/// What both `status` and `cluster status` say about the answer itself.
+/// The fields about the whole cluster, which `status` and `cluster status` share.
 #[derive(Debug, Serialize)]
 struct ClusterJson {
     id: String,
+    /// A number that each restore from a backup, or forced recovery, raises.
     incarnation: u64,
     answered_by: u64,
     quorum: bool,
     applied_index: u64,
     stale: bool,
+    /// Where past events are read from: Postgres, or the cluster itself ("embedded").
     history: String,
     version: String,
+    /// A hash of the answering node's replicated state.
     digest: String,
     uptime_ms: u64,
     whoami: String,
-    /// P13: until the first runner that is not kept stops by itself; null with quorum, or when there is none.
+    /// Without quorum, the time until the first runner with `--on-disconnect stop` stops by itself (rule P13). It is null with
+    /// quorum, or if there is no such runner.
     self_stop_ms: Option<i64>,
     maintenance_until: Option<String>,
     version_in_force: u32,
@@ -130,7 +136,7 @@ impl From<&GetStatusResponse> for NodeListJson {
 /// Prints `status`.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print_status(
     output: Output,
     status: &GetStatusResponse,
@@ -159,13 +165,13 @@ pub(crate) fn print_status(
         text.push_str(&host::table(&status.hosts, false).render(stdout_columns()));
     }
     text.extend(metrics.map(|metrics| format!("\n{}", metrics.text())));
-    super::print(&crate::program::hinted(&text))
+    super::print(&crate::program::adapt_suggestions(&text))
 }
 
 /// Prints `cluster status`.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print_nodes(output: Output, status: &GetStatusResponse) -> Result<()> {
     if output == Output::Json {
         return json::print(&Object::new("NodeList", NodeListJson::from(status)));
@@ -175,10 +181,10 @@ pub(crate) fn print_nodes(output: Output, status: &GetStatusResponse) -> Result<
     text.push('\n');
     text.push_str(&node_table(&status.nodes).render(stdout_columns()));
     text.push_str(&availability(status));
-    super::print(&crate::program::hinted(&text))
+    super::print(&crate::program::adapt_suggestions(&text))
 }
 
-/// What an administrator changed about the control plane.
+/// The result of a `cluster` subcommand.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Changed {
@@ -189,10 +195,10 @@ pub(crate) enum Changed {
     Snapshot { file: String, bytes: u64, applied_index: u64, incarnation: u64, cluster_id: String },
 }
 
-/// Prints a change: a line for people, an object for programs.
+/// Prints the result as one line of text or as a JSON object.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print_changed(output: Output, changed: &Changed) -> Result<()> {
     let (kind, line) = match changed {
         Changed::Leader { leader } => ("Leader", format!("node {leader} leads")),
@@ -212,19 +218,20 @@ pub(crate) fn print_changed(output: Output, changed: &Changed) -> Result<()> {
     }
 }
 
-/// Prints nodes alone.
+/// Prints a list of nodes without the cluster's headline.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print_node_list(output: Output, nodes: &[v1::Node]) -> Result<()> {
     super::list(output, "NodeList", nodes.iter().map(NodeJson::from).collect(), || node_table(nodes))
 }
 
-/// Describes how available the nodes are, and until when their absence is tolerated.
+/// Describes how many more nodes can fail. It adds notes on nodes without a vote, runners that will stop without quorum,
+/// maintenance, and an unfinished upgrade.
 fn availability(status: &GetStatusResponse) -> String {
     let voters = status.nodes.iter().filter(|node| node.voter).count();
-    let present = status.nodes.iter().filter(|node| node.voter && node.reachable).count();
-    let spare = present.saturating_sub(voters / 2 + 1);
+    let reachable_voters = status.nodes.iter().filter(|node| node.voter && node.reachable).count();
+    let spare = reachable_voters.saturating_sub(voters / 2 + 1);
     let mut lines = vec![match (status.quorum, spare) {
         (false, _) => paint(BAD, "no quorum: changes wait until more nodes are back"),
         (true, 0) if voters > 1 => paint(CAUTION, "the loss of one more node stops all changes"),
@@ -320,7 +327,7 @@ fn node_table(nodes: &[v1::Node]) -> Table {
     table
 }
 
-/// How long a node has been up, for people.
+/// Formats the uptime of the answering node.
 pub(crate) fn uptime(status: &GetStatusResponse) -> String {
     time::span(i64::try_from(status.uptime_ms).unwrap_or(i64::MAX))
 }
@@ -388,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn the_headline_labels_what_is_stale_or_broken() {
+    fn the_headline_reports_lost_quorum_and_a_stale_answer() {
         let mut broken = status();
         broken.quorum = false;
         broken.info = Some(v1::ReadInfo { applied_index: 7, incarnation: 1, stale: true });
@@ -400,19 +407,19 @@ mod tests {
     }
 
     #[test]
-    fn p21_what_another_node_would_be_good_for_is_said() {
+    fn p21_the_effect_of_losing_another_node_is_shown() {
         let node = |id, voter, reachable| v1::Node { id, voter, reachable, ..Default::default() };
-        let said = |nodes: Vec<v1::Node>, quorum| {
+        let describe = |nodes: Vec<v1::Node>, quorum| {
             let status = GetStatusResponse { nodes, quorum, ..Default::default() };
             anstream::adapter::strip_str(&availability(&status)).to_string()
         };
-        assert!(said(vec![node(1, true, true)], true).contains("its loss stops all changes"));
-        let two = said(vec![node(1, true, true), node(2, false, true)], true);
+        assert!(describe(vec![node(1, true, true)], true).contains("its loss stops all changes"));
+        let two = describe(vec![node(1, true, true), node(2, false, true)], true);
         assert!(two.contains("node 2; a second node adds no availability"), "{two}");
         let three = |third| vec![node(1, true, true), node(2, true, true), node(3, true, third)];
-        assert!(said(three(true), true).contains("the loss of 1 more node stops nothing"));
-        assert!(said(three(false), true).contains("the loss of one more node stops all changes"));
-        assert!(said(three(false), false).contains("no quorum"));
+        assert!(describe(three(true), true).contains("the loss of 1 more node stops nothing"));
+        assert!(describe(three(false), true).contains("the loss of one more node stops all changes"));
+        assert!(describe(three(false), false).contains("no quorum"));
     }
 
     #[test]
@@ -423,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn p22_and_p13_what_is_not_finalized_and_maintenance_are_said() {
+    fn p22_and_p13_an_unfinalized_upgrade_and_maintenance_are_shown() {
         let status = GetStatusResponse {
             cluster_version: 1,
             max_version: 2,
@@ -435,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn p13_without_quorum_the_time_until_self_stop_is_said() {
+    fn p13_without_quorum_the_time_until_runners_stop_is_shown() {
         let status = GetStatusResponse { self_stop_ms: Some(42_000), ..Default::default() };
         let text = anstream::adapter::strip_str(&availability(&status)).to_string();
         assert!(text.contains("end by themselves in 42s at the earliest"), "{text}");

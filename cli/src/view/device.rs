@@ -1,4 +1,4 @@
-//! Admitted browsers, as table and as JSON.
+//! Prints devices as a table or as JSON. A device is a browser that a user has invited or admitted to the cluster's web page.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -22,8 +22,10 @@ const fn state(device: &v1::Device) -> &'static str {
     if device.admitted { "admitted" } else { "invited" }
 }
 
+/// Prints the devices.
+///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, devices: &[v1::Device]) -> Result<()> {
     let json = |device: &v1::Device| DeviceJson {
         id: device.id.clone(),

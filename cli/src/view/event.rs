@@ -1,4 +1,6 @@
-//! Events: one line each, for people or as one JSON object.
+//! Prints events, each as a line of text or as one JSON object. An event's id consists of the cluster's incarnation (a number
+//! that each restore from a backup raises), the Raft log index, and the event's ordinal within that log entry. An epoch
+//! identifies one start of a runner.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -12,13 +14,13 @@ use crate::args::Output;
 use crate::errors::Result;
 use crate::filter;
 
-/// From this width on a terminal has room for every field.
-pub(super) const WIDE: usize = 180;
+/// A terminal with at least this many columns gets the format with all fields.
+pub(super) const WIDE_TERMINAL_COLUMNS: usize = 180;
 
-/// Marks events on a branch of the history that a restore has abandoned.
+/// The label for events that a restore from a backup has undone.
 pub(super) const ABANDONED: &str = "[abandoned]";
 
-/// The JSON shape of an event.
+/// The JSON form of an event.
 #[derive(Debug, Serialize)]
 pub(crate) struct EventJson {
     id: String,
@@ -56,20 +58,20 @@ impl From<&v1::Event> for EventJson {
     }
 }
 
-/// `1.42.0`.
+/// Formats an event id, as in `1.42.0`.
 pub(crate) fn id_text(id: &v1::EventId) -> String {
     format!("{}.{}.{}", id.incarnation, id.index, id.ordinal)
 }
 
-/// Prints one event as it comes.
+/// Prints one event.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, event: &v1::Event) -> Result<()> {
     if output == Output::Json {
         return json::print_line(&EventJson::from(event));
     }
-    if let Some(columns) = table::stdout_columns().filter(|columns| *columns < WIDE) {
+    if let Some(columns) = table::stdout_columns().filter(|columns| *columns < WIDE_TERMINAL_COLUMNS) {
         return super::print(&narrow(
             event.time_unix_ms,
             style_of(&event.r#type),
@@ -81,10 +83,11 @@ pub(crate) fn print(output: Output, event: &v1::Event) -> Result<()> {
     let id = id_text(&event.id.unwrap_or_default());
     let when = time::rfc3339(event.time_unix_ms).unwrap_or_default();
     let kind = paint(style_of(&event.r#type), &format!("{:<22}", filter::one_line(&event.r#type)));
-    super::print(&format!("{when}  {id:<10}  {kind}  {}\n", filter::one_line(&subject(event))))
+    super::print(&format!("{when}  {id:<10}  {kind}  {}\n", filter::one_line(&key_value_text(event))))
 }
 
-/// Time, a title and text for an ordinary terminal; text that does not fit continues below the title.
+/// Formats a time, a title and a text for a terminal narrower than [`WIDE_TERMINAL_COLUMNS`]. Text that does not fit continues on
+/// indented lines.
 pub(super) fn narrow(unix_ms: i64, style: anstyle::Style, title: &str, text: &str, columns: usize) -> String {
     let when = jiff::Timestamp::from_millisecond(unix_ms).unwrap_or_default().strftime("%F %TZ").to_string();
     let title = format!("{:<16}", filter::one_line(title));
@@ -94,7 +97,7 @@ pub(super) fn narrow(unix_ms: i64, style: anstyle::Style, title: &str, text: &st
     format!("{when}  {}  {}\n", paint(style, &title), lines.join(&format!("\n{:indent$}", "")))
 }
 
-/// `web-1 on alpha: exited`, and who asked for it if that was a person.
+/// Summarises an event, as in `web-1 on alpha: exited`. If a person caused the event, their name is added.
 fn summary(event: &v1::Event) -> String {
     let name = [&event.runner_name, &event.runner, &event.project].into_iter().find(|name| !name.is_empty());
     let joined = |parts: &[&str], by: &str| {
@@ -108,17 +111,17 @@ fn summary(event: &v1::Event) -> String {
     )
 }
 
-/// Events beneath a runner's description.
+/// Builds the table of events that `describe` prints below a runner's details.
 pub(crate) fn table(events: &[v1::Event]) -> Table {
     let mut table = Table::new(&["TIME", "EVENT", "ABOUT"]);
     for event in events {
         table.row(vec![
             time::rfc3339(event.time_unix_ms).unwrap_or_default().into(),
             Cell::styled(style_of(&event.r#type), &event.r#type),
-            if table::stdout_columns().is_some_and(|columns| columns < WIDE) {
+            if table::stdout_columns().is_some_and(|columns| columns < WIDE_TERMINAL_COLUMNS) {
                 summary(event)
             } else {
-                subject(event)
+                key_value_text(event)
             }
             .into(),
         ]);
@@ -126,8 +129,8 @@ pub(crate) fn table(events: &[v1::Event]) -> Table {
     table
 }
 
-/// What it is about, in the order project, runner, host, reason, actor, the runner's name.
-fn subject(event: &v1::Event) -> String {
+/// Formats the event's non-empty fields as `key=value` pairs.
+fn key_value_text(event: &v1::Event) -> String {
     let mut words = Vec::new();
     for (label, value) in [("project", &event.project), ("runner", &event.runner), ("host", &event.host)] {
         if !value.is_empty() {
@@ -156,7 +159,7 @@ fn style_of(kind: &str) -> anstyle::Style {
     }
 }
 
-/// `1.42`.
+/// Formats an epoch, as in `1.42`.
 pub(crate) fn epoch_text(epoch: &v1::Epoch) -> String {
     format!("{}.{}", epoch.incarnation, epoch.index)
 }
@@ -189,13 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn for_people_it_says_what_it_is_about() {
+    fn the_text_form_lists_the_non_empty_fields() {
         let event = v1::Event {
             project: "p".to_owned(),
             reason: "x".to_owned(),
             actor: "a".to_owned(),
             ..Default::default()
         };
-        assert_eq!(subject(&event), "project=p reason=x by=a");
+        assert_eq!(key_value_text(&event), "project=p reason=x by=a");
     }
 }

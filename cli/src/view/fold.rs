@@ -1,25 +1,25 @@
-//! Folds text that must be read in full at the terminal's edge.
+//! Wraps text to the width of the terminal, for messages that must not be truncated.
 
 use super::table::width;
 use crate::filter;
 
-/// Below it folding makes nothing more readable.
-const ROOM_MIN: usize = 10;
+/// The smallest line width that is used, because narrower lines would be unreadable.
+const LINE_WIDTH_MIN: usize = 10;
 
-/// Breaks at spaces, and within a word only if no line could hold it. The first line has room for `first` cells, the others
-/// for `rest`.
+/// Splits `text` into lines at spaces, and within a word only if no line could hold it. The first line is at most `first`
+/// terminal columns wide, and the others `rest`.
 pub(crate) fn fold(text: &str, first: usize, rest: usize) -> Vec<String> {
-    let rest = rest.max(ROOM_MIN);
-    let (mut lines, mut line, mut room) = (Vec::new(), String::new(), first);
+    let rest = rest.max(LINE_WIDTH_MIN);
+    let (mut lines, mut line, mut line_width) = (Vec::new(), String::new(), first);
     for word in filter::one_line(text).split_inclusive(' ') {
         let pieces = match width(word.trim_end()) > rest {
             true => word.split_inclusive(|_| true).collect(),
             false => vec![word],
         };
         for piece in pieces {
-            if width(&line) + width(piece.trim_end()) > room {
+            if width(&line) + width(piece.trim_end()) > line_width {
                 lines.push(std::mem::take(&mut line).trim_end().to_owned());
-                room = rest;
+                line_width = rest;
             }
             line.push_str(piece);
         }

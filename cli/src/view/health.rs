@@ -1,4 +1,4 @@
-//! Health of the parts.
+//! Prints the health of the cluster's components (the API, Postgres and RabbitMQ) as a table or as JSON.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::table::{Cell, Table, stdout_columns};
 use crate::args::Output;
 use crate::errors::Result;
 
-/// The JSON shape of a part.
+/// The JSON form of one component's health.
 #[derive(Debug, Serialize)]
 struct HealthJson {
     name: String,
@@ -23,13 +23,13 @@ struct HealthJson {
 }
 
 impl From<&ComponentHealth> for HealthJson {
-    fn from(part: &ComponentHealth) -> Self {
-        let details = part.details.iter().map(|detail| (detail.name.clone(), detail.value.clone()));
+    fn from(component: &ComponentHealth) -> Self {
+        let details = component.details.iter().map(|detail| (detail.name.clone(), detail.value.clone()));
         Self {
-            name: part.name.clone(),
-            health: word(part.health()),
-            message: part.message.clone(),
-            next: known(&part.next),
+            name: component.name.clone(),
+            health: word(component.health()),
+            message: component.message.clone(),
+            next: known(&component.next),
             details: details.collect(),
         }
     }
@@ -44,38 +44,38 @@ const fn word(health: Health) -> &'static str {
     }
 }
 
-/// Prints the parts, with their details if they are wanted.
+/// Prints the components. With `verbose`, the table includes their details.
 ///
 /// # Errors
-/// When stdout is closed.
-pub(crate) fn print(output: Output, parts: &[ComponentHealth], verbose: bool) -> Result<()> {
-    super::list(output, "HealthList", parts.iter().map(HealthJson::from).collect(), || {
-        table(parts, verbose || super::format::is_wide(), stdout_columns())
+/// Fails when stdout is closed.
+pub(crate) fn print(output: Output, components: &[ComponentHealth], verbose: bool) -> Result<()> {
+    super::list(output, "HealthList", components.iter().map(HealthJson::from).collect(), || {
+        table(components, verbose || super::format::is_wide(), stdout_columns())
     })
 }
 
-fn table(parts: &[ComponentHealth], verbose: bool, columns: Option<usize>) -> Table {
-    // A cause or a next step is of no use when it is cut.
-    let room = columns.unwrap_or(usize::MAX).saturating_sub("messaging  unknown  ".len());
+fn table(components: &[ComponentHealth], verbose: bool, columns: Option<usize>) -> Table {
+    // Messages are wrapped instead of truncated, because the user needs the whole cause and next step.
+    let message_width = columns.unwrap_or(usize::MAX).saturating_sub("messaging  unknown  ".len());
     let mut table = Table::new(&["PART", "HEALTH", "SAYS"]);
-    for part in parts {
-        let style = match part.health() {
+    for component in components {
+        let style = match component.health() {
             Health::Well => GOOD,
             Health::Bad => BAD,
             Health::Off | Health::Unspecified => QUIET,
         };
-        let word = Cell::styled(style, word(part.health()));
-        let mut texts = vec![part.message.clone()];
-        texts.extend(known(&part.next).map(|next| format!("next: {next}")));
+        let word = Cell::styled(style, word(component.health()));
+        let mut texts = vec![component.message.clone()];
+        texts.extend(known(&component.next).map(|next| format!("next: {next}")));
         texts.extend(
-            part.details
+            component.details
                 .iter()
                 .filter(|_| verbose)
                 .map(|detail| format!("{}: {}", detail.name, detail.value)),
         );
-        let mut head = Some(((&part.name).into(), word));
-        for line in texts.iter().flat_map(|text| fold(text, room, room)) {
-            let (name, word) = head.take().unwrap_or_else(|| ("".into(), "".into()));
+        let mut first_cells = Some(((&component.name).into(), word));
+        for line in texts.iter().flat_map(|text| fold(text, message_width, message_width)) {
+            let (name, word) = first_cells.take().unwrap_or_else(|| ("".into(), "".into()));
             table.row(vec![name, word, line.into()]);
         }
     }
@@ -86,7 +86,7 @@ fn table(parts: &[ComponentHealth], verbose: bool, columns: Option<usize>) -> Ta
 mod tests {
     use super::*;
 
-    fn part() -> ComponentHealth {
+    fn component() -> ComponentHealth {
         let next = "start it".to_owned();
         let message = "no Postgres server".to_owned();
         ComponentHealth {
@@ -99,15 +99,15 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_part_says_what_to_do() {
-        let text = table(&[part()], false, None).render(None);
+    fn a_bad_component_shows_its_next_step() {
+        let text = table(&[component()], false, None).render(None);
         assert!(text.contains("no Postgres server") && text.contains("next: start it"), "{text}");
     }
 
     #[test]
-    fn a_part_as_json() {
+    fn a_component_as_json() {
         assert_eq!(
-            super::super::json::tests::compact(&HealthJson::from(&part())),
+            super::super::json::tests::compact(&HealthJson::from(&component())),
             r#"{"name":"database","health":"bad","message":"no Postgres server","next":"start it","details":{}}"#
         );
     }

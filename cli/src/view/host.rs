@@ -1,4 +1,6 @@
-//! Hosts, as table and as JSON.
+//! Prints hosts as a table or as JSON. A host's lease is the time for which it counts as present after its last contact, and its
+//! gateway is the node that it is connected to. A cordoned host takes no new runners, and a draining one also moves its runners
+//! away.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,7 @@ use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 
-/// The JSON shape of a host.
+/// The JSON form of a host.
 #[derive(Debug, Serialize)]
 pub(crate) struct HostJson {
     id: String,
@@ -27,38 +29,40 @@ pub(crate) struct HostJson {
     gateway: Option<String>,
     runners: u32,
     features: Vec<String>,
-    /// P13: unbounded, bounding or bounded.
+    /// "bounded" for a lease that expires, "unbounded" for a cluster's only host, and "bounding" while it changes from unbounded
+    /// to bounded (rule P13 in docs/protocol.md).
     lease: Option<String>,
     draining: bool,
-    /// P30: it joined after the state that a recovery restored.
+    /// Whether the host joined after the backup from which the cluster was restored, so that the cluster does not admit it (rule
+    /// P30).
     forgotten: bool,
-    /// Of the control group that its agent lives in.
+    /// The memory available to the cgroup that the host's agent runs in.
     memory_bytes: u64,
     memory_pressure: bool,
-    resources: BTreeMap<String, UseJson>,
+    resources: BTreeMap<String, ResourceUseJson>,
     taints: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
-struct UseJson {
+struct ResourceUseJson {
     total: u64,
     used: u64,
 }
 
-type Uses = BTreeMap<String, v1::ResourceUse>;
+type ResourceUses = BTreeMap<String, v1::ResourceUse>;
 
-/// Prints the resources of the cluster.
+/// Prints the countable resources, such as licences, that belong to the whole cluster.
 ///
 /// # Errors
-/// When stdout is closed.
-pub(crate) fn print_shared(output: Output, shared: &Uses) -> Result<()> {
+/// Fails when stdout is closed.
+pub(crate) fn print_shared(output: Output, shared: &ResourceUses) -> Result<()> {
     let json = shared
         .iter()
-        .map(|(name, it)| serde_json::json!({ "name": name, "total": it.total, "used": it.used }));
+        .map(|(name, usage)| serde_json::json!({ "name": name, "total": usage.total, "used": usage.used }));
     super::list(output, "SharedResourceList", json.collect(), || {
         let mut table = Table::new(&["RESOURCE", "USED", "TOTAL"]);
-        for (name, it) in shared {
-            table.row(vec![name.as_str().into(), it.used.to_string().into(), it.total.to_string().into()]);
+        for (name, usage) in shared {
+            table.row(vec![name.as_str().into(), usage.used.to_string().into(), usage.total.to_string().into()]);
         }
         table
     })
@@ -85,7 +89,7 @@ impl From<&v1::Host> for HostJson {
             resources: host
                 .resources
                 .iter()
-                .map(|(name, it)| (name.clone(), UseJson { total: it.total, used: it.used }))
+                .map(|(name, usage)| (name.clone(), ResourceUseJson { total: usage.total, used: usage.used }))
                 .collect(),
             taints: host.taints.clone(),
             memory_bytes: host.memory_bytes,
@@ -97,7 +101,7 @@ impl From<&v1::Host> for HostJson {
 /// Prints hosts.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, hosts: &[v1::Host], verbose: bool) -> Result<()> {
     super::list(output, "HostList", hosts.iter().map(HostJson::from).collect(), || table(hosts, verbose))
 }
@@ -105,16 +109,16 @@ pub(crate) fn print(output: Output, hosts: &[v1::Host], verbose: bool) -> Result
 /// The table of hosts.
 pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
     let verbose = verbose || super::format::is_wide();
-    let mut heads = vec!["HOST", "ID", "STATE", "SLOTS", "RUNNERS", "LEASE", "GATEWAY"];
+    let mut headers = vec!["HOST", "ID", "STATE", "SLOTS", "RUNNERS", "LEASE", "GATEWAY"];
     if verbose {
-        heads.extend(["MEMORY", "AGE", "AGENT", "FEATURES"]);
+        headers.extend(["MEMORY", "AGE", "AGENT", "FEATURES"]);
     }
     let has_resources = hosts.iter().any(|host| !host.resources.is_empty());
     let has_taints = hosts.iter().any(|host| !host.taints.is_empty());
-    heads.extend(has_resources.then_some("RESOURCES"));
-    heads.extend(has_taints.then_some("TAINTS"));
-    heads.push("LABELS");
-    let mut table = Table::new(&heads).complete(verbose);
+    headers.extend(has_resources.then_some("RESOURCES"));
+    headers.extend(has_taints.then_some("TAINTS"));
+    headers.push("LABELS");
+    let mut table = Table::new(&headers).complete(verbose);
     for host in hosts {
         let lease = match (host.state(), host.lease_ms_left) {
             (_, Some(ms)) => time::span(ms),
@@ -137,7 +141,7 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
             row.push(host.agent_version.as_str().into());
             row.push(host.features.join(",").into());
         }
-        let resources = host.resources.iter().map(|(name, it)| format!("{name}={}/{}", it.used, it.total));
+        let resources = host.resources.iter().map(|(name, usage)| format!("{name}={}/{}", usage.used, usage.total));
         row.extend(has_resources.then(|| resources.collect::<Vec<_>>().join(" ").into()));
         row.extend(has_taints.then(|| host.taints.join(" ").into()));
         let labels: BTreeMap<&String, &String> = host.labels.iter().collect();
@@ -159,20 +163,20 @@ fn state_cell(host: &v1::Host) -> Cell {
     Cell::styled(style, state_text(host))
 }
 
-/// Its state with what keeps runners away: `ready,cordoned`.
+/// Returns the host's state, followed by the conditions that keep new runners away, as in `ready,cordoned`.
 pub(crate) fn state_text(host: &v1::Host) -> String {
     let cordoned = match (host.draining, host.cordoned) {
         (true, _) => ",draining",
         (false, true) => ",cordoned",
         (false, false) => "",
     };
-    // Its state is unknown: it is not admitted.
+    // The cluster does not admit a forgotten host, so it does not know that host's real state.
     let state = if host.forgotten { "forgotten" } else { state_word(host.state()) };
     let pressure = if host.memory_pressure && host.state() == HostState::Ready { ",low-memory" } else { "" };
     format!("{state}{cordoned}{pressure}")
 }
 
-/// How much memory a host has.
+/// Formats a host's total memory.
 pub(crate) fn memory(host: &v1::Host) -> String {
     match host.memory_bytes >> 20 {
         mib @ 0..10_240 => format!("{mib} MiB"),
@@ -180,7 +184,7 @@ pub(crate) fn memory(host: &v1::Host) -> String {
     }
 }
 
-/// The word for a state.
+/// Returns the name of a state, as tables and JSON show it.
 pub(crate) fn state_word(state: HostState) -> &'static str {
     match state {
         HostState::Joined => "joined",

@@ -1,4 +1,5 @@
-//! Questions and policies, as text and as JSON.
+//! Prints the inbox as text or as JSON. The inbox holds the questions that coding agents ask people: a permission to use a tool,
+//! a choice, or a plan to approve. A policy is a rule that answers such questions automatically.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use crate::args::Output;
 use crate::errors::Result;
 use crate::filter::one_line;
 
-/// Lines of a question in a list; `inbox show` has all.
+/// The most lines of a question that a list shows. `inbox show` prints all of them.
 const LISTED_LINES_MAX: usize = 20;
 
 #[derive(Debug, Serialize)]
@@ -36,7 +37,7 @@ struct QuestionJson {
     asked_at: Option<String>,
     answered_at: Option<String>,
     started_by: String,
-    /// Only in `inbox show`.
+    /// The tool's full input. Only `inbox show` includes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     input: Option<Value>,
 }
@@ -68,7 +69,7 @@ impl From<Question> for QuestionJson {
     }
 }
 
-/// Follows the session's name.
+/// Describes the kind of question, as a phrase that follows the session's name.
 pub(crate) fn what_it_wants(question: &Question) -> String {
     match question.kind.as_str() {
         "tool" => one_line(&format!("wants to use {}", question.tool)),
@@ -78,7 +79,7 @@ pub(crate) fn what_it_wants(question: &Question) -> String {
     }
 }
 
-/// The outcome of a question that is not open.
+/// Describes the outcome of a question that is no longer open.
 pub(crate) fn outcome(question: &Question) -> String {
     let who = match question.answered_through.as_str() {
         "terminal" => "at the terminal".into(),
@@ -93,8 +94,9 @@ pub(crate) fn outcome(question: &Question) -> String {
     })
 }
 
-/// Every line from the agent is prefixed with a bar, so that none can pass for ours.
-fn block(question: &Question, lines_max: usize) -> String {
+/// Formats a question. Every line of the agent's text is prefixed with a bar, so that it cannot be mistaken for this program's
+/// output.
+fn question_text(question: &Question, lines_max: usize) -> String {
     let Question { id, session_name, project, .. } = question;
     let style = if question.state == "open" { CAUTION } else { QUIET };
     let age = time::age(question.asked_at_unix_ms);
@@ -106,7 +108,7 @@ fn block(question: &Question, lines_max: usize) -> String {
     if question.truncated || question.text.lines().count() > lines_max {
         text += &format!("  there is more: stratavore inbox show {id}\n");
     }
-    let last = match question.kind.as_str() {
+    let footer = match question.kind.as_str() {
         _ if question.state != "open" => outcome(question),
         "terminal" => format!("stratavore attach {session_name}"),
         "options" => {
@@ -120,11 +122,13 @@ fn block(question: &Question, lines_max: usize) -> String {
             question.choices.join("|")
         )),
     };
-    format!("{text}  {last}\n")
+    format!("{text}  {footer}\n")
 }
 
+/// Prints a list of questions. `more` is the number of further questions that the node left out.
+///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<()> {
     match output {
         Output::Json => {
@@ -136,7 +140,7 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
         Output::Table if questions.is_empty() => super::tell("nobody waits for an answer"),
         Output::Table => {
             super::print(
-                &questions.iter().map(|it| block(it, LISTED_LINES_MAX)).collect::<Vec<_>>().join("\n"),
+                &questions.iter().map(|it| question_text(it, LISTED_LINES_MAX)).collect::<Vec<_>>().join("\n"),
             )?;
         }
     }
@@ -146,22 +150,25 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
     Ok(())
 }
 
-/// One step in the life of a question.
+/// Prints a question that was just asked, answered or closed.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
+// RENAME: print_change
 pub(crate) fn change(output: Output, question: &Question) -> Result<()> {
     match output {
         Output::Json => json::print_line(&QuestionJson::from(question.clone())),
-        Output::Table if question.state == "open" => super::print(&block(question, LISTED_LINES_MAX)),
+        Output::Table if question.state == "open" => super::print(&question_text(question, LISTED_LINES_MAX)),
         Output::Table => {
             super::print(&format!("{}  {} {}\n", question.id, question.session_name, outcome(question)))
         }
     }
 }
 
+/// Prints one question with its full text.
+///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
     let mut question = found.question.unwrap_or_default();
     let is_cut = question.truncated && !found.problem.is_empty();
@@ -173,7 +180,7 @@ pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
             let input = Some(serde_json::from_str(&found.input_json).unwrap_or_default());
             json::print(&json::List::new("QuestionList", vec![QuestionJson { input, ..question.into() }]))?;
         }
-        Output::Table => super::print(&block(&Question { truncated: false, ..question }, usize::MAX))?,
+        Output::Table => super::print(&question_text(&Question { truncated: false, ..question }, usize::MAX))?,
     }
     if is_cut {
         super::tell(&one_line(&format!("this is only its beginning: {}", found.problem)));
@@ -181,8 +188,10 @@ pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
     Ok(())
 }
 
+/// Prints the policies.
+///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
     let items = policies.iter().map(|policy| {
         json!({
@@ -193,15 +202,15 @@ pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
     });
     super::list(output, "PolicyList", items.collect(), || {
         let mut table = Table::new(&["POLICY", "PROJECT", "ANSWER", "TOOL", "BY", "PATTERN"]).wrapping();
-        for one in policies {
-            let by = if one.active {
-                one.created_by.clone()
+        for policy in policies {
+            let by = if policy.active {
+                policy.created_by.clone()
             } else {
-                format!("{} (lacks the role)", one.created_by)
+                format!("{} (lacks the role)", policy.created_by)
             };
             let [project, pattern] =
-                [&one.project, &one.pattern].map(|text| known(text).unwrap_or_else(|| "(any)".into()));
-            table.row([&one.id, &project, &one.choice, &one.tool, &by, &pattern].map(Into::into).into());
+                [&policy.project, &policy.pattern].map(|text| known(text).unwrap_or_else(|| "(any)".into()));
+            table.row([&policy.id, &project, &policy.choice, &policy.tool, &by, &pattern].map(Into::into).into());
         }
         table
     })

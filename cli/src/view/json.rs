@@ -1,11 +1,11 @@
-//! The versioned envelope of every JSON answer.
+//! Prints JSON output, and defines the envelope with `apiVersion` and `kind` that wraps every result.
 
 use serde::Serialize;
 
 use super::{format, print as print_text};
 use crate::errors::{Exit, Failure, Result};
 
-/// Version of the shapes; a field may be added to it, none may change or vanish.
+/// The version of the JSON output. Within a version, fields may be added, but none may change or disappear.
 pub(crate) const API_VERSION: &str = "stratavore.v1";
 
 /// `{"apiVersion":"stratavore.v1","kind":"RunnerList","items":[…]}`.
@@ -41,27 +41,28 @@ impl<T: Serialize> Object<T> {
     }
 }
 
-/// Prints a whole answer: as JSON on lines of its own, or in the format that is made of that.
+/// Prints a complete result as indented JSON, or in the format that `-o` derives from JSON.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print<T: Serialize>(value: &T) -> Result<()> {
-    print_text(&serde_json::to_string_pretty(value).and_then(|json| format::answer(&json)).map_err(not_json)?)
+    print_text(&serde_json::to_string_pretty(value).and_then(|json| format::answer(&json)).map_err(serialization_failure)?)
 }
 
-/// Prints one record of a stream: as JSON on one line, or in the format that is made of that.
+/// Prints one record of a stream as JSON on one line, or in the format that `-o` derives from JSON.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print_line<T: Serialize>(value: &T) -> Result<()> {
-    print_text(&serde_json::to_string(value).and_then(|json| format::record(&json)).map_err(not_json)?)
+    print_text(&serde_json::to_string(value).and_then(|json| format::record(&json)).map_err(serialization_failure)?)
 }
 
-fn not_json(error: serde_json::Error) -> Failure {
+fn serialization_failure(error: serde_json::Error) -> Failure {
     Failure::new(Exit::Generic, "cannot write the answer as JSON").cause(error.to_string())
 }
 
-/// Empty text is `null`: not known yet.
+/// Returns `None` for empty text, so that an unset protobuf string becomes `null` in JSON.
+// RENAME: non_empty
 pub(crate) fn known(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }

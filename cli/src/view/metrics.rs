@@ -1,4 +1,4 @@
-//! The figures of `status --metrics`.
+//! Computes and formats the figures that `status --metrics` adds to the status.
 
 use serde::Serialize;
 use stratavore_proto::v1::{BillLine, GetStatusResponse, HostState};
@@ -9,14 +9,14 @@ use super::time;
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Metrics {
-    /// Of the hosts that are ready.
+    /// The total slots (units of capacity for runners) of the hosts that are ready.
     slots: u64,
     slots_used: u64,
-    /// Of the node that answered.
+    /// The uptime of the node that answered.
     uptime_ms: u64,
-    /// By how many entries the slowest node that answers is behind the fastest.
+    /// The number of Raft log entries by which the slowest reachable node is behind the fastest.
     lag_entries: u64,
-    /// In this day of UTC, in the projects that the caller sees.
+    /// This and the following fields count model usage in the current UTC day, in the projects that the caller may see.
     requests_today: u64,
     tokens_today: u64,
     micro_usd_today: u64,

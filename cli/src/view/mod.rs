@@ -1,4 +1,5 @@
-//! All printing of results. Stdout is data: tables for people, versioned JSON for programs; stderr is for messages.
+//! Prints the results of commands. Data goes to stdout, as tables for people or as versioned JSON for programs. Messages go to
+//! stderr.
 
 pub(crate) mod audit;
 pub(crate) mod channel;
@@ -33,10 +34,10 @@ use crate::errors::Result;
 use crate::program;
 use table::Table;
 
-/// Prints `text` to stdout, colours only where they are shown.
+/// Prints `text` to stdout. Colours are removed unless stdout is a terminal that should show them.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(text: &str) -> Result<()> {
     let mut stdout = anstream::stdout().lock();
     stdout.write_all(text.as_bytes())?;
@@ -44,17 +45,18 @@ pub(crate) fn print(text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Tells a person something on stderr, one line.
+/// Prints a one-line message for the user to stderr.
+// RENAME: print_message
 pub(crate) fn tell(text: &str) {
     // A message that cannot be written is no reason to fail.
     let mut stderr = anstream::stderr().lock();
-    drop(writeln!(stderr, "{}", program::hinted(text)));
+    drop(writeln!(stderr, "{}", program::adapt_suggestions(text)));
 }
 
 /// Prints a list: as a table, or as `{"apiVersion", "kind", "items"}`.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn list<T: Serialize>(
     output: Output,
     kind: &'static str,

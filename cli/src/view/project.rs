@@ -1,4 +1,4 @@
-//! Projects, as table and as JSON.
+//! Prints projects as a table or as JSON.
 
 use serde::Serialize;
 use stratavore_proto::v1;
@@ -9,7 +9,7 @@ use super::time;
 use crate::args::{Output, isolation};
 use crate::errors::Result;
 
-/// The JSON shape of a project.
+/// The JSON form of a project.
 #[derive(Debug, Serialize)]
 pub(crate) struct ProjectJson {
     name: String,
@@ -43,7 +43,7 @@ impl From<&v1::Project> for ProjectJson {
             time_zone: project.time_zone.clone(),
             description: project.description.clone(),
             quotas: project.quotas.iter().map(super::quota::quota_json).collect(),
-            isolation: isolation::word(project.isolation()),
+            isolation: isolation::non_default_name(project.isolation()),
         }
     }
 }
@@ -51,7 +51,7 @@ impl From<&v1::Project> for ProjectJson {
 /// Prints projects.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, projects: &[v1::Project], verbose: bool) -> Result<()> {
     super::list(output, "ProjectList", projects.iter().map(ProjectJson::from).collect(), || {
         table(projects, verbose)
@@ -60,17 +60,17 @@ pub(crate) fn print(output: Output, projects: &[v1::Project], verbose: bool) -> 
 
 fn table(projects: &[v1::Project], verbose: bool) -> Table {
     let verbose = verbose || super::format::is_wide();
-    let mut heads = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
+    let mut headers = vec!["PROJECT", "RUNNERS", "MAX", "PATH"];
     if verbose {
-        heads.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION"]);
+        headers.extend(["AGE", "WEIGHT", "ZONE", "DESCRIPTION", "ISOLATION"]);
     }
-    heads.push("COMMAND");
-    let mut table = Table::new(&heads).complete(verbose);
+    headers.push("COMMAND");
+    let mut table = Table::new(&headers).complete(verbose);
     for project in projects {
         let command = super::runner::command_line(&project.command);
         let mut row: Vec<Cell> = vec![
             project.name.as_str().into(),
-            used(project),
+            runner_count_cell(project),
             project.max_runners.to_string().into(),
             project.path.as_str().into(),
         ];
@@ -79,7 +79,7 @@ fn table(projects: &[v1::Project], verbose: bool) -> Table {
             row.push(project.weight.max(1).to_string().into());
             let texts = [&project.time_zone, &project.description];
             row.extend(texts.map(|text| if text.is_empty() { "-" } else { text }.into()));
-            row.push(isolation::word(project.isolation()).unwrap_or("process").into());
+            row.push(isolation::non_default_name(project.isolation()).unwrap_or("process").into());
         }
         row.push(command.into());
         table.row(row);
@@ -87,7 +87,7 @@ fn table(projects: &[v1::Project], verbose: bool) -> Table {
     table
 }
 
-fn used(project: &v1::Project) -> Cell {
+fn runner_count_cell(project: &v1::Project) -> Cell {
     let full = project.runners >= project.max_runners;
     Cell::styled(if full { CAUTION } else { PLAIN }, project.runners.to_string())
 }

@@ -1,4 +1,5 @@
-//! Quotas and reserved resources, as table and as JSON.
+//! Prints the output of `quotas` (limits and their use) and of `resources` (what each project has reserved), as tables or as
+//! JSON.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use super::table::{self, Cell, Table};
 use crate::args::Output;
 use crate::errors::Result;
 
-/// A list, plus fields that belong to no item.
+/// A JSON list with additional top-level fields.
 #[derive(Serialize)]
 struct ListWithExtra<T> {
     #[serde(flatten)]
@@ -37,8 +38,10 @@ pub(super) fn memory(bytes: u64) -> String {
     }
 }
 
+/// Prints the global quotas and those of each project.
+///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, answer: &v1::ListProjectsResponse) -> Result<()> {
     if output == Output::Json {
         let list = List::new("ProjectList", answer.projects.iter().map(ProjectJson::from).collect());
@@ -48,7 +51,7 @@ pub(crate) fn print(output: Output, answer: &v1::ListProjectsResponse) -> Result
     let mut table = Table::new(&["PROJECT", "QUOTA", "USED", "LIMIT"]).complete(true);
     answer.global_quotas.iter().for_each(|quota| table.row(row("(global)", quota)));
     for project in &answer.projects {
-        // Nodes of the first release name none.
+        // Nodes of the first release send no list of quotas, only `max_runners`.
         if project.quotas.is_empty() {
             let (limit, used) = (project.max_runners.into(), project.runners.into());
             table.row(row(
@@ -81,8 +84,10 @@ pub(crate) fn sum(all: impl Iterator<Item = Resources>) -> Resources {
     })
 }
 
+/// Prints what each project has reserved, and the total that the ready hosts offer.
+///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered: Resources) -> Result<()> {
     let reserved = |project: &v1::Project| project.reserved.unwrap_or_default();
     let waiting =
@@ -103,16 +108,16 @@ pub(crate) fn print_resources(output: Output, projects: &[v1::Project], offered:
         });
     }
     let mut table = Table::new(&["PROJECT", "PLACED", "WAITING", "SLOTS", "CPU", "MEMORY"]).complete(true);
-    let mut add = |name: &str, counts: Option<u64>, it: Resources| {
+    let mut add = |name: &str, counts: Option<u64>, resources: Resources| {
         let [placed, waiting] =
-            counts.map(|waiting| [it.runners, waiting].map(|n| n.to_string())).unwrap_or_default();
+            counts.map(|waiting| [resources.runners, waiting].map(|n| n.to_string())).unwrap_or_default();
         let cells = [
             name.into(),
             placed,
             waiting,
-            it.slots.to_string(),
-            cores(it.cpu_milli),
-            memory(it.memory_bytes),
+            resources.slots.to_string(),
+            cores(resources.cpu_milli),
+            memory(resources.memory_bytes),
         ];
         table.row(cells.into_iter().map(Cell::from).collect());
     };

@@ -1,4 +1,6 @@
-//! Runners, as table and as JSON.
+//! Prints runners as a table or as JSON, and formats their states and exits for other commands. A runner can be started several
+//! times, and its epoch identifies the current start. Its restart policy (`--restart`) says whether it starts again when its
+//! command exits.
 
 mod detail;
 
@@ -16,7 +18,7 @@ use crate::args::Output;
 use crate::errors::Result;
 use crate::program::quoted;
 
-/// The JSON shape of a runner; `null` means not known yet.
+/// The JSON form of a runner; `null` means not known yet.
 #[derive(Debug, Serialize)]
 pub(crate) struct RunnerJson {
     id: String,
@@ -28,30 +30,31 @@ pub(crate) struct RunnerJson {
     pid: Option<u32>,
     command: Vec<String>,
     on_disconnect: &'static str,
-    /// How long it may live without contact; null for one that is kept.
+    /// How long the runner keeps running after its host has lost contact. It is null with `--on-disconnect keep`, which has no
+    /// limit.
     hold_ms: Option<u64>,
     restart: &'static str,
-    /// All restarts: by a user, a fence or the policy.
+    /// The number of all restarts: by a user, by the restart policy, or after the loss of a host.
     restarts: u32,
-    /// Consecutive restarts by the policy.
+    /// The number of consecutive restarts by the restart policy.
     restart_attempts: u32,
-    /// The most consecutive restarts; null = without limit, or no policy.
+    /// The most consecutive restarts that the policy allows. It is null if there is no limit or no policy.
     restart_limit: Option<u32>,
-    /// When the pending next start is due.
+    /// The earliest time of the next start, while the runner waits for a restart.
     not_before: Option<String>,
     created_at: Option<String>,
     started_at: Option<String>,
     ended_at: Option<String>,
     reason: Option<String>,
-    /// The exit of the last start after which the policy restarted it.
+    /// How the command exited before the policy last restarted it.
     last_exit: Option<ExitJson>,
     exit: Option<ExitJson>,
-    /// Only for the runner of a session: its id, and what it does.
+    /// The id of the coding-agent session that the runner belongs to, if any. `activity` says what that agent is doing.
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     activity: Option<String>,
-    /// Left out for `process`.
+    /// "user" if the runner has a separate Unix account. The field is omitted for the default isolation.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolation: Option<&'static str>,
 }
@@ -73,7 +76,7 @@ pub(crate) struct ExitJson {
     code: Option<i32>,
     signal: Option<i32>,
     reason: Option<String>,
-    /// Why it did not start, for people.
+    /// A readable explanation of why the command could not be started.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
 }
@@ -104,7 +107,7 @@ impl From<&v1::Runner> for RunnerJson {
             restart_attempts: runner.restart_attempts,
             restart_limit: (runner.restart_limit != 0).then_some(runner.restart_limit),
             not_before: time::rfc3339(runner.not_before_unix_ms),
-            isolation: crate::args::isolation::word(spec.isolation()),
+            isolation: crate::args::isolation::non_default_name(spec.isolation()),
             command: spec.command,
             session: spec.session.map(|session| session.id),
             activity: known(&runner.activity),
@@ -121,7 +124,7 @@ impl From<&v1::Runner> for RunnerJson {
 /// Prints runners.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, runners: &[v1::Runner], verbose: bool) -> Result<()> {
     super::list(output, "RunnerList", runners.iter().map(RunnerJson::from).collect(), || {
         table(runners, verbose)
@@ -131,12 +134,12 @@ pub(crate) fn print(output: Output, runners: &[v1::Runner], verbose: bool) -> Re
 /// The table of runners.
 pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
     let verbose = verbose || super::format::is_wide();
-    let mut heads = vec!["NAME", "ID", "PROJECT", "STATE", "HOST", "AGE"];
+    let mut headers = vec!["NAME", "ID", "PROJECT", "STATE", "HOST", "AGE"];
     if verbose {
-        heads.extend(["EPOCH", "PID", "RESTARTS", "BY"]);
+        headers.extend(["EPOCH", "PID", "RESTARTS", "BY"]);
     }
-    heads.extend(["REASON", "COMMAND"]);
-    let mut table = Table::new(&heads).complete(verbose).optional_columns(&["ID", "PROJECT"]);
+    headers.extend(["REASON", "COMMAND"]);
+    let mut table = Table::new(&headers).complete(verbose).optional_columns(&["ID", "PROJECT"]);
     for runner in runners {
         let state = runner.state();
         let mut row: Vec<Cell> = vec![
@@ -144,31 +147,32 @@ pub(crate) fn table(runners: &[v1::Runner], verbose: bool) -> Table {
             runner.id.as_str().into(),
             runner.project.as_str().into(),
             Cell::styled(style::of_state(state), state_word(state)),
-            dash(&runner.host),
+            cell_or_dash(&runner.host),
             time::age(runner.created_at_unix_ms).into(),
         ];
         if verbose {
             row.extend([
-                dash(&runner.epoch.as_ref().map(epoch_text).unwrap_or_default()),
-                dash(&if runner.pid == 0 { String::new() } else { runner.pid.to_string() }),
+                cell_or_dash(&runner.epoch.as_ref().map(epoch_text).unwrap_or_default()),
+                cell_or_dash(&if runner.pid == 0 { String::new() } else { runner.pid.to_string() }),
                 runner.restarts.to_string().into(),
                 runner.created_by.as_str().into(),
             ]);
         }
-        row.push(dash(&why(runner)));
+        row.push(cell_or_dash(&reason_column(runner)));
         row.push(command_text(runner).into());
         table.row(row);
     }
     table
 }
 
-fn dash(text: &str) -> Cell {
+fn cell_or_dash(text: &str) -> Cell {
     if text.is_empty() { Cell::styled(QUIET, "-") } else { text.into() }
 }
 
-/// The exit in readable form when there is one, else the reason for the state; for a runner that its policy has restarted, how often.
-fn why(runner: &v1::Runner) -> String {
-    let again = runner.restart_attempts > 0;
+/// Returns the text of the REASON column: how the runner exited, what it waits for, what its agent is doing, or how often it was
+/// restarted.
+fn reason_column(runner: &v1::Runner) -> String {
+    let was_restarted = runner.restart_attempts > 0;
     match &runner.exit {
         Some(exit) if gave_up(runner) => {
             format!("{} after {} restarts", exit_text(exit), runner.restart_limit)
@@ -184,31 +188,33 @@ fn why(runner: &v1::Runner) -> String {
             known(&runner.activity_detail)
                 .map_or_else(|| runner.activity.clone(), |detail| format!("{}: {detail}", runner.activity))
         }
-        None if again && runner.reason.is_empty() => count_text(runner),
+        None if was_restarted && runner.reason.is_empty() => restart_count_text(runner),
         None => runner.reason.clone(),
     }
 }
 
-/// Whether it has released its host, and will resume automatically.
+/// Whether the runner is parked: a budget, a higher priority or a lack of memory made it give up its host, and it will resume
+/// automatically.
 pub(crate) fn is_parked(runner: &v1::Runner) -> bool {
     runner.state() == RunnerState::Pending && runner.activity == "parked"
 }
 
-/// Why it is in its state.
+/// Returns the reason for the runner's current state.
 pub(crate) fn reason(runner: &v1::Runner) -> String {
     if is_parked(runner) { format!("parked: {}", runner.activity_detail) } else { runner.reason.clone() }
 }
 
-/// The reason of one whose policy has given up.
+/// The reason of a runner that ended because it reached its limit of consecutive restarts.
 const RESTART_LIMIT: &str = "restart_limit";
 
-/// Whether its policy has restarted it too often in a row.
+/// Whether the runner ended because it reached its limit of consecutive restarts.
+// RENAME: reached_restart_limit
 pub(crate) fn gave_up(runner: &v1::Runner) -> bool {
     is_ended(runner) && runner.reason == RESTART_LIMIT
 }
 
-/// `restart 2 of 3`.
-fn count_text(runner: &v1::Runner) -> String {
+/// Formats the restart count, as in `restart 2 of 3`.
+fn restart_count_text(runner: &v1::Runner) -> String {
     let attempts = runner.restart_attempts;
     match runner.restart_limit {
         0 => format!("restart {attempts}"),
@@ -216,23 +222,23 @@ fn count_text(runner: &v1::Runner) -> String {
     }
 }
 
-/// How the start before ended and when the next one comes: `exited with 1; restart 2 of 3 in 4s`.
+/// Describes how the previous start ended and when the next one is due, as in `exited with 1; restart 2 of 3 in 4s`.
 pub(crate) fn next_start(runner: &v1::Runner) -> String {
     let how = last_exit(runner).map_or_else(|| runner.reason.clone(), exit_text);
     let left = time::until(runner.not_before_unix_ms);
-    format!("{how}; {} in {left}", count_text(runner))
+    format!("{how}; {} in {left}", restart_count_text(runner))
 }
 
 fn last_exit(runner: &v1::Runner) -> Option<&v1::Exit> {
     runner.last_start.as_ref().and_then(|last| last.exit.as_ref())
 }
 
-/// The command as one would type it.
+/// Formats the runner's command as it would be typed in a shell.
 pub(crate) fn command_text(runner: &v1::Runner) -> String {
     command_line(runner.spec.as_ref().map(|spec| spec.command.as_slice()).unwrap_or_default())
 }
 
-/// The same of a project's.
+/// Formats a command as it would be typed in a shell. An empty command means the host's shell.
 pub(crate) fn command_line(command: &[String]) -> String {
     if command.is_empty() {
         return "$SHELL".to_owned();
@@ -240,12 +246,12 @@ pub(crate) fn command_line(command: &[String]) -> String {
     command.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
 }
 
-/// As [`exit_text`], with why it did not start.
+/// Like [`exit_text`], but adds why the command could not be started.
 pub(crate) fn exit_detail(exit: &v1::Exit) -> String {
     if exit.detail.is_empty() { exit_text(exit) } else { format!("{}: {}", exit_text(exit), exit.detail) }
 }
 
-/// How a command ended, for people: `exited with 3`, `killed by signal 9 (stop_requested)`.
+/// Describes how a command ended, as in `exited with 3` or `ended by signal 9 (stop_requested)`.
 pub(crate) fn exit_text(exit: &v1::Exit) -> String {
     let how = match (exit.code, exit.signal) {
         (_, Some(signal)) => format!("ended by signal {signal}"),
@@ -258,7 +264,7 @@ pub(crate) fn exit_text(exit: &v1::Exit) -> String {
     }
 }
 
-/// The word for a state, as in tables, JSON and flags.
+/// Returns the name of a state, as tables, JSON and flags spell it.
 pub(crate) fn state_word(state: RunnerState) -> &'static str {
     match state {
         RunnerState::Pending => "pending",
@@ -273,7 +279,7 @@ pub(crate) fn state_word(state: RunnerState) -> &'static str {
     }
 }
 
-/// Terminated or failed.
+/// Whether the runner is terminated or failed.
 pub(crate) fn is_ended(runner: &v1::Runner) -> bool {
     matches!(runner.state(), RunnerState::Terminated | RunnerState::Failed)
 }

@@ -1,4 +1,4 @@
-//! Schedules, as table and as JSON.
+//! Prints schedules (launches at a later time or by a cron pattern) as a table or as JSON.
 
 use serde::Serialize;
 use stratavore_proto::v1::Schedule;
@@ -23,8 +23,10 @@ struct ScheduleJson {
     skipped: Option<String>,
 }
 
+/// Prints the schedules.
+///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
     let json =
         |Schedule { id, project, command, count, cron, time_zone, next_at_unix_ms, created_by, skipped }| {
@@ -44,22 +46,22 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
         let mut table =
             Table::new(&["SCHEDULE", "PROJECT", "WHEN", "NEXT IN", "SKIPPED", "COUNT", "BY", "COMMAND"])
                 .wide(&["COUNT", "BY"]);
-        for one in schedules {
+        for schedule in schedules {
             let when =
-                if one.cron.is_empty() { "once".into() } else { format!("{} {}", one.cron, one.time_zone) };
+                if schedule.cron.is_empty() { "once".into() } else { format!("{} {}", schedule.cron, schedule.time_zone) };
             let next =
-                if one.next_at_unix_ms == 0 { "never".into() } else { time::until(one.next_at_unix_ms) };
-            let skipped = known(&one.skipped).unwrap_or_else(|| "-".into());
+                if schedule.next_at_unix_ms == 0 { "never".into() } else { time::until(schedule.next_at_unix_ms) };
+            let skipped = known(&schedule.skipped).unwrap_or_else(|| "-".into());
             table.row(
                 [
-                    &one.id,
-                    &one.project,
+                    &schedule.id,
+                    &schedule.project,
                     &when,
                     &next,
                     &skipped,
-                    &one.count.to_string(),
-                    &one.created_by,
-                    &command_line(&one.command),
+                    &schedule.count.to_string(),
+                    &schedule.created_by,
+                    &command_line(&schedule.command),
                 ]
                 .map(Into::into)
                 .into(),

@@ -1,4 +1,6 @@
-//! Sessions, as table and as JSON. Text from an agent is untrusted.
+//! Prints sessions as a table or as JSON. A session is a coding agent's conversation together with its files (its tree). A turn
+//! is one message and the agent's work on it, and a checkpoint is a saved state of the tree. Text that comes from an agent is
+//! untrusted, so it is filtered before it reaches the terminal.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -15,29 +17,29 @@ use crate::filter::{LogFilter, one_line};
 use crate::session::content::TranscriptMessage;
 use crate::session::{spec, summary};
 
-const SHORT_ID: usize = 8;
+const SHORT_ID_CHARS: usize = 8;
 
-/// The JSON shape of a session; `null` means not known, or none.
+/// Converts a session to JSON, in which `null` means unknown or absent.
 pub(crate) fn to_json(session: &Session) -> Value {
-    let (wanted, told) = (spec(session), summary(session));
+    let (session_spec, report) = (spec(session), summary(session));
     let at = |ms: u64| time::rfc3339(ms.try_into().unwrap_or(0));
-    let parent = wanted.origin.filter(|origin| origin.scope.parse::<uuid::Uuid>().is_ok());
+    let parent = session_spec.origin.filter(|origin| origin.scope.parse::<uuid::Uuid>().is_ok());
     let tokens =
-        json!({"input": told.input_tokens, "output": told.output_tokens, "cache": told.cache_tokens});
-    let checkpoint = known(&told.checkpoint).map(|commit| {
-        json!({"commit": commit, "turn": told.checkpoint_turn, "bytes": told.checkpoint_bytes,
-            "taken_at": at(told.checkpoint_at_ms), "left_out": told.left_out})
+        json!({"input": report.input_tokens, "output": report.output_tokens, "cache": report.cache_tokens});
+    let checkpoint = known(&report.checkpoint).map(|commit| {
+        json!({"commit": commit, "turn": report.checkpoint_turn, "bytes": report.checkpoint_bytes,
+            "taken_at": at(report.checkpoint_at_ms), "left_out": report.left_out})
     });
     json!({
-        "id": session.id, "name": session.name, "project": session.project, "agent": wanted.agent,
-        "state": session.state, "detail": known(&detail(session)), "until": at(told.until_ms),
+        "id": session.id, "name": session.name, "project": session.project, "agent": session_spec.agent,
+        "state": session.state, "detail": known(&detail(session)), "until": at(report.until_ms),
         "runner": known(&session.runner), "live": session.live, "host": known(&session.host),
-        "command": session.spec.as_ref().map(|spec| &spec.command), "own_id": known(&told.own_id),
-        "title": known(&told.title), "model": known(&told.model), "turns": told.turns,
-        "last_sentence": known(&told.last_sentence), "files_changed": told.files_changed, "tokens": tokens,
-        "checkpoint": checkpoint, "problem": known(&told.problem), "tree": known(&told.tree),
-        "port": (session.live && told.port != 0).then_some(told.port), "kept_apart": told.apart,
-        "closed": told.closed && !session.live,
+        "command": session.spec.as_ref().map(|spec| &spec.command), "own_id": known(&report.own_id),
+        "title": known(&report.title), "model": known(&report.model), "turns": report.turns,
+        "last_sentence": known(&report.last_sentence), "files_changed": report.files_changed, "tokens": tokens,
+        "checkpoint": checkpoint, "problem": known(&report.problem), "tree": known(&report.tree),
+        "port": (session.live && report.port != 0).then_some(report.port), "kept_apart": report.apart,
+        "closed": report.closed && !session.live,
         "parent": parent.map(|origin| json!({"id": origin.scope, "turn": origin.turn})),
         "excerpt": known(&session.excerpt), "created_by": session.created_by,
         "parent_runner": known(&session.parent_runner), "ancestors": session.ancestors,
@@ -53,21 +55,21 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
         ])
         .wide(&["PROJECT", "AGENT", "MODEL", "BY"]);
         for session in sessions {
-            let told = summary(session);
+            let report = summary(session);
             let tokens =
-                told.input_tokens.saturating_add(told.output_tokens).saturating_add(told.cache_tokens);
+                report.input_tokens.saturating_add(report.output_tokens).saturating_add(report.cache_tokens);
             table.row(vec![
                 session.name.as_str().into(),
-                short(session).into(),
+                short_id(session).into(),
                 state(session),
                 known(&session.host).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
                 time::age(session.active_at_unix_ms).into(),
-                told.turns.to_string().into(),
-                told.files_changed.to_string().into(),
-                count(tokens).into(),
+                report.turns.to_string().into(),
+                report.files_changed.to_string().into(),
+                abbreviated_count(tokens).into(),
                 session.project.as_str().into(),
                 spec(session).agent.into(),
-                known(&told.model).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
+                known(&report.model).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
                 session.created_by.as_str().into(),
                 last(session).into(),
             ]);
@@ -76,26 +78,27 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
     })
 }
 
-/// Enough of its id to name it.
-pub(crate) fn short(session: &Session) -> &str {
-    session.id.get(..SHORT_ID).unwrap_or(&session.id)
+/// Returns a prefix of the session's id that is long enough to identify it.
+pub(crate) fn short_id(session: &Session) -> &str {
+    session.id.get(..SHORT_ID_CHARS).unwrap_or(&session.id)
 }
 
-/// The most important line to show about it.
+/// Returns the most important line about the session, for the LAST column.
+// RENAME: status_line
 pub(crate) fn last(session: &Session) -> String {
-    let told = summary(session);
-    [session.excerpt.clone(), detail(session), told.problem, told.last_sentence, told.title]
+    let report = summary(session);
+    [session.excerpt.clone(), detail(session), report.problem, report.last_sentence, report.title]
         .into_iter()
         .find(|text| !text.is_empty())
         .unwrap_or_default()
 }
 
 fn detail(session: &Session) -> String {
-    let told = summary(session);
+    let report = summary(session);
     match session.state.as_str() {
-        "waiting" | "parked" | "failed" => told.detail,
-        "throttled" if told.until_ms != 0 => {
-            let until = told.until_ms.try_into().unwrap_or(0);
+        "waiting" | "parked" | "failed" => report.detail,
+        "throttled" if report.until_ms != 0 => {
+            let until = report.until_ms.try_into().unwrap_or(0);
             format!("until {}, goes on in {}", time::rfc3339(until).unwrap_or_default(), time::until(until))
         }
         _ => String::new(),
@@ -113,7 +116,7 @@ fn state(session: &Session) -> Cell {
     Cell::styled(style, &session.state)
 }
 
-fn count(n: u64) -> String {
+fn abbreviated_count(n: u64) -> String {
     match n {
         0..10_000 => n.to_string(),
         10_000..10_000_000 => format!("{}k", n / 1000),
@@ -121,40 +124,41 @@ fn count(n: u64) -> String {
     }
 }
 
-/// Everything of the row, for people.
+/// Formats all details of a session, one field on each line.
+// RENAME: details_text
 pub(crate) fn described(session: &Session) -> String {
-    let told = summary(session);
-    let only = |is: bool, text: String| if is { text } else { String::new() };
-    let taken = time::age(told.checkpoint_at_ms.try_into().unwrap_or(0));
+    let report = summary(session);
+    let text_if = |condition: bool, text: String| if condition { text } else { String::new() };
+    let taken = time::age(report.checkpoint_at_ms.try_into().unwrap_or(0));
     let checkpoint =
-        format!("after turn {}, {taken} ago, {}", told.checkpoint_turn, bytes(told.checkpoint_bytes));
+        format!("after turn {}, {taken} ago, {}", report.checkpoint_turn, bytes(report.checkpoint_bytes));
     let rows = [
         ("name", session.name.clone()),
         ("id", session.id.clone()),
         ("project", session.project.clone()),
         ("agent", spec(session).agent),
-        ("model", told.model),
-        ("title", told.title),
+        ("model", report.model),
+        ("title", report.title),
         ("state", session.state.clone()),
         ("detail", detail(session)),
-        ("problem", told.problem),
+        ("problem", report.problem),
         ("runner", session.runner.clone()),
         ("host", session.host.clone()),
-        ("tree", told.tree),
+        ("tree", report.tree),
         (
             "ports",
-            only(session.live && told.port != 0, format!("{} to {}", told.port, told.port.saturating_add(9))),
+            text_if(session.live && report.port != 0, format!("{} to {}", report.port, report.port.saturating_add(9))),
         ),
-        ("turns", told.turns.to_string()),
+        ("turns", report.turns.to_string()),
         (
             "tokens",
-            format!("{} in, {} out, {} cached", told.input_tokens, told.output_tokens, told.cache_tokens),
+            format!("{} in, {} out, {} cached", report.input_tokens, report.output_tokens, report.cache_tokens),
         ),
-        ("files changed", told.files_changed.to_string()),
-        ("checkpoint", only(!told.checkpoint.is_empty(), checkpoint)),
-        ("left out", told.left_out.join(", ")),
-        ("kept apart", only(told.apart, format!("stratavore salvage list {}", session.name))),
-        ("last", told.last_sentence),
+        ("files changed", report.files_changed.to_string()),
+        ("checkpoint", text_if(!report.checkpoint.is_empty(), checkpoint)),
+        ("left out", report.left_out.join(", ")),
+        ("kept apart", text_if(report.apart, format!("stratavore salvage list {}", session.name))),
+        ("last", report.last_sentence),
         ("created", format!("{} ago by {}", time::age(session.created_at_unix_ms), session.created_by)),
     ];
     fields(
@@ -166,17 +170,17 @@ pub(crate) fn described(session: &Session) -> String {
     )
 }
 
-/// A conversation to read.
-pub(crate) fn transcript(said: &[TranscriptMessage], with_turns: bool) -> String {
+/// Formats a conversation for reading.
+pub(crate) fn transcript(messages: &[TranscriptMessage], with_turns: bool) -> String {
     let (mut text, mut turn) = (String::new(), 0);
-    for said in said {
-        if std::mem::replace(&mut turn, said.turn) != said.turn && with_turns {
+    for message in messages {
+        if std::mem::replace(&mut turn, message.turn) != message.turn && with_turns {
             text += &format!("\nturn {turn}\n");
         }
         text += &format!(
             "{:>8}  {}\n",
-            one_line(&said.role),
-            sanitized(said.text.trim().as_bytes()).trim_end().replace('\n', "\n          ")
+            one_line(&message.role),
+            sanitized(message.text.trim().as_bytes()).trim_end().replace('\n', "\n          ")
         );
     }
     text
@@ -190,7 +194,8 @@ pub(crate) fn sanitized(text: &[u8]) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// The outcome of a command: a sentence, or an object of that kind.
+/// Prints the outcome of a command: `sentence` as text, or `fields` as a JSON object of the given kind.
+// RENAME: print_outcome
 pub(crate) fn outcome(
     output: Output,
     kind: &'static str,

@@ -1,4 +1,6 @@
-//! Budgets, the bill, prices and limits.
+//! Prints budgets, the bill, the price list and the providers' rate limits. A budget limits the model tokens or dollars that
+//! sessions may spend. A grant is a part of a budget that a host may spend without asking the cluster again. Dollars are stored
+//! in millionths.
 
 use serde_json::{Value, json};
 use stratavore_proto::v1::{
@@ -13,7 +15,7 @@ use crate::args::Output;
 use crate::errors::Result;
 
 const GROUPS: [&str; 6] = ["PROJECT", "PERSON", "MODEL", "HOST", "ACCOUNT", "DAY"];
-/// The figures of a line of the bill; the last one is in millionths.
+/// The names of the numbers in a line of the bill, in the order in which [`figures`] returns them.
 const FIGURES: [&str; 9] = [
     "requests",
     "input",
@@ -26,12 +28,12 @@ const FIGURES: [&str; 9] = [
     "micro_usd",
 ];
 
-/// Exact, with two decimals at least.
+/// Formats millionths of a dollar exactly, with at least two decimals.
 pub(super) fn dollars(micro: u64) -> String {
     format!("{}.{:0<2}", micro / 1_000_000, format!("{:06}", micro % 1_000_000).trim_end_matches('0'))
 }
 
-/// In the unit of a budget.
+/// Formats an amount in the budget's unit, which is tokens or dollars.
 pub(crate) fn amount(budget: &Budget, amount: u64) -> String {
     if budget.unit == "tokens" { amount.to_string() } else { format!("${}", dollars(amount)) }
 }
@@ -225,8 +227,9 @@ pub(crate) fn limits(output: Output, accounts: &[Account]) -> Result<()> {
             ms => format!("{} {} % for {}", it.name, it.percent_left, time::until(ms.cast_signed())),
         };
         for account in accounts {
-            let unheard = account.limits.is_empty().then(RateLimit::default);
-            for limit in account.limits.iter().chain(&unheard) {
+            // An account without any reported limit still gets one row.
+            let placeholder = account.limits.is_empty().then(RateLimit::default);
+            for limit in account.limits.iter().chain(&placeholder) {
                 let row = [
                     account.name.clone(),
                     limit.model.clone(),

@@ -1,17 +1,17 @@
-//! The few colours there are. Whether they are shown is decided where text is written (terminal, NO_COLOR).
+//! The colours of the output. The code that writes the text removes them if the output is not a terminal, or if NO_COLOR is set.
 
 use anstyle::{AnsiColor, Style};
 use stratavore_proto::v1::RunnerState;
 
-/// Column heads.
+/// For column headers.
 pub(crate) const HEAD: Style = Style::new().dimmed();
-/// All is well.
+/// For something that works.
 pub(crate) const GOOD: Style = AnsiColor::Green.on_default();
-/// In progress, or needs attention.
+/// For something that is in progress or needs attention.
 pub(crate) const CAUTION: Style = AnsiColor::Yellow.on_default();
-/// Broken.
+/// For something that is broken.
 pub(crate) const BAD: Style = AnsiColor::Red.on_default();
-/// Finished, or unimportant.
+/// For something that is finished or unimportant.
 pub(crate) const QUIET: Style = Style::new().dimmed();
 /// No colour.
 pub(crate) const PLAIN: Style = Style::new();
@@ -27,12 +27,12 @@ pub(crate) fn of_state(state: RunnerState) -> Style {
     }
 }
 
-/// `text` in a style.
+/// Wraps `text` in the escape sequences of a style.
 pub(crate) fn paint(style: Style, text: &str) -> String {
     if style == PLAIN || text.is_empty() { text.to_owned() } else { format!("{style}{text}{style:#}") }
 }
 
-/// The three lines of an error with their labels in colour.
+/// Colours the `error:`, `cause:` and `next:` labels of an error message.
 pub(crate) fn error_lines(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 32);
     for line in text.lines() {

@@ -1,4 +1,4 @@
-//! Plain aligned columns: no borders, two blanks between, and no line wider than the terminal.
+//! Renders tables as aligned columns without borders, two spaces apart, and narrows them to fit the terminal.
 
 use std::io::IsTerminal;
 
@@ -10,10 +10,10 @@ use super::style::{HEAD, PLAIN, paint};
 use crate::filter;
 use crate::term::raw;
 
-/// A column is not cut to less.
+/// A column is never truncated to less than this width.
 const WIDTH_MIN: usize = 10;
 
-/// One field: its text without any control character, and its colour.
+/// One cell of a table: its colour, and its text with all control characters removed.
 #[derive(Debug, Clone)]
 pub(crate) struct Cell {
     text: String,
@@ -33,10 +33,10 @@ impl<T: AsRef<str>> From<T> for Cell {
     }
 }
 
-/// Rows under heads.
+/// A table with a header line.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    heads: Vec<&'static str>,
+    headers: Vec<&'static str>,
     rows: Vec<Vec<Cell>>,
     optional_columns: &'static [&'static str],
     wide: &'static [&'static str],
@@ -46,67 +46,67 @@ pub(crate) struct Table {
 
 impl Table {
     /// An empty table.
-    pub(crate) fn new(heads: &[&'static str]) -> Self {
-        Self { heads: heads.to_vec(), ..Self::default() }
+    pub(crate) fn new(headers: &[&'static str]) -> Self {
+        Self { headers: headers.to_vec(), ..Self::default() }
     }
 
-    /// Columns that a narrow terminal drops, in this order.
+    /// Sets the columns that are dropped, in this order, when the terminal is too narrow.
     pub(crate) fn optional_columns(self, optional_columns: &'static [&'static str]) -> Self {
         Self { optional_columns, ..self }
     }
 
-    /// Columns that only `-o wide` shows.
+    /// Sets the columns that only `-o wide` shows.
     pub(crate) fn wide(self, wide: &'static [&'static str]) -> Self {
         Self { wide, ..self }
     }
 
-    fn is_shown(&self, head: &str) -> bool {
-        format::is_wide() || !self.wide.contains(&head)
+    fn is_shown(&self, header: &str) -> bool {
+        format::is_wide() || !self.wide.contains(&header)
     }
 
-    /// The last column wraps onto further lines instead of being cut.
+    /// Makes the last column wrap onto further lines instead of being truncated.
     pub(crate) fn wrapping(self) -> Self {
         Self { wraps: true, ..self }
     }
 
-    /// Nothing is left out: a table that does not fit becomes a block of fields for each row.
+    /// If set, nothing is truncated or dropped: a table that does not fit is printed as a block of labelled fields for each row.
     pub(crate) fn complete(self, is_complete: bool) -> Self {
         Self { is_complete, ..self }
     }
 
-    /// Appends a row; it has as many cells as there are heads.
+    /// Appends a row, which must have one cell for each header.
     pub(crate) fn row(&mut self, cells: Vec<Cell>) {
-        debug_assert_eq!(cells.len(), self.heads.len(), "a row as wide as its heads");
+        debug_assert_eq!(cells.len(), self.headers.len(), "a row as wide as its headers");
         self.rows.push(cells);
     }
 
-    /// The table as lines of at most `columns` cells, where that can be.
+    /// Renders the table. If the terminal width `columns` is given, lines are kept within it as far as possible.
     pub(crate) fn render(&self, columns: Option<usize>) -> String {
-        let heads: Vec<Cell> = self.heads.iter().map(|head| Cell::styled(HEAD, head)).collect();
-        let lines = || std::iter::once(&heads).chain(&self.rows);
+        let headers: Vec<Cell> = self.headers.iter().map(|header| Cell::styled(HEAD, header)).collect();
+        let lines = || std::iter::once(&headers).chain(&self.rows);
         let widest = |column: usize| lines().map(|line| width(&line[column].text)).max().unwrap_or(0);
-        let mut shown: Vec<(usize, usize)> = (0..heads.len())
-            .filter(|column| self.is_shown(self.heads[*column]))
+        let mut shown: Vec<(usize, usize)> = (0..headers.len())
+            .filter(|column| self.is_shown(self.headers[*column]))
             .map(|column| (column, widest(column)))
             .collect();
-        match columns.filter(|columns| total(&shown) > *columns) {
-            Some(_) if self.is_complete => return self.blocks(),
-            Some(columns) => self.narrow(&mut shown, columns),
+        match columns.filter(|columns| total_width(&shown) > *columns) {
+            Some(_) if self.is_complete => return self.render_as_blocks(),
+            Some(columns) => self.fit(&mut shown, columns),
             None => {}
         }
-        let Some((&(last, room), before)) = shown.split_last() else { return String::new() };
-        let next_line = format!("\n{}", " ".repeat(total(&shown) - room));
+        let Some((&(last, available), before)) = shown.split_last() else { return String::new() };
+        let next_line = format!("\n{}", " ".repeat(total_width(&shown) - available));
         let mut out = String::new();
         for line in lines() {
-            for &(column, room) in before {
-                let text = cut(&line[column].text, room);
+            for &(column, available) in before {
+                let text = truncate_to(&line[column].text, available);
                 out.push_str(&paint(line[column].style, &text));
-                out.push_str(&" ".repeat((room + 2).saturating_sub(width(&text))));
+                out.push_str(&" ".repeat((available + 2).saturating_sub(width(&text))));
             }
             let Cell { text, style } = &line[last];
             out.push_str(&paint(
                 *style,
-                &if self.wraps { wrap(text, room).join(&next_line) } else { cut(text, room) },
+                &if self.wraps { wrap(text, available).join(&next_line) } else { truncate_to(text, available) },
             ));
             out.truncate(out.trim_end_matches(' ').len());
             out.push('\n');
@@ -114,33 +114,35 @@ impl Table {
         out
     }
 
-    /// Cuts the last column, then drops dispensable ones, then cuts the widest. The first one, which people copy, stays whole.
-    fn narrow(&self, shown: &mut Vec<(usize, usize)>, columns: usize) {
+    /// Fits the table into the terminal width `columns`. `shown` holds the index and width of each visible column. It truncates
+    /// the last column, then drops optional columns, and then truncates the widest ones. The first column stays whole, because
+    /// people copy names from it.
+    fn fit(&self, shown: &mut Vec<(usize, usize)>, columns: usize) {
         let Some((last, wanted)) = shown.pop() else { return };
-        let room = columns.saturating_sub(wanted.min(WIDTH_MIN) + 2);
-        for head in self.optional_columns {
-            if total(shown) > room {
-                shown.retain(|(column, _)| self.heads[*column] != *head);
+        let available = columns.saturating_sub(wanted.min(WIDTH_MIN) + 2);
+        for header in self.optional_columns {
+            if total_width(shown) > available {
+                shown.retain(|(column, _)| self.headers[*column] != *header);
             }
         }
-        for _ in room..total(shown) {
+        for _ in available..total_width(shown) {
             match shown.iter_mut().skip(1).max_by_key(|(_, width)| *width) {
                 Some((_, width)) if *width > WIDTH_MIN => *width -= 1,
                 _ => break,
             }
         }
-        shown.push((last, columns.saturating_sub(total(shown) + 2).max(WIDTH_MIN)));
+        shown.push((last, columns.saturating_sub(total_width(shown) + 2).max(WIDTH_MIN)));
     }
 
-    fn blocks(&self) -> String {
+    fn render_as_blocks(&self) -> String {
         let block = |row: &Vec<Cell>| {
             fields(
                 &self
-                    .heads
+                    .headers
                     .iter()
                     .copied()
                     .zip(row.iter().cloned())
-                    .filter(|(head, _)| self.is_shown(head))
+                    .filter(|(header, _)| self.is_shown(header))
                     .collect::<Vec<_>>(),
             )
         };
@@ -148,8 +150,8 @@ impl Table {
     }
 }
 
-/// The width of these columns together.
-fn total(shown: &[(usize, usize)]) -> usize {
+/// Returns the total width of these columns, including the gaps between them.
+fn total_width(shown: &[(usize, usize)]) -> usize {
     shown.iter().map(|(_, width)| width + 2).sum::<usize>().saturating_sub(2)
 }
 
@@ -164,7 +166,7 @@ fn wrap(text: &str, max: usize) -> Vec<String> {
     lines
 }
 
-/// Label and value per line, for one thing in detail.
+/// Formats the details of one item, with a label and a value on each line. Empty values are left out.
 pub(crate) fn fields(rows: &[(&str, Cell)]) -> String {
     let label_width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
     let mut out = String::new();
@@ -177,7 +179,8 @@ pub(crate) fn fields(rows: &[(&str, Cell)]) -> String {
     out
 }
 
-/// Columns of the terminal at stdout; `None` when it is none or with `-o wide`, and nothing is cut.
+/// Returns the width of the terminal on stdout. Returns `None`, which means no truncation, if stdout is not a terminal or `-o
+/// wide` was given.
 pub(crate) fn stdout_columns() -> Option<usize> {
     if format::is_wide() || !std::io::stdout().is_terminal() {
         return None;
@@ -185,12 +188,12 @@ pub(crate) fn stdout_columns() -> Option<usize> {
     raw::window_size().map(|size| size.cols as usize)
 }
 
-/// In terminal cells.
+/// Returns the width of `text` in terminal columns.
 pub(super) fn width(text: &str) -> usize {
     text.width()
 }
 
-fn cut(text: &str, max: usize) -> String {
+fn truncate_to(text: &str, max: usize) -> String {
     if width(text) <= max {
         return text.to_owned();
     }
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_cells_stay_in_their_line() {
+    fn control_characters_in_cells_are_removed() {
         let mut table = Table::new(&["X"]);
         table.row(vec!["a\nb\x1b]0;t\x07c".into()]);
         assert_eq!(plain(&table.render(None)), "X\na b]0;tc\n");
@@ -252,12 +255,12 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_dropped_wrapped_or_listed() {
-        let narrow = |table: Table| plain(&table.render(Some(27)));
-        assert!(narrow(sample().optional_columns(&["STATE"])).contains("a-long-name  sleep 1000000\n"));
-        assert!(narrow(sample().wrapping()).contains(&format!("sleep\n{:20}1000000\n", "")));
+    fn a_table_that_is_too_wide_drops_columns_wraps_or_becomes_blocks() {
+        let render_narrow = |table: Table| plain(&table.render(Some(27)));
+        assert!(render_narrow(sample().optional_columns(&["STATE"])).contains("a-long-name  sleep 1000000\n"));
+        assert!(render_narrow(sample().wrapping()).contains(&format!("sleep\n{:20}1000000\n", "")));
         assert!(
-            narrow(sample().complete(true))
+            render_narrow(sample().complete(true))
                 .ends_with("COMMAND  sleep 1000000\n\nNAME     b\nSTATE    down\n")
         );
     }

@@ -1,8 +1,8 @@
-//! Points in time and ages.
+//! Formats times, ages and durations for the output.
 
 use jiff::Timestamp;
 
-/// RFC 3339 in UTC with milliseconds; 0 means not known yet.
+/// Formats a time as RFC 3339 in UTC with milliseconds. Returns `None` for 0, which means that the time is not known.
 pub(crate) fn rfc3339(unix_ms: i64) -> Option<String> {
     if unix_ms == 0 {
         return None;
@@ -11,7 +11,7 @@ pub(crate) fn rfc3339(unix_ms: i64) -> Option<String> {
     Some(format!("{time:.3}"))
 }
 
-/// How long ago, in its largest unit: `5s`, `3m`, `2h`, `4d`; `-` when not known.
+/// Formats how long ago a time was, in its largest unit (`5s`, `3m`, `2h`, `4d`). Returns `-` for 0, which means unknown.
 pub(crate) fn age(unix_ms: i64) -> String {
     if unix_ms == 0 {
         return "-".to_owned();
@@ -19,12 +19,13 @@ pub(crate) fn age(unix_ms: i64) -> String {
     span(Timestamp::now().as_millisecond().saturating_sub(unix_ms))
 }
 
-/// How long until then, rounded up, in its largest unit; `0s` when it is past.
+/// Formats the time remaining until `unix_ms` in its largest unit, after rounding up to whole seconds. Returns `0s` for a past
+/// time.
 pub(crate) fn until(unix_ms: i64) -> String {
     span(unix_ms.saturating_sub(Timestamp::now().as_millisecond()).saturating_add(999))
 }
 
-/// A length of time in its largest unit.
+/// Formats a duration in its largest unit.
 pub(crate) fn span(ms: i64) -> String {
     let seconds = ms.max(0) / 1000;
     match seconds {

@@ -1,4 +1,4 @@
-//! Join tokens, as table and as JSON. The secret appears once, when the token is made.
+//! Prints join tokens and API tokens as a table or as JSON. A token's secret is shown only once, when the token is created.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::user::RolesJson;
 use crate::args::Output;
 use crate::errors::Result;
 
-/// The JSON shape of a token; `token` and `join` only from `token create`.
+/// The JSON form of a token. Only `token create` fills in `token` and `join`.
 #[derive(Debug, Serialize)]
 pub(crate) struct TokenJson {
     id: String,
@@ -33,7 +33,7 @@ pub(crate) struct TokenJson {
 }
 
 impl TokenJson {
-    /// A token just made: its text and the line to run on the other side.
+    /// Adds the secret of a newly created token, and the command that joins with it.
     #[must_use]
     pub(crate) fn with_secret(mut self, token: &str, join: &str) -> Self {
         self.token = Some(token.to_owned());
@@ -63,7 +63,7 @@ impl From<&v1::TokenInfo> for TokenJson {
 /// Prints tokens.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
     super::list(output, "TokenList", tokens.iter().map(TokenJson::from).collect(), || {
         let mut table = Table::new(&["TOKEN", "ROLE", "STATE", "CREATED", "EXPIRES", "BY", "USED BY"])
@@ -84,7 +84,7 @@ pub(crate) fn print(output: Output, tokens: &[v1::TokenInfo]) -> Result<()> {
     })
 }
 
-/// The word for a role.
+/// Returns the name of a role, as tables and JSON show it.
 pub(crate) fn role_word(role: v1::Role) -> &'static str {
     match role {
         v1::Role::Node => "node",

@@ -1,4 +1,4 @@
-//! People and their roles, as table and as JSON.
+//! Prints users and their roles as a table or as JSON.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +30,10 @@ struct UserJson {
     created_at: Option<String>,
 }
 
+/// Prints the users.
+///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
     let json = |user: &v1::User| UserJson {
         name: user.name.clone(),
@@ -52,7 +54,7 @@ pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
     })
 }
 
-/// `viewer, developer in web`.
+/// Formats a user's roles, as in `viewer, developer in web`.
 pub(crate) fn text(roles: &v1::Roles) -> String {
     let in_projects = roles.projects.iter().map(|(project, role)| format!("{role} in {project}"));
     known(&known(&roles.global).into_iter().chain(in_projects).collect::<Vec<_>>().join(", "))

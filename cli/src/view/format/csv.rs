@@ -1,9 +1,10 @@
-//! CSV for spreadsheets: a column for each field of an item; a list or an object is one cell of JSON.
+//! Writes `-o csv` output for spreadsheets. Each field of an item becomes a column, and a nested list or object becomes one cell
+//! of JSON.
 
 use super::tree::Tree;
 use crate::filter;
 
-/// Every field that one of the items has.
+/// Returns the names of all fields that occur in any item, in the order of their first occurrence.
 pub(super) fn columns(items: &[Tree]) -> Vec<String> {
     let mut columns: Vec<String> = Vec::new();
     for (name, _) in items.iter().flat_map(Tree::fields) {
@@ -14,7 +15,7 @@ pub(super) fn columns(items: &[Tree]) -> Vec<String> {
     columns
 }
 
-pub(super) fn head(columns: &[String]) -> String {
+pub(super) fn header(columns: &[String]) -> String {
     if columns.is_empty() { String::new() } else { columns.join(",") + "\r\n" }
 }
 
@@ -28,7 +29,8 @@ pub(super) fn row(columns: &[String], item: &Tree) -> String {
     columns.iter().map(cell).collect::<Vec<_>>().join(",") + "\r\n"
 }
 
-/// One cell on one line. A spreadsheet would run a text that begins like a formula, so that one gets an apostrophe.
+/// Quotes text as one cell on one line. Text that begins like a formula gets a leading apostrophe, so that a spreadsheet does not
+/// run it.
 pub(crate) fn text(text: &str) -> String {
     let text = filter::one_line(&text.replace(char::is_control, " "));
     let guard = if text.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) {

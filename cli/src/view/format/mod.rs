@@ -1,5 +1,5 @@
-//! The formats of `-o`. A command knows only two, a table and JSON; YAML, CSV and names are derived from its JSON here, and `wide` is a
-//! table with all its columns. So every command has all formats with no code of its own.
+//! Implements the output formats of `-o`. A command produces only a table or JSON. This module derives YAML, CSV and plain names
+//! from the JSON, and `wide` is the table with all its columns. So every command supports all formats without code of its own.
 
 pub(super) mod csv;
 mod tree;
@@ -11,13 +11,13 @@ use self::tree::Tree;
 use crate::args::Format;
 use crate::filter;
 
-/// Fields that name an item, the best first.
-const NAMING: [&str; 11] =
+/// The fields that `-o name` tries, in this order, to find an item's name.
+const NAME_FIELDS: [&str; 11] =
     ["item", "name", "id", "scope", "source", "project", "person", "model", "host", "account", "day"];
 
 static CHOSEN: OnceLock<Format> = OnceLock::new();
 
-/// The columns of a stream in CSV: those of its first record.
+/// The CSV columns of streamed output, which are taken from its first record.
 static STREAM_COLUMNS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// Sets the format for the rest of the process.
@@ -34,7 +34,7 @@ pub(crate) fn is_wide() -> bool {
     chosen() == Format::Wide
 }
 
-/// A whole answer, given as JSON, in the chosen format.
+/// Converts a complete JSON result to the chosen format.
 pub(super) fn answer(json: &str) -> serde_json::Result<String> {
     let tree = || serde_json::from_str::<Tree>(json);
     Ok(match chosen() {
@@ -45,12 +45,12 @@ pub(super) fn answer(json: &str) -> serde_json::Result<String> {
             let tree = tree()?;
             let columns = csv::columns(tree.items());
             let rows = tree.items().iter().map(|item| csv::row(&columns, item));
-            std::iter::once(csv::head(&columns)).chain(rows).collect()
+            std::iter::once(csv::header(&columns)).chain(rows).collect()
         }
     })
 }
 
-/// One record of a stream, given as JSON, in the chosen format.
+/// Converts one JSON record of a stream to the chosen format.
 pub(super) fn record(json: &str) -> serde_json::Result<String> {
     let tree = || serde_json::from_str::<Tree>(json);
     Ok(match chosen() {
@@ -60,7 +60,7 @@ pub(super) fn record(json: &str) -> serde_json::Result<String> {
         Format::Csv => {
             let (tree, is_first) = (tree()?, STREAM_COLUMNS.get().is_none());
             let columns = STREAM_COLUMNS.get_or_init(|| csv::columns(std::slice::from_ref(&tree)));
-            let head = if is_first { csv::head(columns) } else { String::new() };
+            let head = if is_first { csv::header(columns) } else { String::new() };
             head + &csv::row(columns, &tree)
         }
     })
@@ -68,7 +68,7 @@ pub(super) fn record(json: &str) -> serde_json::Result<String> {
 
 fn names(items: &[Tree]) -> String {
     let name = |item: &Tree| {
-        NAMING.iter().find_map(|field| match item.get(field)? {
+        NAME_FIELDS.iter().find_map(|field| match item.get(field)? {
             Tree::Text(text) if !text.is_empty() => Some(filter::one_line(text) + "\n"),
             Tree::Literal(number) => Some(format!("{number}\n")),
             _ => None,
@@ -81,14 +81,14 @@ fn names(items: &[Tree]) -> String {
     names
 }
 
-/// The same JSON, with escapes for what JSON allows in a string but a terminal or a YAML parser would act on.
+/// Escapes the characters that JSON allows in a string, but that a terminal or a YAML parser would interpret.
 fn escaped(json: &str) -> String {
-    let is_active = |c: char| {
+    let needs_escape = |c: char| {
         matches!(c, '\u{7f}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
             || matches!(c, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
     };
-    if !json.contains(is_active) {
+    if !json.contains(needs_escape) {
         return json.to_owned();
     }
-    json.chars().map(|c| if is_active(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
+    json.chars().map(|c| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
 }

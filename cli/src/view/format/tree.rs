@@ -1,4 +1,5 @@
-//! A JSON value whose fields keep their order, which `serde_json::Value` does not.
+//! A JSON value whose object fields keep their order, which `serde_json::Value` does not do. The YAML and CSV output is generated
+//! from it.
 
 use std::fmt;
 
@@ -24,7 +25,7 @@ impl Tree {
         self.fields().iter().find(|(name, _)| name == field).map(|(_, value)| value)
     }
 
-    /// The items of a listing; any other answer is its own only item.
+    /// Returns the elements of the `items` field. A value without that field is treated as a single item.
     pub(super) fn items(&self) -> &[Self] {
         match self.get("items") {
             Some(Self::List(items)) => items,
@@ -32,7 +33,7 @@ impl Tree {
         }
     }
 
-    /// On one line.
+    /// Serialises the value as JSON on one line.
     pub(super) fn json(&self) -> String {
         match self {
             Self::Null => "null".into(),
@@ -47,7 +48,7 @@ impl Tree {
     }
 }
 
-/// As a JSON string, which is also a valid YAML string.
+/// Quotes text as a JSON string, which is also a valid YAML string.
 pub(super) fn quoted(text: &str) -> String {
     super::escaped(&serde_json::Value::from(text).to_string())
 }

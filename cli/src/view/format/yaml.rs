@@ -1,4 +1,5 @@
-//! YAML that parsers of both 1.1 and 1.2 read as the same value as the JSON.
+//! Writes `-o yaml` output. Strings are quoted wherever necessary, so that YAML 1.1 and 1.2 parsers both read the same value as
+//! the JSON has.
 
 use super::tree::{Tree, quoted};
 
@@ -11,7 +12,7 @@ pub(super) fn document(tree: &Tree) -> String {
     out
 }
 
-/// The first line continues where `out` ends; further ones are indented.
+/// Appends `tree` to `out`. Its first line continues the current line, and further lines are indented by `indent`.
 fn write(tree: &Tree, indent: usize, out: &mut String) {
     let margin = |at: usize| " ".repeat(if at == 0 { 0 } else { indent });
     match tree {

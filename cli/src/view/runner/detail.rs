@@ -1,4 +1,6 @@
-//! One runner in detail, for `describe`.
+//! Formats all details of one runner, for the `describe` command. An epoch identifies one start of a runner. The "fence" row
+//! names the host's means of killing the runner's whole process tree, and the "god" row gives the reason why an operator launched
+//! it beyond quotas and budgets.
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use crate::view::{self, style, time};
 /// Prints one runner with everything about it, and its newest events.
 ///
 /// # Errors
-/// When stdout is closed.
+/// Fails when stdout is closed.
 pub(crate) fn print_detail(output: Output, runner: &v1::Runner, events: &[v1::Event]) -> Result<()> {
     if output == Output::Json {
         return json::print(&List::new("RunnerList", vec![RunnerJson::from(runner)]));
@@ -32,7 +34,7 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
     let spec = runner.spec.clone().unwrap_or_default();
     let exit = runner.exit.clone().unwrap_or_default();
     let state = runner.state();
-    let beneath = match runner.state_under_lost() {
+    let last_reported = match runner.state_under_lost() {
         RunnerState::Unspecified => String::new(),
         word => format!(" (last reported {})", state_word(word)),
     };
@@ -56,7 +58,7 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
         ("name", runner.name.as_str().into()),
         ("id", runner.id.as_str().into()),
         ("project", runner.project.as_str().into()),
-        ("state", Cell::styled(style::of_state(state), format!("{}{beneath}", state_word(state)))),
+        ("state", Cell::styled(style::of_state(state), format!("{}{last_reported}", state_word(state)))),
         ("reason", super::reason(runner).into()),
         ("exit", runner.exit.as_ref().map(exit_detail).unwrap_or_default().into()),
         ("leftovers", exit.leftovers.join(", ").into()),
@@ -86,7 +88,7 @@ pub(super) fn detail(runner: &v1::Runner) -> String {
     ])
 }
 
-/// As the options of `launch`.
+/// Formats the placement constraints as the options of `launch` that set them.
 fn constraints_text(constraints: &v1::Constraints) -> String {
     let v1::Constraints { group, spread, resources, tolerations, require, forbid, prefer, avoid } =
         constraints;
@@ -107,7 +109,7 @@ fn constraints_text(constraints: &v1::Constraints) -> String {
     typed.collect::<Vec<_>>().join(" ")
 }
 
-/// The policy, how far it is, and when the next start comes.
+/// Describes the restart policy, the number of restarts so far, and when the next one is due.
 pub(super) fn restart_text(runner: &v1::Runner, policy: &str) -> String {
     let mut text = format!("{policy}, {} so far", runner.restarts);
     if runner.restart_limit > 0 {
@@ -121,7 +123,7 @@ pub(super) fn restart_text(runner: &v1::Runner, policy: &str) -> String {
     text
 }
 
-/// The last start after which the policy restarted it; its output is still available.
+/// Describes the start before the policy last restarted the runner. Its output is still available.
 pub(super) fn last_start_text(runner: &v1::Runner) -> String {
     let Some(last) = &runner.last_start else { return String::new() };
     let how = last.exit.as_ref().map(exit_detail).unwrap_or_default();

@@ -1,11 +1,11 @@
-//! Runners as people and scripts see them.
+//! Tests the text and JSON output for runners.
 
 use super::super::json::tests::compact;
 use super::detail::*;
 use super::*;
 use crate::view::json::List;
 
-fn running() -> v1::Runner {
+fn running_runner() -> v1::Runner {
     v1::Runner {
         id: "abcdefghjk".to_owned(),
         name: "demo-1".to_owned(),
@@ -29,7 +29,7 @@ fn running() -> v1::Runner {
 #[test]
 fn a_running_runner_as_json() {
     assert_eq!(
-        compact(&List::new("RunnerList", vec![RunnerJson::from(&running())])),
+        compact(&List::new("RunnerList", vec![RunnerJson::from(&running_runner())])),
         concat!(
             r#"{"apiVersion":"stratavore.v1","kind":"RunnerList","items":[{"id":"abcdefghjk","name":"demo-1","#,
             r#""project":"demo","state":"running","epoch":"1.42","host":"alpha","pid":4711,"command":["bash"],"#,
@@ -41,7 +41,7 @@ fn a_running_runner_as_json() {
 }
 
 #[test]
-fn a_pending_runner_knows_little() {
+fn the_unknown_fields_of_a_pending_runner_are_null() {
     let pending = v1::Runner {
         id: "abcdefghjk".to_owned(),
         name: "demo-1".to_owned(),
@@ -65,7 +65,7 @@ fn a_pending_runner_knows_little() {
 
 #[test]
 fn an_exit_has_a_code_or_a_signal() {
-    let mut ended = running();
+    let mut ended = running_runner();
     ended.exit = Some(v1::Exit { code: Some(3), reason: "exited".to_owned(), ..Default::default() });
     assert!(
         compact(&RunnerJson::from(&ended)).ends_with(r#""exit":{"code":3,"signal":null,"reason":"exited"}}"#)
@@ -78,8 +78,8 @@ fn an_exit_has_a_code_or_a_signal() {
 }
 
 #[test]
-fn a_restart_policy_is_shown_with_what_comes_next() {
-    let mut runner = running();
+fn a_restart_policy_is_shown_with_the_next_restart() {
+    let mut runner = running_runner();
     let exit = v1::Exit { code: Some(7), reason: "exited".to_owned(), ..Default::default() };
     let last = v1::LastStart {
         epoch: Some(v1::Epoch { incarnation: 1, index: 9 }),
@@ -90,7 +90,7 @@ fn a_restart_policy_is_shown_with_what_comes_next() {
     runner.spec.as_mut().unwrap().restart = v1::RestartPolicy::OnFailure.into();
     (runner.restarts, runner.restart_attempts, runner.restart_limit) = (2, 2, 3);
     (runner.not_before_unix_ms, runner.last_start) = (1_700_000_004_000, Some(last));
-    assert_eq!(why(&runner), "exited with 7; restart 2 of 3 in 0s");
+    assert_eq!(reason_column(&runner), "exited with 7; restart 2 of 3 in 0s");
     let json = compact(&RunnerJson::from(&runner));
     assert!(
             json.contains(
@@ -104,19 +104,19 @@ fn a_restart_policy_is_shown_with_what_comes_next() {
     assert!(text.contains("exited with 7; it was 1.9 on alpha (logs --previous)"), "{text}");
     runner.state = RunnerState::Failed.into();
     (runner.exit, runner.reason) = (Some(exit), RESTART_LIMIT.to_owned());
-    assert_eq!(why(&runner), "exited with 7 after 3 restarts");
+    assert_eq!(reason_column(&runner), "exited with 7 after 3 restarts");
 }
 
 #[test]
 fn commands_are_shown_as_typed() {
-    let mut runner = running();
+    let mut runner = running_runner();
     runner.spec.as_mut().unwrap().command = ["sh", "-c", "echo 'a b'", ""].map(str::to_owned).to_vec();
     assert_eq!(command_text(&runner), r"sh -c 'echo '\''a b'\''' ''");
 }
 
 #[test]
-fn the_hold_of_a_replaceable_runner_is_shown() {
-    let mut runner = running();
+fn the_time_until_a_disconnected_runner_stops_is_shown() {
+    let mut runner = running_runner();
     let asked = v1::OnDisconnect::Stop.into();
     (runner.on_disconnect, runner.hold_ms) = (asked, 90_000);
     assert!(compact(&RunnerJson::from(&runner)).contains(r#""on_disconnect":"stop","hold_ms":90000,"#));
@@ -130,7 +130,7 @@ fn the_hold_of_a_replaceable_runner_is_shown() {
 
 #[test]
 fn details_leave_out_what_is_unknown() {
-    let text = anstream::adapter::strip_str(&detail(&running())).to_string();
+    let text = anstream::adapter::strip_str(&detail(&running_runner())).to_string();
     assert!(text.contains("epoch          1.42\n"), "{text}");
     assert!(!text.contains("ended") && !text.contains("leftovers"), "{text}");
 }
