@@ -266,15 +266,31 @@ fn availability(status: &GetStatusResponse) -> String {
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
+/// Sums up the cluster's health for the headline. It is "healthy" only if every node answers, a host is ready and there is no alarm.
+fn health_text(status: &GetStatusResponse, ready_hosts: usize) -> String {
+    if !status.quorum {
+        return paint(BAD, "no quorum");
+    }
+    let total = status.nodes.len();
+    let answering = status.nodes.iter().filter(|node| node.reachable).count();
+    let mut problems = Vec::new();
+    if answering < total {
+        let verb = if answering == 1 { "answers" } else { "answer" };
+        problems.push(format!("{answering} of {total} nodes {verb}, quorum holds"));
+    }
+    if ready_hosts == 0 {
+        problems.push("no host ready".to_owned());
+    } else if !status.alarms.is_empty() {
+        problems.push("alarms".to_owned());
+    }
+    if problems.is_empty() { paint(GOOD, "healthy") } else { paint(CAUTION, &problems.join("; ")) }
+}
+
+/// Formats the first line of `status` and `cluster status`. It becomes two lines if the terminal is too narrow.
 fn headline(status: &GetStatusResponse) -> String {
     let info = status.info.unwrap_or_default();
     let ready = status.hosts.iter().filter(|h| h.state() == HostState::Ready).count();
-    let health = match (status.quorum, ready) {
-        (false, _) => paint(BAD, "no quorum"),
-        (true, 0) => paint(CAUTION, "no host ready"),
-        (true, _) if status.alarms.is_empty() => paint(GOOD, "healthy"),
-        (true, _) => paint(CAUTION, "alarms"),
-    };
+    let health = health_text(status, ready);
     let stale = if info.stale {
         paint(
             CAUTION,
@@ -404,6 +420,28 @@ mod tests {
             text.contains("no quorum") && text.contains("stale: node 1's own state at index 7"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn the_headline_counts_the_answering_nodes_when_one_is_down() {
+        let text = |status: &GetStatusResponse| anstream::adapter::strip_str(&headline(status)).to_string();
+        let mut status = status();
+        status.nodes = (1..=3).map(|id| v1::Node { id, ..status.nodes[0].clone() }).collect();
+        status.hosts = vec![v1::Host { state: HostState::Ready.into(), ..Default::default() }];
+        assert!(text(&status).contains("healthy"), "{}", text(&status));
+
+        status.nodes[2].reachable = false;
+        assert!(text(&status).contains("2 of 3 nodes answer, quorum holds"), "{}", text(&status));
+        assert!(!text(&status).contains("healthy"), "{}", text(&status));
+
+        status.alarms.push("the disk was full".to_owned());
+        assert!(text(&status).contains("quorum holds; alarms"), "{}", text(&status));
+
+        status.hosts.clear();
+        assert!(text(&status).contains("quorum holds; no host ready"), "{}", text(&status));
+
+        (status.nodes[1].reachable, status.quorum) = (false, false);
+        assert!(text(&status).contains("no quorum") && !text(&status).contains("holds"), "{}", text(&status));
     }
 
     #[test]
