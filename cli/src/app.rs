@@ -61,7 +61,8 @@ impl App {
         let Globals { context, cluster, config, .. } = &self.globals;
         let has_no_login = || self.target().is_err_and(|failure| failure.is_no_context());
         let no_cluster_flag = context.is_none() && cluster.is_empty() && config.is_none();
-        client::runner_access().filter(|_| no_cluster_flag && (self.prefers_runner_access.get() || has_no_login()))
+        client::runner_access()
+            .filter(|_| no_cluster_flag && (self.prefers_runner_access.get() || has_no_login()))
     }
 
     /// Returns the cluster and its client if the command has used both.

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-/// How a check came out.
+/// Whether a check passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum CheckStatus {

@@ -191,7 +191,9 @@ fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
 /// Pairs of a candidate and its description.
 type Names = Vec<(String, String)>;
 
-fn cluster_completer(fetch: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static) -> ArgValueCompleter {
+fn cluster_completer(
+    fetch: impl AsyncFn(&App) -> Result<Names> + Send + Sync + 'static,
+) -> ArgValueCompleter {
     ArgValueCompleter::new(move |typed: &OsStr| candidates(typed, fetch_names(&fetch).unwrap_or_default()))
 }
 

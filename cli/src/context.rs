@@ -91,8 +91,8 @@ pub(crate) fn contexts_file(globals: &Globals) -> Result<PathBuf> {
 /// Fails when there is no such context, or its file cannot be read.
 pub(crate) fn resolve(globals: &Globals) -> Result<Target> {
     let file = contexts_file(globals)?;
-    let resolved =
-        context::resolve(globals.context.as_deref(), &file).map_err(|error| resolve_failure(globals, &error))?;
+    let resolved = context::resolve(globals.context.as_deref(), &file)
+        .map_err(|error| resolve_failure(globals, &error))?;
     let mut target = Target::new(resolved.name, resolved.path, resolved.context);
     if !globals.cluster.is_empty() {
         target.endpoints.clone_from(&globals.cluster);

@@ -140,13 +140,16 @@ impl Failure {
             }
             (message, field) => format!("{message} (field {field})"),
         };
-        failure.0.text.next =
-            if detail.next_step.is_empty() { default_next_step(&detail.reason).to_owned() } else { detail.next_step };
+        failure.0.text.next = if detail.next_step.is_empty() {
+            default_next_step(&detail.reason).to_owned()
+        } else {
+            detail.next_step
+        };
         failure.0.reason = detail.reason;
         failure
     }
 
-    /// The three lines, free of control characters, each ending in a newline; empty when silent.
+    /// Renders the three lines without control characters, each ending in a newline. A silent failure gives an empty string.
     pub(crate) fn render(&self) -> String {
         if self.0.silent {
             return String::new();

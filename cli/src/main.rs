@@ -43,7 +43,9 @@ fn main() -> ExitCode {
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report_failure(&Failure::new(Exit::Generic, "cannot start").cause(error.to_string())),
+        Err(error) => {
+            return report_failure(&Failure::new(Exit::Generic, "cannot start").cause(error.to_string()));
+        }
     };
     let app = App::new(invocation.globals);
     let result = runtime.block_on(signals::interruptible(cmd::run(&app, invocation.action)));

@@ -19,7 +19,10 @@ impl Readable {
     /// # Errors
     /// Fails with EPERM for a descriptor that epoll does not support, such as a regular file.
     pub(crate) fn new(fd: OwnedFd) -> io::Result<Self> {
-        #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd already meets its requirements")]
+        #[expect(
+            deprecated,
+            reason = "the replacement is unsafe, and an OwnedFd already meets its requirements"
+        )]
         AsyncFd::with_interest(fd, Interest::READABLE).map(Self)
     }
 

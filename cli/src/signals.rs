@@ -17,7 +17,7 @@ const GRACE: Duration = Duration::from_secs(2);
 static COMMAND_HANDLES_SIGNALS: AtomicBool = AtomicBool::new(false);
 static IS_PROMPTING: AtomicBool = AtomicBool::new(false);
 
-/// From now on the command handles the signals itself.
+/// Turns this handling off, for a command that handles the signals itself.
 pub(crate) fn leave_to_command() {
     COMMAND_HANDLES_SIGNALS.store(true, Ordering::Relaxed);
 }

@@ -21,7 +21,12 @@ pub struct Missing {
 }
 
 /// Returns the directory `base/VERSION/subdir` of the newest installed version that has `program` in that directory.
-fn newest_program_dir(base: &Path, subdir: &str, program: &str, package: &'static str) -> Result<PathBuf, Missing> {
+fn newest_program_dir(
+    base: &Path,
+    subdir: &str,
+    program: &str,
+    package: &'static str,
+) -> Result<PathBuf, Missing> {
     let versions = std::fs::read_dir(base).into_iter().flatten().flatten();
     let found = versions.map(|entry| entry.path().join(subdir)).filter(|path| path.join(program).exists());
     let version_numbers = |path: &PathBuf| -> Vec<u64> {

@@ -24,7 +24,10 @@ impl Postgres {
     /// Fails when the programs are missing, or when this process is root and there is no `postgres` user.
     pub fn find() -> Result<Self, Missing> {
         let programs = newest_program_dir(Path::new("/usr/lib/postgresql"), "bin", "initdb", "postgresql")?;
-        Ok(Self { programs, owner: rustix::process::getuid().is_root().then(postgres_uid_and_gid).transpose()? })
+        Ok(Self {
+            programs,
+            owner: rustix::process::getuid().is_root().then(postgres_uid_and_gid).transpose()?,
+        })
     }
 
     /// Whether the commands run as another user. If so, that user needs access to the server's directory.

@@ -47,8 +47,12 @@ impl Rabbitmq {
     /// # Errors
     /// Fails when RabbitMQ is not installed.
     pub fn find() -> Result<Self, Missing> {
-        let programs =
-            newest_program_dir(Path::new("/usr/lib/rabbitmq/lib"), "sbin", "rabbitmq-server", "rabbitmq-server")?;
+        let programs = newest_program_dir(
+            Path::new("/usr/lib/rabbitmq/lib"),
+            "sbin",
+            "rabbitmq-server",
+            "rabbitmq-server",
+        )?;
         Ok(Self { programs })
     }
 

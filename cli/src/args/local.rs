@@ -50,7 +50,7 @@ pub(crate) struct PortArgs {
     /// Raft, between nodes (default 50053).
     #[arg(long, value_name = "PORT")]
     pub(crate) raft_port: Option<u16>,
-    /// Joining (default 50054).
+    /// Port through which nodes, hosts and people join (default 50054).
     #[arg(long, value_name = "PORT")]
     pub(crate) join_port: Option<u16>,
     /// Metrics, on loopback (default 9091).
@@ -67,7 +67,7 @@ pub(crate) struct SuperviseArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DownArgs {
-    /// Remove its data and its context too.
+    /// Also delete the cluster's data and the saved login to it.
     #[arg(long)]
     pub(crate) purge: bool,
 }

@@ -130,7 +130,11 @@ impl Client {
     ///
     /// # Errors
     /// Fails when the cluster refuses the call, when no node replies (exit code 7), or when the time runs out (exit code 8).
-    pub(crate) async fn read<T>(&self, operation: &str, call: impl AsyncFn(Channel) -> Reply<T>) -> Result<T> {
+    pub(crate) async fn read<T>(
+        &self,
+        operation: &str,
+        call: impl AsyncFn(Channel) -> Reply<T>,
+    ) -> Result<T> {
         self.run(Retry::new(Call::Read, operation, self.timeout), call).await
     }
 

@@ -179,7 +179,9 @@ impl Retry {
         let error = format!("cannot {}", self.operation);
         if !self.reached {
             let failure = Failure::new(Exit::Unreachable, error);
-            return failure.cause(format!("no node replied: {}", self.last_error)).next(self.unreachable_advice);
+            return failure
+                .cause(format!("no node replied: {}", self.last_error))
+                .next(self.unreachable_advice);
         }
         let waited = humantime::format_duration(self.timeout);
         match &self.call {
@@ -291,7 +293,8 @@ mod tests {
             let details = ErrorDetails::with_error_info("request_id_expired", "stratavore", metadata);
             Attempt::Refused(Status::with_error_details(Code::FailedPrecondition, "x", details))
         };
-        let gets_new_id = |decision| matches!(decision, Decision::RetryWithNewId { cluster_ms: 1_700_000_000_000, .. });
+        let gets_new_id =
+            |decision| matches!(decision, Decision::RetryWithNewId { cluster_ms: 1_700_000_000_000, .. });
         assert!(gets_new_id(mutation().after(expired(), SECS(0))));
         let mut unreached = mutation();
         unreached.after(Attempt::Unreached("refused".to_owned()), SECS(0));
@@ -310,7 +313,9 @@ mod tests {
         let mut retry = mutation();
         let mut previous = Duration::ZERO;
         for _ in 0..10 {
-            let Decision::RetryAfter(pause) = retry.after(Attempt::Broken(String::new()), SECS(0)) else { panic!() };
+            let Decision::RetryAfter(pause) = retry.after(Attempt::Broken(String::new()), SECS(0)) else {
+                panic!()
+            };
             assert!(pause >= previous && pause <= PAUSE_MAX);
             previous = pause;
         }
@@ -329,6 +334,8 @@ mod tests {
         assert!(matches!(after(&Status::unavailable("no leader"), 6), Decision::RetryAfter(_)));
         assert!(matches!(after(&disconnected, 7), Decision::RetryAfter(_)));
         assert!(matches!(after(&disconnected, 10), Decision::RetryAfter(_)));
-        assert!(matches!(after(&disconnected, 11), Decision::Fail(failure) if failure.exit() == Exit::Unreachable));
+        assert!(
+            matches!(after(&disconnected, 11), Decision::Fail(failure) if failure.exit() == Exit::Unreachable)
+        );
     }
 }

@@ -63,7 +63,8 @@ impl Admission for FixedAdmission {
 /// Starts a node that serves `services` and gives every client key the status `key_status`. Returns its address.
 pub(crate) async fn node(pki: &Pki, key_status: KeyStatus, services: Routes) -> SocketAddr {
     let node_credentials = pki.credentials(&Identity::Node { cluster: CLUSTER.to_owned(), id: 1 });
-    let acceptor = TlsAcceptor::from(tls::grpc_server(&node_credentials, Arc::new(FixedAdmission(key_status))).unwrap());
+    let acceptor =
+        TlsAcceptor::from(tls::grpc_server(&node_credentials, Arc::new(FixedAdmission(key_status))).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (accepted, incoming) = mpsc::channel::<io::Result<Accepted>>(8);

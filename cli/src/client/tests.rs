@@ -113,7 +113,11 @@ async fn list(client: &Client) -> crate::errors::Result<v1::ListTokensResponse> 
 
 #[tokio::test]
 async fn a_change_is_repeated_with_the_same_request_id() {
-    let fixture = fixture(KeyStatus::Admit, vec![NodeAction::Unavailable, NodeAction::CutConnection, NodeAction::Answer]).await;
+    let fixture = fixture(
+        KeyStatus::Admit,
+        vec![NodeAction::Unavailable, NodeAction::CutConnection, NodeAction::Answer],
+    )
+    .await;
     let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
     revoke(&client).await.unwrap();
     let request_ids = fixture.request_ids.lock().unwrap().clone();
@@ -124,7 +128,16 @@ async fn a_change_is_repeated_with_the_same_request_id() {
 
 #[tokio::test]
 async fn a_request_refused_for_clock_skew_is_repeated_with_the_clusters_time() {
-    let fixture = fixture(KeyStatus::Admit, vec![NodeAction::RequestIdExpired, NodeAction::Answer, NodeAction::CutConnection, NodeAction::RequestIdExpired]).await;
+    let fixture = fixture(
+        KeyStatus::Admit,
+        vec![
+            NodeAction::RequestIdExpired,
+            NodeAction::Answer,
+            NodeAction::CutConnection,
+            NodeAction::RequestIdExpired,
+        ],
+    )
+    .await;
     let client = Client::new(fixture.pki.dialer(vec![fixture.proxy.endpoint.clone()]), None, false);
     revoke(&client).await.unwrap();
     let request_ids: Vec<_> =

@@ -71,10 +71,10 @@ struct BudgetSelection {
     /// Only the budget for this period; by default all budgets of the scope.
     #[arg(value_parser = PERIODS)]
     period: Option<String>,
-    /// Only those in dollars.
+    /// Only budgets in dollars.
     #[arg(long)]
     usd: bool,
-    /// Only those in tokens.
+    /// Only budgets in tokens.
     #[arg(long, conflicts_with = "usd")]
     tokens: bool,
 }
@@ -106,7 +106,9 @@ async fn list(app: &App, scope: String, explain: bool) -> Result<ListBudgetsResp
 async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsResponse> {
     let amount = amount(&args.amount, args.usd).ok_or_else(|| {
         Failure::usage(format!("{:?} is not a valid amount for a budget", args.amount))
-            .cause("it is below zero, too large, or not a whole number of tokens or of millionths of a dollar")
+            .cause(
+                "it is below zero, too large, or not a whole number of tokens or of millionths of a dollar",
+            )
             .next("write it like 500000 or 2.5M, or like 12.50 with --usd")
     })?;
     let request = SetBudgetRequest {
@@ -134,7 +136,12 @@ async fn set(app: &App, scope: String, args: SetArgs) -> Result<ListBudgetsRespo
     Ok(answer)
 }
 
-async fn reset(app: &App, scope: String, selection: BudgetSelection, remove: bool) -> Result<ListBudgetsResponse> {
+async fn reset(
+    app: &App,
+    scope: String,
+    selection: BudgetSelection,
+    remove: bool,
+) -> Result<ListBudgetsResponse> {
     let unit = if selection.usd || selection.tokens { unit(selection.usd) } else { String::new() };
     let request = ResetBudgetRequest {
         request_id: String::new(),

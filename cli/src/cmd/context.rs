@@ -11,7 +11,7 @@ use stratavore_settings::context::{Context, Contexts};
 use super::OK;
 use crate::app::App;
 use crate::complete;
-use crate::context::{contexts_file, contexts_failure, read_single};
+use crate::context::{contexts_failure, contexts_file, read_single};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 use crate::view::style::GOOD;
@@ -72,7 +72,8 @@ pub(crate) fn run(app: &App, args: ContextArgs) -> Result<ExitCode> {
     match args.command {
         None | Some(ContextCommand::List) => list(app, &file)?,
         Some(ContextCommand::Use { name }) => {
-            Contexts::edit(&file, |contexts| contexts.use_context(&name)).map_err(|error| contexts_failure(&error))?;
+            Contexts::edit(&file, |contexts| contexts.use_context(&name))
+                .map_err(|error| contexts_failure(&error))?;
             view::tell(&format!("{name} is the current context"));
         }
         Some(ContextCommand::Ca) => {

@@ -89,7 +89,8 @@ async fn upload(app: &App, session: &Session, from: &Path, to: &str) -> Result<u
         from.file_name().unwrap_or_default().to_string_lossy(),
         format!("{:o}", meta.permissions().mode() & PERMISSION_BITS),
     );
-    let (sender, receiver) = run_script(app, session, &[RECEIVE_SCRIPT, "cp", to, &name, &meta.len().to_string(), &mode]).await?;
+    let (sender, receiver) =
+        run_script(app, session, &[RECEIVE_SCRIPT, "cp", to, &name, &meta.len().to_string(), &mode]).await?;
     tokio::select! {
         Err(error) = sender.send_all(file, progress_reporter(meta.len())) => Err(read_failure(error)),
         ended = read_output(receiver, to, std::io::sink(), 0) => ended.map(|()| meta.len()),
@@ -97,7 +98,8 @@ async fn upload(app: &App, session: &Session, from: &Path, to: &str) -> Result<u
 }
 
 async fn download(app: &App, session: &Session, from: &str, mut to: PathBuf) -> Result<u64> {
-    let ((_sender, receiver), mut stat_output) = (run_script(app, session, &[STAT_SCRIPT, "cp", from]).await?, Vec::new());
+    let ((_sender, receiver), mut stat_output) =
+        (run_script(app, session, &[STAT_SCRIPT, "cp", from]).await?, Vec::new());
     read_output(receiver, from, &mut stat_output, 0).await?;
     let stat_output = String::from_utf8_lossy(&stat_output);
     let (length, mode) = stat_output.trim().split_once(' ').unwrap_or_default();
@@ -123,7 +125,12 @@ async fn run_script(app: &App, session: &Session, words: &[&str]) -> Result<(Tun
 }
 
 /// Copies the script's stdout to `out` until the script ends. If the script fails, its stderr becomes the cause of the error.
-async fn read_output(mut receiver: TunnelReceiver, name: &str, mut out: impl Write, length: u64) -> Result<()> {
+async fn read_output(
+    mut receiver: TunnelReceiver,
+    name: &str,
+    mut out: impl Write,
+    length: u64,
+) -> Result<()> {
     let (mut error_output, mut report_progress) = (Vec::new(), progress_reporter(length));
     while let Some(output) = receiver.next().await? {
         if output.stderr {

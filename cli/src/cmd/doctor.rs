@@ -189,14 +189,21 @@ fn check_host(host: &Host) -> Vec<Check> {
     }
     let mut checks = vec![Check::ok(
         &name,
-        format!("ready, {} of {} slots used; isolation: {}", host.slots_used, host.slots, isolation_support(host)),
+        format!(
+            "ready, {} of {} slots used; isolation: {}",
+            host.slots_used,
+            host.slots,
+            isolation_support(host)
+        ),
     )];
     if host.memory_pressure {
         let memory = view::host::memory(host);
         let found = format!("is short of memory ({memory} in all): it takes nothing new, and parks sessions");
         checks.push(Check::warn(&name, found, "end something there, or launch with --memory"));
     }
-    checks.extend(missing_features(host).into_iter().map(|(consequence, next)| Check::warn(&name, consequence, next)));
+    checks.extend(
+        missing_features(host).into_iter().map(|(consequence, next)| Check::warn(&name, consequence, next)),
+    );
     checks
 }
 
@@ -216,7 +223,8 @@ fn isolation_support(host: &Host) -> &'static str {
 
 /// Explains the risk of `--isolation process`, unless every ready host enforces `user` isolation.
 fn check_isolation(hosts: &[Host]) -> Option<Check> {
-    let offered: Vec<_> = hosts.iter().filter(|host| host.state() == HostState::Ready).map(isolation_support).collect();
+    let offered: Vec<_> =
+        hosts.iter().filter(|host| host.state() == HostState::Ready).map(isolation_support).collect();
     let next = if offered.contains(&ONLY_PROCESS) {
         "to keep colleagues apart, install hosts by `make install ISOLATION=user`"
     } else {

@@ -83,8 +83,11 @@ fn text(answer: &PreviewLaunchResponse) -> String {
     }
     let (mut text, mut hosts) = (table.render(stdout_columns()), answer.hosts.as_slice());
     for runner in answer.runners.iter().filter(|runner| !runner.summary.is_empty()) {
-        let why =
-            filter::one_line(&format!("{} would wait: {}", runner.name, program::adapt_suggestions(&runner.summary)));
+        let why = filter::one_line(&format!(
+            "{} would wait: {}",
+            runner.name,
+            program::adapt_suggestions(&runner.summary)
+        ));
         text.push_str(&format!("\n{why}\n{}", explain::details(&runner.advice, std::mem::take(&mut hosts))));
     }
     text

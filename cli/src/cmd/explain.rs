@@ -88,8 +88,12 @@ pub(super) fn verdicts(hosts: &[HostVerdict]) -> Vec<VerdictJson> {
 pub(super) fn text(answer: &ExplainRunnerResponse) -> String {
     let runner = answer.runner.clone().unwrap_or_default();
     let state = view::runner::state_word(runner.state());
-    let mut text =
-        format!("{} ({}) is {state}: {}", runner.name, runner.id, crate::program::adapt_suggestions(&answer.summary));
+    let mut text = format!(
+        "{} ({}) is {state}: {}",
+        runner.name,
+        runner.id,
+        crate::program::adapt_suggestions(&answer.summary)
+    );
     if answer.queue_position > 0 {
         text.push_str(&format!(" (number {} in the queue)", answer.queue_position));
     }
@@ -100,7 +104,9 @@ pub(super) fn text(answer: &ExplainRunnerResponse) -> String {
 pub(super) fn details(advice: &str, hosts: &[HostVerdict]) -> String {
     let mut text = match advice {
         "" => String::new(),
-        advice => filter::one_line(&format!("to make it fit {}", crate::program::adapt_suggestions(advice))) + "\n",
+        advice => {
+            filter::one_line(&format!("to make it fit {}", crate::program::adapt_suggestions(advice))) + "\n"
+        }
     };
     if hosts.is_empty() {
         return text;

@@ -30,8 +30,9 @@ pub(crate) struct ForwardArgs {
 }
 
 fn parse_ports(text: &str) -> std::result::Result<(Option<u16>, u16), String> {
-    let port =
-        |text: &str| text.parse().map_err(|_| format!("{text:?} is not a port: 3000 or 8080:3000 is expected"));
+    let port = |text: &str| {
+        text.parse().map_err(|_| format!("{text:?} is not a port: 3000 or 8080:3000 is expected"))
+    };
     match text.split_once(':') {
         Some((local, remote)) => Ok((Some(port(local)?), port(remote)?)),
         None => Ok((None, port(text)?)),

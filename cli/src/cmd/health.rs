@@ -47,7 +47,7 @@ pub(crate) struct HealthArgs {
 pub(crate) struct TestArgs {
     #[arg(value_enum)]
     pub(crate) component: Component,
-    /// Fail also when it is not configured.
+    /// Also fail when the component is not configured.
     #[arg(long)]
     pub(crate) required: bool,
 }

@@ -61,10 +61,10 @@ pub(crate) struct HistoryFilter {
 // The options that select a page of `history` or `audit list`.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Paging {
-    /// The newest page. The default for a table on a terminal, unless --since or --after says where to begin.
+    /// Show the newest page. This is the default for a table on a terminal, unless --since or --after says where to begin.
     #[arg(long)]
     last: bool,
-    /// The page that ends before this event.
+    /// Show the page that ends before this event.
     #[arg(long, value_name = "ID", value_parser = value::event_position)]
     before: Option<EventPosition>,
     /// How many entries to show.

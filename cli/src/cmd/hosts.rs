@@ -104,7 +104,7 @@ pub(crate) enum HostsCommand {
     Remove {
         #[command(flatten)]
         host: HostArg,
-        /// Even if it has live runners.
+        /// Remove it even if it has live runners.
         #[arg(long)]
         force: bool,
     },

@@ -272,7 +272,9 @@ impl StoppingRunners {
         } else {
             "repeat with --force or a longer --timeout"
         };
-        Err(Failure::new(Exit::Timeout, format!("cannot {operation} in time")).cause(why.join("; ")).next(next))
+        Err(Failure::new(Exit::Timeout, format!("cannot {operation} in time"))
+            .cause(why.join("; "))
+            .next(next))
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) enum Restart {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LaunchArgs {
-    /// The project (stratavore projects); with --from by default as in .stratavore.yaml, else the directory's name.
+    /// The project (stratavore projects). With --from it defaults to the name in .stratavore.yaml, else the directory's name.
     #[arg(value_name = "PROJECT", required_unless_present_any = ["from", "file"], add = complete::projects())]
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) project: String,
@@ -87,10 +87,10 @@ pub(crate) struct LaunchArgs {
     pub(crate) memory: Option<u64>,
     #[command(flatten)]
     pub(crate) constraints: constraints::ConstraintArgs,
-    /// `user`: under an account of your own on the host, apart from colleagues. By default what the project requires.
+    /// `user`: run under your own account on the host, apart from colleagues. The default is the project's setting.
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) isolation: Option<Isolation>,
-    /// Pipes instead of a terminal; stdout and stderr stay apart.
+    /// Use pipes instead of a terminal; stdout and stderr stay separate.
     #[arg(long)]
     pub(crate) no_tty: bool,
     /// `none`: the command reads end-of-file at once, as with </dev/null. Implies --no-tty.
@@ -117,7 +117,7 @@ pub(crate) struct LaunchArgs {
     /// From -9 to 9: higher ones start first when capacity is short. Above 0 needs the operator role.
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
     pub(crate) priority: i32,
-    /// Start all of --count at once, instead of each as it fits.
+    /// Start all --count runners at once, instead of each one as soon as it fits.
     #[arg(long)]
     pub(crate) together: bool,
     /// Stop the runner after this time.
@@ -177,7 +177,11 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
 
 /// Whether the command attaches to the runner after launching it.
 pub(crate) fn attaches(app: &App, args: &LaunchArgs) -> bool {
-    !args.detach && !args.dry_run && !args.when.is_scheduled() && args.count == 1 && is_interactive_output(app)
+    !args.detach
+        && !args.dry_run
+        && !args.when.is_scheduled()
+        && args.count == 1
+        && is_interactive_output(app)
 }
 
 /// Whether stdin and stdout are both terminals and the output format is a table.

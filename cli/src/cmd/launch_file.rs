@@ -22,7 +22,8 @@ use crate::{read, view};
 const ENTRIES_MAX: usize = 1000;
 
 /// Options that apply to the whole command, and so are not allowed as keys of an entry.
-const COMMAND_WIDE_OPTIONS: [&str; 7] = ["file", "dry-run", "at", "cron", "time-zone", "request-id", "detach"];
+const COMMAND_WIDE_OPTIONS: [&str; 7] =
+    ["file", "dry-run", "at", "cron", "time-zone", "request-id", "detach"];
 
 type Entry = BTreeMap<String, Value>;
 
@@ -110,8 +111,9 @@ fn arguments(
     for (key, value) in entry.into_iter().filter(|(_, value)| !value.is_null()) {
         let key = key.to_lowercase().replace('_', "-");
         let option_values = option_values(&key, &value)?;
-        let option =
-            launch_grammar.get_arguments().find(|arg| arg.get_long() == Some(&key) && !COMMAND_WIDE_OPTIONS.contains(&key.as_str()));
+        let option = launch_grammar
+            .get_arguments()
+            .find(|arg| arg.get_long() == Some(&key) && !COMMAND_WIDE_OPTIONS.contains(&key.as_str()));
         match (key.as_str(), option) {
             ("project", _) => project = option_values.concat(),
             ("task", _) => {
@@ -134,8 +136,8 @@ fn arguments(
             }
         }
     }
-    let grammar =
-        EntryCommandLine::command().mut_arg("file", |file| file.conflicts_with(clap::builder::Resettable::Reset));
+    let grammar = EntryCommandLine::command()
+        .mut_arg("file", |file| file.conflicts_with(clap::builder::Resettable::Reset));
     let parsed = grammar
         .try_get_matches_from(tilde::in_options(line))
         .and_then(|matches| LaunchArgs::from_arg_matches(&matches));
@@ -165,7 +167,11 @@ fn option_values(key: &str, value: &Value) -> std::result::Result<Vec<String>, S
 
 /// Appends the task as the command's last argument. For Claude Code and Codex it also adds the option that makes them do the task
 /// and exit.
-fn add_task(args: &mut LaunchArgs, project_command: Vec<String>, task: String) -> std::result::Result<(), String> {
+fn add_task(
+    args: &mut LaunchArgs,
+    project_command: Vec<String>,
+    task: String,
+) -> std::result::Result<(), String> {
     let command = &mut args.command;
     if command.is_empty() {
         *command = args.session.agent.map_or(project_command, Kind::default_command);

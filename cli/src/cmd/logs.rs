@@ -70,7 +70,7 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
     };
     if args.follow {
         let runner = describe::get(app, &name).await?.runner.unwrap_or_default();
-        // While the runner waits for its next start, the last start's log is the one to read.
+        // While the runner waits for its next start, read the log of its last start.
         let last = runner.last_start.as_ref().and_then(|last| last.epoch);
         epoch = if runner.state() == RunnerState::Pending { last } else { runner.epoch };
     }

@@ -23,12 +23,12 @@ const NAME_BYTES_MAX: usize = 63;
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct NewArgs {
-    /// Name: a-z, 0-9 and hyphens, at most 63.
+    /// Name: a-z, 0-9 and hyphens, at most 63 characters.
     pub(crate) name: String,
     /// Directory on the host in which its runners start; by default the current one.
     #[arg(long, value_name = "DIR-ON-HOST")]
     pub(crate) path: Option<String>,
-    /// How many runners may live at once (default 5).
+    /// How many runners may be live at once (default 5).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_runners: Option<u32>,
     /// Memory quota for all its runners together: a number of MB, or like 16G.
@@ -127,8 +127,10 @@ pub(crate) async fn ensure(
 /// Fails when the directory's name contains no ASCII letter or digit.
 pub(crate) fn name_of(dir: &Path) -> Result<String> {
     let dir_name = dir.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    let words: Vec<_> =
-        dir_name.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    let words: Vec<_> = dir_name
+        .split(|letter: char| !letter.is_ascii_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .collect();
     let mut name = words.join("-");
     name.truncate(NAME_BYTES_MAX);
     if name.is_empty() {

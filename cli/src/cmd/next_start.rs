@@ -63,7 +63,9 @@ pub(crate) async fn after(app: &App, id: &str, shown: Option<Epoch>) -> Result<N
             return Ok(NextStart::Over(runner));
         }
         match runner.state() {
-            RunnerState::Pending if announced_restart.replace(runner.restarts) != Some(runner.restarts) => print_wait_message(&runner),
+            RunnerState::Pending if announced_restart.replace(runner.restarts) != Some(runner.restarts) => {
+                print_wait_message(&runner)
+            }
             RunnerState::Pending | RunnerState::Starting => {}
             _ if is_newer(runner.epoch.as_ref(), shown.as_ref()) => return Ok(NextStart::Started(runner)),
             _ => {}

@@ -24,7 +24,7 @@ pub(crate) struct ProjectsArgs {
     /// Show only this project.
     #[arg(add = complete::projects())]
     pub(crate) name: Option<String>,
-    /// Only those with live runners (active), or without (idle).
+    /// Only projects with live runners (active), or without (idle).
     #[arg(long, visible_alias = "status", ignore_case = true, value_parser = ["active", "idle"])]
     state: Option<String>,
     /// Answer from the node's own state, without asking the leader.

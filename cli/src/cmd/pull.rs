@@ -67,7 +67,8 @@ pub(super) async fn bring(app: &App, here: &Path, args: PullArgs) -> Result<(Str
         if is_in_git
             && let Some(pulled) = as_branch(app, &session, checkpoint.clone(), here, args.branch).await?
         {
-            summary_text.push(format!("branch {} has the work of {}: {changed}", pulled.branch, session.name));
+            summary_text
+                .push(format!("branch {} has the work of {}: {changed}", pulled.branch, session.name));
             (fields["branch"], fields["commit"]) = (pulled.branch.into(), pulled.commit.into());
         } else {
             let dir = args.into.unwrap_or_else(|| unused_sibling(here, &session.name));

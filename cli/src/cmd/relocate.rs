@@ -56,7 +56,10 @@ pub(super) async fn to(
         let between_turns = async |current: &Session| {
             let has_no_program = session::summary(current).closed;
             Ok(has_no_program
-                || !matches!(current.state.as_str(), "starting" | "working" | "waiting" | "throttled" | "parked"))
+                || !matches!(
+                    current.state.as_str(),
+                    "starting" | "working" | "waiting" | "throttled" | "parked"
+                ))
         };
         poll_until(app, &session, "the end of its turn (--now interrupts it)", notify, between_turns).await?;
     }
@@ -73,12 +76,14 @@ pub(super) async fn to(
     app.client()?.mutate(&operation, None, call).await?;
     let has_arrived = async |current: &Session| {
         let runner = describe::get(app, &current.runner).await?.runner.unwrap_or_default();
-        let runs = runner.state() == stratavore_proto::v1::RunnerState::Running && runner.host == current.host;
+        let runs =
+            runner.state() == stratavore_proto::v1::RunnerState::Running && runner.host == current.host;
         Ok(!current.live
             || current.state == "lost"
             || (runs && !matches!(current.state.as_str(), "starting" | "pending")))
     };
-    let moved = Box::pin(poll_until(app, &session, &format!("its start on {target}"), notify, has_arrived)).await?;
+    let moved =
+        Box::pin(poll_until(app, &session, &format!("its start on {target}"), notify, has_arrived)).await?;
     if host.is_none_or(|host| host.name != moved.host) || (!moved.live && moved.state == "failed") {
         let cause = format!("it is {} on {}: {}", moved.state, moved.host, view::session::last(&moved));
         return Err(Failure::new(Exit::Generic, format!("cannot {operation}"))

@@ -43,7 +43,7 @@ pub(crate) struct ResumeOptions {
     /// Set one more environment variable.
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::env_var)]
     env: Vec<(String, String)>,
-    /// `user`: under an account of your own on the host. By default as before, or what the project requires.
+    /// `user`: run under your own account on the host. The default is the session's previous setting, or the project's.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
     /// Do not attach.
@@ -52,7 +52,7 @@ pub(crate) struct ResumeOptions {
     /// Idempotency key.
     #[arg(long, value_name = "UUID")]
     request_id: Option<Uuid>,
-    /// Another command line of the same agent; by default the last one.
+    /// A new command line for the same agent; by default the session's previous one.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
@@ -132,7 +132,8 @@ fn attaches(app: &App, options: &ResumeOptions) -> bool {
 /// Resumes a session as a chat without a terminal, and does not print the new runner.
 pub(super) async fn as_chat(app: &App, name: &str, message: Option<&str>, no_queue: bool) -> Result<()> {
     let session = session::adopted(app, name).await?;
-    let options = ResumeOptions { message: message.map(String::from), chat: true, detach: true, ..Default::default() };
+    let options =
+        ResumeOptions { message: message.map(String::from), chat: true, detach: true, ..Default::default() };
     let session_spec = SessionSpec { origin: None, ..session::spec(&session) };
     let mut request =
         LaunchRunnersRequest { no_queue, ..Box::pin(request(app, &session, session_spec, &options)).await? };
@@ -140,10 +141,21 @@ pub(super) async fn as_chat(app: &App, name: &str, message: Option<&str>, no_que
     launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
 }
 
-async fn start(app: &App, session: &Session, session_spec: SessionSpec, options: &ResumeOptions) -> Result<ExitCode> {
-    let operation = format!("{} {}", if session_spec.id.is_empty() { "fork" } else { "resume" }, session.name);
+async fn start(
+    app: &App,
+    session: &Session,
+    session_spec: SessionSpec,
+    options: &ResumeOptions,
+) -> Result<ExitCode> {
+    let operation =
+        format!("{} {}", if session_spec.id.is_empty() { "fork" } else { "resume" }, session.name);
     let request = Box::pin(request(app, session, session_spec, options)).await?;
-    launch::finish(app, launch::send(app, &operation, options.request_id, &request).await?, attaches(app, options)).await
+    launch::finish(
+        app,
+        launch::send(app, &operation, options.request_id, &request).await?,
+        attaches(app, options),
+    )
+    .await
 }
 
 async fn request(
@@ -162,19 +174,22 @@ async fn request(
     // The project may be missing if the cluster was restored from a backup that is older than the session.
     new::ensure(app, &session.project, Path::new(&spec.workdir), 1, None).await?;
     spec.env.retain(|var| options.env.iter().all(|(name, _)| *name != var.name));
-    spec.env
-        .extend(options.env.iter().cloned().map(|(name, value)| stratavore_proto::v1::EnvVar { name, value }));
+    spec.env.extend(
+        options.env.iter().cloned().map(|(name, value)| stratavore_proto::v1::EnvVar { name, value }),
+    );
     if !options.command.is_empty() {
         spec.command.clone_from(&options.command);
         session_spec.chat = false;
     }
     let is_task = kind != Kind::Command && kind.mode(&spec.command, false, spec.tty) == Mode::Task;
     let has_begun = !session::summary(session).own_id.is_empty();
-    session_spec.chat = options.chat || if is_task { options.message.is_none() && has_begun } else { session_spec.chat };
+    session_spec.chat =
+        options.chat || if is_task { options.message.is_none() && has_begun } else { session_spec.chat };
     (session_spec.message, session_spec.program) =
         (options.message.clone().unwrap_or_default(), session_args::program(&spec));
     if session_spec.home.is_empty() {
-        session_spec.home = upload_settings(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
+        session_spec.home =
+            upload_settings(app, &session.project, kind, Path::new(".")).await.unwrap_or_default();
     }
     if is_fork || options.host.is_some() {
         spec.host = options.host.clone().unwrap_or_default();

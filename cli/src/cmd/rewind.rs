@@ -17,7 +17,7 @@ pub(crate) struct RewindArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// The files as they were at the end of this turn; 0 is the beginning.
+    /// Restore the files as they were at the end of this turn; 0 is the beginning.
     #[arg(long, value_name = "TURN")]
     to: u32,
 }

@@ -37,7 +37,7 @@ pub(crate) enum RunnersCommand {
         /// The project to move it to; it counts against that project's quota.
         #[arg(long, value_name = "PROJECT", add = complete::projects())]
         project: String,
-        /// Its new name.
+        /// A new name for the runner.
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         /// Idempotency key.

@@ -144,7 +144,8 @@ fn parse_launch_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp> {
             .cause(why)
             .next("write it like 03:00, '2027-01-31 03:00' or 2h")
     };
-    match text.parse().ok().or_else(|| local(text.parse().ok()?)).or_else(next_time_of_day).or_else(from_now) {
+    match text.parse().ok().or_else(|| local(text.parse().ok()?)).or_else(next_time_of_day).or_else(from_now)
+    {
         Some(at) if at >= now.timestamp() => Ok(at),
         Some(_) => Err(invalid("that time is over")),
         None => Err(invalid("it is not a time, or is ambiguous")),

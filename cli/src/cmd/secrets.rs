@@ -118,7 +118,11 @@ impl Drop for HiddenInput {
 /// Reads a secret value from a hidden prompt on a terminal, or else from stdin.
 pub(super) async fn read_value(name: &str) -> Result<String> {
     let read_failure = cannot("read the value");
-    let hidden = std::io::stdin().is_terminal().then(|| HiddenInput::prompt(name)).transpose().map_err(&read_failure)?;
+    let hidden = std::io::stdin()
+        .is_terminal()
+        .then(|| HiddenInput::prompt(name))
+        .transpose()
+        .map_err(&read_failure)?;
     let (mut input, mut bytes) = (Input::open().map_err(&read_failure)?, Vec::new());
     while bytes.len() < READ_BYTES_MAX && !(hidden.is_some() && bytes.ends_with(b"\n")) {
         match input.next().await.map_err(&read_failure)? {

@@ -34,7 +34,7 @@ pub(crate) struct SessionArgs {
     /// The kind of coding agent; by default it is recognised from the command. `command` runs it as a plain command.
     #[arg(long, value_parser = value::agent())]
     pub(crate) agent: Option<Kind>,
-    /// Lines of text instead of the agent's own screen: each typed line is a message.
+    /// Chat in lines of text instead of the agent's own screen: each typed line is a message.
     #[arg(long)]
     pub(crate) chat: bool,
     /// Work in the directory itself, in a clone on its own branch, or in an empty one; by default `path`, unless a session works

@@ -65,7 +65,9 @@ impl SmartArgs {
 pub(crate) async fn run(app: &App, args: SmartArgs) -> Result<ExitCode> {
     let project = args.launch.project.clone();
     match Box::pin(attach_or_launch(app, args)).await {
-        Err(failure) if may_be_mistyped_command(&failure) => Err(usage::mistyped_command(&project).unwrap_or(failure)),
+        Err(failure) if may_be_mistyped_command(&failure) => {
+            Err(usage::mistyped_command(&project).unwrap_or(failure))
+        }
         other => other,
     }
 }

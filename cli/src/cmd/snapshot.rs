@@ -47,7 +47,10 @@ pub(crate) async fn save(app: &App, file: &Path) -> Result<Changed> {
     })
 }
 
-async fn receive(stream: &mut Streaming<SaveSnapshotResponse>, part: &PartialFile) -> Result<SaveSnapshotResponse> {
+async fn receive(
+    stream: &mut Streaming<SaveSnapshotResponse>,
+    part: &PartialFile,
+) -> Result<SaveSnapshotResponse> {
     let mut received = 0;
     loop {
         let message = stream.message().await.map_err(|status| Failure::from_status(&status, OPERATION))?;

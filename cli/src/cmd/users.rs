@@ -110,7 +110,9 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
         UsersCommand::Remove { user, yes, request_id } => {
             confirm_or_abort(app, yes, &format!("Remove {user} and their secrets? [y/N] "))?;
             let call = async |channel, request_id| {
-                client::users(channel).remove_user(RemoveUserRequest { request_id, user: user_name(&user) }).await
+                client::users(channel)
+                    .remove_user(RemoveUserRequest { request_id, user: user_name(&user) })
+                    .await
             };
             app.client()?.mutate(&format!("remove {user}"), request_id, call).await?;
             view::tell(&format!("{user} is removed; their runners and sessions stay with their projects"));

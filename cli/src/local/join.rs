@@ -16,7 +16,12 @@ use crate::view;
 ///
 /// # Errors
 /// Returns the error of the `join` command that failed.
-pub(crate) async fn join_members(app: &App, layout: &Layout, programs: &Programs, record: &Record) -> Result<()> {
+pub(crate) async fn join_members(
+    app: &App,
+    layout: &Layout,
+    programs: &Programs,
+    record: &Record,
+) -> Result<()> {
     let servers = join_addresses(layout, record);
     for node in record.nodes.iter().filter(|node| !layout.is_initialised(&node.name)) {
         let mut command = Command::new(&programs.node);

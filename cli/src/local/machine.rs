@@ -16,7 +16,10 @@ const OPEN_FILES_MIN: u64 = 4096;
 pub(crate) fn checks() -> Vec<Check> {
     let record = Layout::of_user().and_then(|layout| Record::load(&layout)).ok().flatten();
     let logout = record.as_ref().and_then(logout::check);
-    [check_programs(), check_cgroups(), check_namespaces(), check_open_files()].into_iter().chain(logout).collect()
+    [check_programs(), check_cgroups(), check_namespaces(), check_open_files()]
+        .into_iter()
+        .chain(logout)
+        .collect()
 }
 
 fn check_programs() -> Check {
@@ -51,7 +54,8 @@ fn check_cgroups() -> Check {
         let detail = format!("{mount} is not ours to write: no limits, and trees are stopped by other means");
         return Check::warn("cgroup v2", detail, "run the agent by the units of `make install`, or as root");
     }
-    let has_controller = |controller: &str| controllers.contains(controller) || has_v1_controller(&mounts, controller);
+    let has_controller =
+        |controller: &str| controllers.contains(controller) || has_v1_controller(&mounts, controller);
     if !(has_controller("memory") && has_controller("cpu")) {
         let detail = format!("{mount}, writable, with {shown}: limits of memory or CPU may not be enforced");
         return Check::warn("cgroup v2", detail, "leave these controllers to cgroup v2 (cgroup_no_v1=all)");

@@ -54,7 +54,7 @@ impl Process {
     fn pidfd(self) -> Option<OwnedFd> {
         let pid = Pid::from_raw(i32::try_from(self.pid).ok()?)?;
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok()?;
-        // The pid may have been reused before the handle was opened.
+        // The pid may have been reused before the pidfd was opened.
         self.is_alive().then_some(pidfd)
     }
 

@@ -16,7 +16,7 @@ use crate::errors::{Exit, Failure, Result};
 /// The version of the file's format. A file with another version was written by another release.
 const VERSION: u32 = 1;
 
-/// The whole file.
+/// The content of `processes.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) version: u32,
@@ -65,7 +65,7 @@ impl Member {
         self.removed_mark().exists()
     }
 
-    /// Its process, if that is running.
+    /// Returns the member's process if it is running.
     pub(crate) fn alive(&self) -> Option<Process> {
         self.process.filter(|process| process.is_alive())
     }

@@ -54,7 +54,7 @@ pub(crate) struct Servers {
     pub(crate) rabbitmq: Option<Server>,
 }
 
-/// One server.
+/// The settings and processes of one Postgres or RabbitMQ server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Server {
     pub(crate) directory: PathBuf,
@@ -224,7 +224,9 @@ pub(crate) async fn stop(layout: &Layout) -> Result<()> {
 /// Removes the Postgres directory if it is outside the state directory.
 pub(crate) fn purge(layout: &Layout) {
     let Ok(servers) = Servers::load(layout) else { return };
-    if let Some(server) = servers.postgres.filter(|server| server.directory.starts_with(POSTGRES_PARENT_FOR_ROOT)) {
+    if let Some(server) =
+        servers.postgres.filter(|server| server.directory.starts_with(POSTGRES_PARENT_FOR_ROOT))
+    {
         // Errors are ignored, because leftovers only waste space. Removing the parent succeeds only once it is empty.
         std::fs::remove_dir_all(server.directory).ok();
         std::fs::remove_dir(POSTGRES_PARENT_FOR_ROOT).ok();

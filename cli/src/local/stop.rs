@@ -63,7 +63,8 @@ pub(crate) async fn stop_all(
     }
     let agents = record.agents.iter().map(|agent| stop_agent(globals, layout, agent));
     failures.extend(join_all(agents).await.into_iter().filter_map(Result::err));
-    let is_reported = record.nodes.iter().any(|node| node.alive().is_some()) && kill_runners_awaiting_restart(globals).await;
+    let is_reported = record.nodes.iter().any(|node| node.alive().is_some())
+        && kill_runners_awaiting_restart(globals).await;
     if !is_reported {
         let written = tolerate_read_only(std::fs::write(layout.unreported_stop_marker(), ""));
         failures.extend(written.map_err(|error| cannot_stop("what waits for its next start", &error)).err());
@@ -173,7 +174,8 @@ async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
         return Ok(());
     }
     let stderr_text = String::from_utf8_lossy(&output.stderr);
-    let line = |label: &str| stderr_text.lines().rev().find_map(|line| line.strip_prefix(label)).map(str::trim);
+    let line =
+        |label: &str| stderr_text.lines().rev().find_map(|line| line.strip_prefix(label)).map(str::trim);
     let why = line("cause:")
         .or_else(|| line("error:"))
         .or_else(|| stderr_text.lines().last())

@@ -79,7 +79,7 @@ pub(crate) struct Supervisor {
     programs: Programs,
     record: Record,
     log_format: LogFormat,
-    watched: BTreeMap<String, MemberState>,
+    states: BTreeMap<String, MemberState>,
     /// One future for each running member. It yields the member's name when its process ends.
     exits: FuturesUnordered<LocalBoxFuture<'static, String>>,
 }
@@ -107,7 +107,7 @@ impl Supervisor {
             programs,
             record,
             log_format,
-            watched: BTreeMap::new(),
+            states: BTreeMap::new(),
             exits: FuturesUnordered::new(),
         })
     }
@@ -122,7 +122,7 @@ impl Supervisor {
         self.adopt_or_schedule();
         self.save()?;
         loop {
-            let next = self.watched.values().filter_map(|watched| watched.start_at).min();
+            let next = self.states.values().filter_map(|state| state.start_at).min();
             tokio::select! {
                 Some(name) = self.exits.next(), if !self.exits.is_empty() => self.handle_exit(&name),
                 () = sleep_until(next.unwrap_or_else(TokioInstant::now)), if next.is_some() => self.start_due(),
@@ -141,7 +141,7 @@ impl Supervisor {
         let members: Vec<Member> = self.record.members().cloned().collect();
         let has_unreported_stop = self.layout.unreported_stop_marker().exists();
         for member in members {
-            let running = self.watched.get(&member.name).is_some_and(|watched| watched.started.is_some());
+            let running = self.states.get(&member.name).is_some_and(|state| state.started.is_some());
             if running {
                 continue;
             }
@@ -149,25 +149,25 @@ impl Supervisor {
                 Some(_) => self.layout.is_initialised(&member.name),
                 None => self.layout.has_joined(&member.name) && !has_unreported_stop,
             };
-            let watched = self.watched.entry(member.name.clone()).or_default();
-            watched.backoff = Backoff::default();
+            let state = self.states.entry(member.name.clone()).or_default();
+            state.backoff = Backoff::default();
             match member.alive() {
                 Some(process) => {
-                    watched.started = Some(Instant::now());
+                    state.started = Some(Instant::now());
                     let name = member.name;
                     self.exits.push(Box::pin(async move {
                         process.ended().await.ok();
                         name
                     }));
                 }
-                None => watched.start_at = (joined && !member.is_removed()).then(TokioInstant::now),
+                None => state.start_at = (joined && !member.is_removed()).then(TokioInstant::now),
             }
         }
     }
 
     fn start_due(&mut self) {
         let now = TokioInstant::now();
-        let due = self.watched.iter().filter(|(_, watched)| watched.start_at.is_some_and(|at| at <= now));
+        let due = self.states.iter().filter(|(_, state)| state.start_at.is_some_and(|at| at <= now));
         let due: Vec<String> = due.map(|(name, _)| name.clone()).collect();
         for name in due {
             self.start(&name);
@@ -178,30 +178,30 @@ impl Supervisor {
         let Some(member) = self.record.member_mut(name) else { return };
         let is_restart = member.process.is_some();
         let started = child::start(&self.layout, &self.programs, member, self.log_format);
-        let watched = self.watched.entry(name.to_owned()).or_default();
-        watched.start_at = None;
+        let state = self.states.entry(name.to_owned()).or_default();
+        state.start_at = None;
         match started {
             Ok(child) => {
                 member.process = child.id().and_then(Process::find);
                 member.restarts += u32::from(is_restart);
-                watched.started = Some(Instant::now());
+                state.started = Some(Instant::now());
                 self.exits.push(Box::pin(wait_for_exit(member.clone(), child)));
             }
             Err(error) => {
                 view::tell(&format!("{name} cannot be started: {error}"));
-                watched.start_at = Some(TokioInstant::now() + watched.backoff.after(Duration::ZERO));
+                state.start_at = Some(TokioInstant::now() + state.backoff.after(Duration::ZERO));
             }
         }
     }
 
     fn handle_exit(&mut self, name: &str) {
-        let Some(watched) = self.watched.get_mut(name) else { return };
-        let ran = watched.started.take().map_or(Duration::ZERO, |started| started.elapsed());
+        let Some(state) = self.states.get_mut(name) else { return };
+        let ran = state.started.take().map_or(Duration::ZERO, |started| started.elapsed());
         if self.record.members().any(|member| member.name == name && member.is_removed()) {
             return view::tell(&format!("{name} was removed from the cluster and is not started again"));
         }
-        let pause = watched.backoff.after(ran);
-        watched.start_at = Some(TokioInstant::now() + pause);
+        let pause = state.backoff.after(ran);
+        state.start_at = Some(TokioInstant::now() + pause);
         view::tell(&format!("{name} has ended; it is started again in {pause:?}"));
     }
 

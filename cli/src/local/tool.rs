@@ -13,7 +13,12 @@ use crate::errors::{Exit, Failure, Result};
 /// # Errors
 /// Fails when the program cannot be started or exits with an error. The failure repeats the program's `error:`, `cause:` and
 /// `next:` lines.
-pub(crate) async fn run(mut command: Command, input: Option<&str>, log: &Path, operation: &str) -> Result<()> {
+pub(crate) async fn run(
+    mut command: Command,
+    input: Option<&str>,
+    log: &Path,
+    operation: &str,
+) -> Result<()> {
     let stdin = if input.is_some() { Stdio::piped() } else { Stdio::null() };
     command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let failed = |why: String| Failure::new(Exit::Generic, format!("cannot {operation}")).cause(why);
@@ -59,6 +64,9 @@ mod tests {
             "{text}"
         );
         let without_output = shell("exit 9", None).await.unwrap_err().render();
-        assert!(without_output.contains("it said nothing") && without_output.contains("/logs/x"), "{without_output}");
+        assert!(
+            without_output.contains("it said nothing") && without_output.contains("/logs/x"),
+            "{without_output}"
+        );
     }
 }

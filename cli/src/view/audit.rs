@@ -49,7 +49,9 @@ impl From<&v1::AuditEntry> for EntryJson {
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print(output: Output, entries: &[v1::AuditEntry]) -> Result<()> {
-    if let Some(columns) = stdout_columns().filter(|columns| output == Output::Table && *columns < WIDE_TERMINAL_COLUMNS) {
+    if let Some(columns) =
+        stdout_columns().filter(|columns| output == Output::Table && *columns < WIDE_TERMINAL_COLUMNS)
+    {
         return entries.iter().try_for_each(|entry| {
             let (style, outcome) =
                 if entry.outcome == "refused" { (CAUTION, " (refused)") } else { (PLAIN, "") };

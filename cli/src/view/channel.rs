@@ -61,29 +61,36 @@ pub(crate) fn print(
     show_owner: bool,
     new_secret: Option<&str>,
 ) -> Result<()> {
-    super::list(output, "ChannelList", channels.iter().map(|channel| item(channel, new_secret)).collect(), || {
-        let headers = ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
-        let wide: &[&str] = if show_owner { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
-        let mut table =
-            Table::new(&headers).wide(wide).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
-        for channel in channels {
-            let quiet = known(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
-            let cells = [
-                channel.name.clone(),
-                channel.owner.clone(),
-                channel.service.clone(),
-                channel.destination.clone(),
-                channel.events.join(","),
-                channel.text.clone(),
-                quiet.unwrap_or_else(|| "-".into()),
-                channel.delivered.to_string(),
-                time::age(channel.delivered_at_unix_ms),
-                state(channel),
-            ];
-            table.row(cells.map(Into::into).into());
-        }
-        table
-    })?;
+    super::list(
+        output,
+        "ChannelList",
+        channels.iter().map(|channel| item(channel, new_secret)).collect(),
+        || {
+            let headers =
+                ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
+            let wide: &[&str] =
+                if show_owner { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
+            let mut table =
+                Table::new(&headers).wide(wide).optional_columns(&["EVENTS", "SENT", "TEXT"]).wrapping();
+            for channel in channels {
+                let quiet = known(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
+                let cells = [
+                    channel.name.clone(),
+                    channel.owner.clone(),
+                    channel.service.clone(),
+                    channel.destination.clone(),
+                    channel.events.join(","),
+                    channel.text.clone(),
+                    quiet.unwrap_or_else(|| "-".into()),
+                    channel.delivered.to_string(),
+                    time::age(channel.delivered_at_unix_ms),
+                    state(channel),
+                ];
+                table.row(cells.map(Into::into).into());
+            }
+            table
+        },
+    )?;
     match new_secret {
         Some(secret) if matches!(output, Output::Table) => {
             super::print(&format!("\nIts signing secret, shown only now: {secret}\n"))

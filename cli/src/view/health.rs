@@ -68,7 +68,8 @@ fn table(components: &[ComponentHealth], verbose: bool, columns: Option<usize>) 
         let mut texts = vec![component.message.clone()];
         texts.extend(known(&component.next).map(|next| format!("next: {next}")));
         texts.extend(
-            component.details
+            component
+                .details
                 .iter()
                 .filter(|_| verbose)
                 .map(|detail| format!("{}: {}", detail.name, detail.value)),

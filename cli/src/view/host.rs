@@ -62,7 +62,11 @@ pub(crate) fn print_shared(output: Output, shared: &ResourceUses) -> Result<()> 
     super::list(output, "SharedResourceList", json.collect(), || {
         let mut table = Table::new(&["RESOURCE", "USED", "TOTAL"]);
         for (name, usage) in shared {
-            table.row(vec![name.as_str().into(), usage.used.to_string().into(), usage.total.to_string().into()]);
+            table.row(vec![
+                name.as_str().into(),
+                usage.used.to_string().into(),
+                usage.total.to_string().into(),
+            ]);
         }
         table
     })
@@ -141,7 +145,8 @@ pub(crate) fn table(hosts: &[v1::Host], verbose: bool) -> Table {
             row.push(host.agent_version.as_str().into());
             row.push(host.features.join(",").into());
         }
-        let resources = host.resources.iter().map(|(name, usage)| format!("{name}={}/{}", usage.used, usage.total));
+        let resources =
+            host.resources.iter().map(|(name, usage)| format!("{name}={}/{}", usage.used, usage.total));
         row.extend(has_resources.then(|| resources.collect::<Vec<_>>().join(" ").into()));
         row.extend(has_taints.then(|| host.taints.join(" ").into()));
         let labels: BTreeMap<&String, &String> = host.labels.iter().collect();

@@ -140,7 +140,11 @@ pub(crate) fn list(output: Output, questions: &[Question], more: u32) -> Result<
         Output::Table if questions.is_empty() => super::tell("nobody waits for an answer"),
         Output::Table => {
             super::print(
-                &questions.iter().map(|it| question_text(it, LISTED_LINES_MAX)).collect::<Vec<_>>().join("\n"),
+                &questions
+                    .iter()
+                    .map(|it| question_text(it, LISTED_LINES_MAX))
+                    .collect::<Vec<_>>()
+                    .join("\n"),
             )?;
         }
     }
@@ -180,7 +184,9 @@ pub(crate) fn show(output: Output, found: GetQuestionResponse) -> Result<()> {
             let input = Some(serde_json::from_str(&found.input_json).unwrap_or_default());
             json::print(&json::List::new("QuestionList", vec![QuestionJson { input, ..question.into() }]))?;
         }
-        Output::Table => super::print(&question_text(&Question { truncated: false, ..question }, usize::MAX))?,
+        Output::Table => {
+            super::print(&question_text(&Question { truncated: false, ..question }, usize::MAX))?
+        }
     }
     if is_cut {
         super::tell(&one_line(&format!("this is only its beginning: {}", found.problem)));
@@ -210,7 +216,9 @@ pub(crate) fn policies(output: Output, policies: &[Policy]) -> Result<()> {
             };
             let [project, pattern] =
                 [&policy.project, &policy.pattern].map(|text| known(text).unwrap_or_else(|| "(any)".into()));
-            table.row([&policy.id, &project, &policy.choice, &policy.tool, &by, &pattern].map(Into::into).into());
+            table.row(
+                [&policy.id, &project, &policy.choice, &policy.tool, &by, &pattern].map(Into::into).into(),
+            );
         }
         table
     })

@@ -46,7 +46,11 @@ impl<T: Serialize> Object<T> {
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print<T: Serialize>(value: &T) -> Result<()> {
-    print_text(&serde_json::to_string_pretty(value).and_then(|json| format::answer(&json)).map_err(serialization_failure)?)
+    print_text(
+        &serde_json::to_string_pretty(value)
+            .and_then(|json| format::answer(&json))
+            .map_err(serialization_failure)?,
+    )
 }
 
 /// Prints one record of a stream as JSON on one line, or in the format that `-o` derives from JSON.
@@ -54,7 +58,11 @@ pub(crate) fn print<T: Serialize>(value: &T) -> Result<()> {
 /// # Errors
 /// Fails when stdout is closed.
 pub(crate) fn print_line<T: Serialize>(value: &T) -> Result<()> {
-    print_text(&serde_json::to_string(value).and_then(|json| format::record(&json)).map_err(serialization_failure)?)
+    print_text(
+        &serde_json::to_string(value)
+            .and_then(|json| format::record(&json))
+            .map_err(serialization_failure)?,
+    )
 }
 
 fn serialization_failure(error: serde_json::Error) -> Failure {

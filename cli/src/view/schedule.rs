@@ -47,10 +47,16 @@ pub(crate) fn print(output: Output, schedules: &[Schedule]) -> Result<()> {
             Table::new(&["SCHEDULE", "PROJECT", "WHEN", "NEXT IN", "SKIPPED", "COUNT", "BY", "COMMAND"])
                 .wide(&["COUNT", "BY"]);
         for schedule in schedules {
-            let when =
-                if schedule.cron.is_empty() { "once".into() } else { format!("{} {}", schedule.cron, schedule.time_zone) };
-            let next =
-                if schedule.next_at_unix_ms == 0 { "never".into() } else { time::until(schedule.next_at_unix_ms) };
+            let when = if schedule.cron.is_empty() {
+                "once".into()
+            } else {
+                format!("{} {}", schedule.cron, schedule.time_zone)
+            };
+            let next = if schedule.next_at_unix_ms == 0 {
+                "never".into()
+            } else {
+                time::until(schedule.next_at_unix_ms)
+            };
             let skipped = known(&schedule.skipped).unwrap_or_else(|| "-".into());
             table.row(
                 [

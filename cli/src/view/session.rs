@@ -147,12 +147,18 @@ pub(crate) fn described(session: &Session) -> String {
         ("tree", report.tree),
         (
             "ports",
-            text_if(session.live && report.port != 0, format!("{} to {}", report.port, report.port.saturating_add(9))),
+            text_if(
+                session.live && report.port != 0,
+                format!("{} to {}", report.port, report.port.saturating_add(9)),
+            ),
         ),
         ("turns", report.turns.to_string()),
         (
             "tokens",
-            format!("{} in, {} out, {} cached", report.input_tokens, report.output_tokens, report.cache_tokens),
+            format!(
+                "{} in, {} out, {} cached",
+                report.input_tokens, report.output_tokens, report.cache_tokens
+            ),
         ),
         ("files changed", report.files_changed.to_string()),
         ("checkpoint", text_if(!report.checkpoint.is_empty(), checkpoint)),

@@ -106,7 +106,11 @@ impl Table {
             let Cell { text, style } = &line[last];
             out.push_str(&paint(
                 *style,
-                &if self.wraps { wrap(text, available).join(&next_line) } else { truncate_to(text, available) },
+                &if self.wraps {
+                    wrap(text, available).join(&next_line)
+                } else {
+                    truncate_to(text, available)
+                },
             ));
             out.truncate(out.trim_end_matches(' ').len());
             out.push('\n');
@@ -257,7 +261,9 @@ mod tests {
     #[test]
     fn a_table_that_is_too_wide_drops_columns_wraps_or_becomes_blocks() {
         let render_narrow = |table: Table| plain(&table.render(Some(27)));
-        assert!(render_narrow(sample().optional_columns(&["STATE"])).contains("a-long-name  sleep 1000000\n"));
+        assert!(
+            render_narrow(sample().optional_columns(&["STATE"])).contains("a-long-name  sleep 1000000\n")
+        );
         assert!(render_narrow(sample().wrapping()).contains(&format!("sleep\n{:20}1000000\n", "")));
         assert!(
             render_narrow(sample().complete(true))

@@ -90,5 +90,7 @@ fn escaped(json: &str) -> String {
     if !json.contains(needs_escape) {
         return json.to_owned();
     }
-    json.chars().map(|c| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
+    json.chars()
+        .map(|c| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() })
+        .collect()
 }
