@@ -9,7 +9,7 @@ use crate::time_zone;
 
 const PATTERN_BYTES_MAX: usize = 256;
 
-/// The first time after `now`; none if there is no more.
+/// The first time after `now` that matches `pattern` in the time zone `zone`, or `None` if there is none.
 pub fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Rejected> {
     let wrong = |why: String| {
         Rejected::bad_argument(
@@ -21,7 +21,8 @@ pub fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Re
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(wrong(format!("it has more than {PATTERN_BYTES_MAX} bytes")));
     }
-    // As Vixie cron at a change of the clocks.
+    // Handle daylight saving time as Vixie cron does: a fixed time of day fires once on the day of a change,
+    // and a pattern with a wildcard keeps its interval.
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
     let cron = parser.parse(pattern).map_err(|error| wrong(error.to_string()))?;
     let zone = time_zone::find(zone)?;
@@ -34,7 +35,7 @@ pub fn next(pattern: &str, zone: &str, now: Millis) -> Result<Option<Millis>, Re
 mod tests {
     use super::*;
 
-    /// How often it fires in Berlin from the first instant up to the second.
+    /// How often `pattern` fires in Berlin's time zone during `span`.
     fn times(pattern: &str, span: [&str; 2]) -> usize {
         let [from, to] =
             span.map(|text| Millis(text.parse::<Timestamp>().unwrap().as_millisecond().unsigned_abs()));
@@ -43,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_of_day_comes_once_a_day_and_an_interval_goes_on_through_both_changes_of_the_clocks() {
+    fn daylight_saving_changes_neither_skip_nor_repeat_occurrences() {
         for (day, hours) in [
             (["2027-03-28T00:00+01", "2027-03-29T00:00+02"], 23),
             (["2027-10-31T00:00+02", "2027-11-01T00:00+01"], 25),

@@ -1,8 +1,15 @@
-//! A control-plane node: gRPC API, join service, agents over QUIC, placement and liveness while it leads.
+//! A node of the control plane, the program `stratavored`. It serves the gRPC API, lets new members join, and
+//! talks to agents over QUIC. While it is the Raft leader, it also places runners on hosts and decides which
+//! hosts are alive.
 //!
-//! Two ideas only: **propose** (decide, replicate, apply, reply) and **level-triggered loop** (wait for a change of the applied state,
-//! read it, compare, act). Everything that is remembered is in the replicated state; a node that is killed and restarted has lost
+//! The code follows two patterns. A request becomes a *proposal*: a command that Raft replicates and every
+//! node applies. Background work runs in *level-triggered loops*, which wait for a change of the applied
+//! state, compare that with what should be, and act. A node that is killed and restarted therefore loses
 //! nothing but its connections.
+//!
+//! Only `history` uses SQL or a message broker, and only the `raft` crate uses openraft and RocksDB. There is
+//! no `unsafe` code. Every port uses TLS, except the Prometheus port on loopback and, if so configured, the
+//! `web` port behind a reverse proxy.
 //!
 //! ```text
 //!  listen (TLS) -> grpc -> api ------> raft::Handle <------ leader (placement, liveness, timers, membership)
@@ -10,9 +17,6 @@
 //!  link (QUIC) ----------> ingest ---------'  '--> dispatch, events, watches (changes of the applied state)
 //!  peer (other nodes) <--> raft, renewals to the leader, terminals to the gateway of a host
 //! ```
-//!
-//! Deliberately absent: SQL and message brokers outside `history` (which comes later), openraft and RocksDB, `unsafe`, and plaintext
-//! ports, except the one for Prometheus on loopback and, if configured, `web` for a reverse proxy.
 
 mod address;
 mod api;

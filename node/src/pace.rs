@@ -1,4 +1,5 @@
-//! Batches at a bounded rate: the first item after an idle period is taken immediately, and items in a busy period are collected.
+//! Takes batches from a channel at a limited rate. After an idle period the first item is taken at once; in a
+//! busy period items accumulate until the pause is over.
 
 use std::time::Duration;
 
@@ -19,25 +20,25 @@ impl Pace {
         Self { pause, next: None }
     }
 
-    /// Waits for its turn and for at least one item; takes at most `limit` of them into `batch`. Zero when all senders
-    /// are gone. Cancel-safe: nothing is taken before both waits are over.
+    /// Waits until the pause is over and an item is available, then moves up to `limit` items into `batch`.
+    /// Returns their number, which is 0 if all senders are gone. Cancel-safe.
     pub(crate) async fn next_batch<T>(
         &mut self,
         items: &mut mpsc::Receiver<T>,
         batch: &mut Vec<T>,
         limit: usize,
     ) -> usize {
-        // The timer rounds up to its next tick, so do not sleep for a turn that has already come.
-        if let Some(turn) = self.turn(Instant::now()) {
-            tokio::time::sleep_until(turn).await;
+        // Tokio's timer rounds up to a millisecond, so do not sleep at all if the pause is over.
+        if let Some(pause_end) = self.pause_end(Instant::now()) {
+            tokio::time::sleep_until(pause_end).await;
         }
         let taken = items.recv_many(batch, limit).await;
         self.next = Some(Instant::now() + self.pause);
         taken
     }
 
-    /// When the next turn comes, if it has not come.
-    fn turn(&self, now: Instant) -> Option<Instant> {
+    /// When the current pause ends, or `None` if it is over.
+    fn pause_end(&self, now: Instant) -> Option<Instant> {
         self.next.filter(|next| *next > now)
     }
 }
@@ -49,17 +50,17 @@ mod tests {
     const PAUSE: Duration = Duration::from_millis(20);
 
     #[test]
-    fn the_first_is_taken_at_once_and_so_is_one_after_a_rest() {
+    fn there_is_no_wait_at_first_or_after_the_pause() {
         let now = Instant::now();
         let mut pace = Pace::new(PAUSE);
-        assert_eq!(pace.turn(now), None);
+        assert_eq!(pace.pause_end(now), None);
         pace.next = Some(now + PAUSE);
-        assert_eq!(pace.turn(now), Some(now + PAUSE));
-        assert_eq!(pace.turn(now + PAUSE), None);
+        assert_eq!(pace.pause_end(now), Some(now + PAUSE));
+        assert_eq!(pace.pause_end(now + PAUSE), None);
     }
 
     #[tokio::test]
-    async fn a_crowd_gathers_and_a_wait_that_is_given_up_loses_nothing() {
+    async fn items_are_batched_and_a_cancelled_wait_loses_none() {
         let (sender, mut items) = mpsc::channel(100);
         let (mut pace, mut batch) = (Pace::new(PAUSE), Vec::new());
         let began = Instant::now();

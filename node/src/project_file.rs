@@ -1,5 +1,6 @@
-//! Asks hosts for the `.stratavore.yaml` of a launch before the launch is proposed, so that apply knows its limits and the person sees
-//! its warnings.
+//! Fetches a project's `.stratavore.yaml` from a host that has the project's directory. A node does this
+//! before it proposes a launch, so that the state machine knows the file's limits and the user sees its
+//! warnings.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,14 +18,14 @@ use crate::link::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::peer::terminal::HostRoute;
 
-/// The feature of hosts whose agent answers this request.
+/// The feature that a host advertises if its agent can answer this request.
 const FEATURE: &str = "project-file";
 const HOSTS_MAX: usize = 32;
-/// So that one unresponsive host delays no launch.
-const ASKED_AT_ONCE: usize = 3;
+/// Several hosts are asked concurrently, so that an unresponsive one does not delay the launch.
+const CONCURRENT_REQUESTS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Cheap to clone.
+/// Reads project files from hosts. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ProjectFiles {
     pub(crate) node: NodeId,
@@ -33,7 +34,7 @@ pub(crate) struct ProjectFiles {
     pub(crate) channels: Channels,
 }
 
-/// The hosts' replies.
+/// The project file and the warnings about it.
 #[derive(Debug, Default)]
 pub(crate) struct HostReplies {
     /// None: no host that has the directory has answered.
@@ -41,7 +42,8 @@ pub(crate) struct HostReplies {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Whether a launch works on the project's directory on the hosts, and not on a tree that comes with it.
+/// Whether a launch uses the project's directory on the hosts, rather than an empty directory or files that
+/// were uploaded or copied for it.
 pub(crate) fn is_on_hosts(state: &State, spec: &RunnerSpec) -> bool {
     let resumed = spec.session.as_ref().filter(|it| it.resumes).and_then(|it| state.session(it.id));
     let session = resumed.map_or(&spec.session, |row| &row.spec.session);
@@ -49,7 +51,7 @@ pub(crate) fn is_on_hosts(state: &State, spec: &RunnerSpec) -> bool {
 }
 
 impl ProjectFiles {
-    /// From the first host to answer that has the directory.
+    /// Reads the file from the first host that answers and has the directory.
     ///
     /// # Errors
     /// The file cannot be used, so its limits are not known.
@@ -68,7 +70,7 @@ impl ProjectFiles {
         let directory = if spec.workdir.is_empty() { &path } else { &spec.workdir };
         let asked = hosts.into_iter().map(|host| Box::pin(self.ask(host, person, directory)));
         let mut answers =
-            futures::stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).filter_map(std::future::ready);
+            futures::stream::iter(asked).buffer_unordered(CONCURRENT_REQUESTS).filter_map(std::future::ready);
         let Ok(answer) = tokio::time::timeout(TIMEOUT, answers.next()).await else {
             let warning =
                 format!("a host does not answer, so {NAME}, if there is one, is used as it was last read");
@@ -87,27 +89,28 @@ impl ProjectFiles {
         Err(Rejected::bad_argument("spec.file", message, "correct that file; nothing was launched"))
     }
 
-    /// With the host's name, if it has the directory.
+    /// Asks one host. Returns its name and its reply if it has the directory.
     async fn ask(
         &self,
         host: HostId,
         person: &Actor,
         directory: &str,
     ) -> Option<(String, v1::ProjectFileReply)> {
-        let (name, (way, _)) = self.raft.read(|state| {
+        let (name, (route, _)) = self.raft.read(|state| {
             let host = state.host(host)?;
             Some((host.name.to_string(), HostRoute::to(host, self.node, &self.hub, &self.channels)?))
         })?;
         let stream =
             stream_header::Request::ProjectFile(v1::ProjectFileStream { directory: directory.into() });
-        let (up, down) = way.open(host, person, stream).await.ok()?;
-        up.finish();
-        let host_stream_reply::Reply::ProjectFile(reply) = down.one().await.ok()? else { return None };
+        let (requests, replies) = route.open(host, person, stream).await.ok()?;
+        requests.finish();
+        let host_stream_reply::Reply::ProjectFile(reply) = replies.one().await.ok()? else { return None };
         reply.has_directory.then_some((name, reply))
     }
 }
 
-/// The host that the launch names; else those on which the project runs, then others that have its labels.
+/// The hosts to ask: the one that the launch names, or else those that run the project's runners and then any
+/// others. Without a named host, they must have the launch's labels.
 fn hosts(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Vec<HostId> {
     let answers =
         |host: &&HostRecord| host.state == HostState::Ready && host.features.iter().any(|it| it == FEATURE);

@@ -1,4 +1,4 @@
-//! Proposals that outlive elections: retries the same entry until it is committed, or the caller's timeout expires.
+//! Proposes a Raft entry repeatedly until it is committed, so that callers do not notice a leader election.
 
 use std::time::{Duration, Instant};
 
@@ -7,11 +7,12 @@ use stratavore_raft::{Applied, Handle, ProposeError};
 
 use crate::convert::id;
 
-/// Between two attempts; an election takes seconds.
+/// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Proposes `entry` until its outcome is known. Only for entries that may be applied twice: those of a request id
-/// (P25), and reports, which are idempotent by runner, epoch and revision. Dropping the future ends it.
+/// Proposes `entry` until its outcome is known. A retry may commit the entry twice, so it must be idempotent:
+/// it has a request id (rule P25 in docs/protocol.md), or it is a report about a runner. Dropping the future
+/// stops the retries.
 ///
 /// # Errors
 /// A permanent error, or the last error when `max_wait` is over.
@@ -20,13 +21,13 @@ pub(crate) async fn until_committed(
     mut entry: Entry,
     max_wait: Duration,
 ) -> Result<Applied, ProposeError> {
-    let give_up = Instant::now() + max_wait;
+    let deadline = Instant::now() + max_wait;
     loop {
         let error = match raft.propose(entry.clone()).await {
             Ok(applied) => return Ok(applied),
             Err(error) => error,
         };
-        if !may_pass(&error) || Instant::now() >= give_up {
+        if !may_pass(&error) || Instant::now() >= deadline {
             return Err(error);
         }
         tracing::debug!(%error, command = entry.command.name(), "proposed again");
@@ -36,6 +37,7 @@ pub(crate) async fn until_committed(
 }
 
 /// Whether another attempt may succeed: an election is in progress, or the answer was lost.
+// RENAME: is_transient
 pub(crate) const fn may_pass(error: &ProposeError) -> bool {
     matches!(error, ProposeError::NotLeader { .. } | ProposeError::Unknown(_))
 }

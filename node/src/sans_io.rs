@@ -1,5 +1,5 @@
-//! A node's sans-I/O logic, without a clock, exported for the simulation in `chaos/sim`, which runs it in simulated time. The node's own
-//! tasks call the same functions.
+//! Exports the node's decision logic, which does no I/O and reads no clock, to the simulation in `chaos/sim`.
+//! The node's own tasks call the same functions.
 
 pub use crate::health::clock::{Clocks, is_off};
 pub use crate::hosts::sent_state::{Arrival, SentState, Touched};
@@ -14,7 +14,7 @@ pub use crate::link::hello::{Refusal, check_cluster, hello_entry, known, outcome
 pub use crate::link::ingest::{acknowledgement, report_entry};
 pub use stratavore_raft::MemberInfo;
 
-/// `cluster clock reset`.
+/// The logic of the command `stratavore cluster clock reset`.
 pub mod clock_reset {
     pub use crate::api::clock_reset::{DECIDED_WITHIN, RESETS_MAX, is_ahead, reset};
 }

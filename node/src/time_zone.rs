@@ -3,7 +3,7 @@
 use jiff::tz::TimeZone;
 use stratavore_model::Rejected;
 
-/// Empty is UTC, which needs no database.
+/// Looks up a time zone. An empty name means UTC, which needs no time zone database.
 pub(crate) fn find(name: &str) -> Result<TimeZone, Rejected> {
     if matches!(name, "" | "UTC") {
         return Ok(TimeZone::UTC);
@@ -18,7 +18,8 @@ pub(crate) fn find(name: &str) -> Result<TimeZone, Rejected> {
     })
 }
 
-/// The name as the database spells it; empty stays empty.
+/// Returns the name as the time zone database spells it. An empty name stays empty.
+// RENAME: canonical_name
 pub(crate) fn spelled(name: &str) -> Result<String, Rejected> {
     let zone = find(name)?;
     Ok(zone.iana_name().filter(|_| !name.is_empty()).unwrap_or(name).to_owned())

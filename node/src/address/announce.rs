@@ -1,7 +1,9 @@
-//! Tells the cluster this node's current addresses and version, when the state says otherwise (P21, P22). Runs on every node: the
-//! proposal finds the leader on its own, or goes through any other node while the leader, which knows only the old address, cannot reach
-//! this one. Other nodes answer with the nodes that they know, so a node that was away for long learns of those that joined meanwhile,
-//! and admits them when they bring it up to date.
+//! Announces this node's current addresses and version to the cluster if the replicated state has other ones
+//! (rules P21, P22 in docs/protocol.md). The node proposes the change itself. If it hears from no leader,
+//! which may know only its old address, it asks the other nodes to propose the change.
+//!
+//! Those nodes reply with the node keys that they know. A node that was away for long thereby learns of nodes
+//! that joined meanwhile, and can accept one of them as leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,26 +22,26 @@ use crate::convert::id;
 use crate::identity::admission::Registry;
 use crate::peer::channels::Channels;
 
-/// Between two attempts while the cluster cannot commit.
+/// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Barring an election, a leader that can reach this node has been heard from by then; any other leader must be told.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+/// How long to wait for contact with the leader before asking the other nodes for help.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause between two requests for the node list, while this node is out of touch.
-const ASK_PAUSE: Duration = Duration::from_secs(2);
+/// The pause between two requests for the list of nodes, while this node has no contact with a leader.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Timeout for another node to tell the cluster.
-const TOLD_WITHIN: Duration = Duration::from_secs(2);
+/// How long another node may take to propose the announcement and answer.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the cluster does not know.
+/// Why the announcement failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AnnounceError {
     #[error("the cluster refused this node's addresses: {0}")]
     Refused(#[from] Rejected),
 }
 
-/// One announcement.
+/// The task that announces this node.
 pub(crate) struct Announce {
     pub(crate) node: NodeId,
     pub(crate) addresses: NodeAddresses,
@@ -49,7 +51,8 @@ pub(crate) struct Announce {
 }
 
 impl Announce {
-    /// Waits until this node is known here, and proposes until the cluster knows.
+    /// Waits until the local state contains this node, and announces it until that is committed. Then keeps
+    /// its list of nodes current until cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), AnnounceError> {
         tokio::select! {
             () = stop.cancelled() => Ok(()),
@@ -57,18 +60,19 @@ impl Announce {
                 done.inspect_err(|error| tracing::error!(%error, "not announced"))?;
                 tokio::select! {
                     () = stop.cancelled() => Ok(()),
-                    () = self.keep_in_touch() => Ok(()),
+                    () = self.refresh_node_keys() => Ok(()),
                 }
             }
         }
     }
 
-    /// This node refuses a leader that it does not know, so it must learn of that leader from other nodes.
-    async fn keep_in_touch(&self) {
+    /// Asks the other nodes for their node keys whenever this node has no leader. It refuses a leader whose
+    /// key it does not know, and could otherwise never catch up.
+    async fn refresh_node_keys(&self) {
         loop {
-            tokio::time::sleep(ASK_PAUSE).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
             if !self.raft.is_fresh() {
-                self.tell_others().await;
+                self.announce_through_peers().await;
             }
         }
     }
@@ -82,19 +86,19 @@ impl Announce {
         }
         // The applied state may be stale; compare only with the cluster's current state.
         loop {
-            match tokio::time::timeout(HEARD_WITHIN, self.raft.linearize()).await {
-                Ok(Ok(_)) if is_known(&self.raft, &self.said()) => return Ok(()),
-                Ok(Ok(_)) => match self.raft.propose(entry(self.said())).await {
+            match tokio::time::timeout(LEADER_TIMEOUT, self.raft.linearize()).await {
+                Ok(Ok(_)) if is_known(&self.raft, &self.announcement()) => return Ok(()),
+                Ok(Ok(_)) => match self.raft.propose(entry(self.announcement())).await {
                     Ok(applied) => return Ok(applied.reply.into_result().map(drop)?),
                     Err(error) => tracing::info!(%error, "this node's addresses were not committed yet"),
                 },
-                Ok(Err(_)) | Err(_) => self.tell_others().await,
+                Ok(Err(_)) | Err(_) => self.announce_through_peers().await,
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    fn said(&self) -> SetNodeAddress {
+    fn announcement(&self) -> SetNodeAddress {
         SetNodeAddress {
             node: self.node,
             addresses: self.addresses.clone(),
@@ -103,8 +107,8 @@ impl Announce {
         }
     }
 
-    /// Asks the other nodes to propose it. The leader's next message shows that it was accepted.
-    async fn tell_others(&self) {
+    /// Asks every other node to propose the announcement, and stores the node keys that they return.
+    async fn announce_through_peers(&self) {
         let others: Vec<NodeId> = self.raft.read(|state| {
             let others = state.nodes().filter(|node| !node.removed && node.id != self.node);
             others.map(|node| node.id).collect()
@@ -114,13 +118,13 @@ impl Announce {
             addresses: NodeAddresses { grpc, quic, raft, join },
             version,
             max_version,
-        } = self.said();
+        } = self.announcement();
         let node = Some(v1::NodeAddress { id: node.0, grpc, quic, raft, join });
         let request = v1::AnnounceRequest { node, version, max_version };
         join_all(others.into_iter().map(async |other| {
             let Ok(channel) = self.channels.channel(other) else { return };
             let mut client = PeerServiceClient::new(channel);
-            match tokio::time::timeout(TOLD_WITHIN, client.announce(request.clone())).await {
+            match tokio::time::timeout(PEER_TIMEOUT, client.announce(request.clone())).await {
                 Ok(Ok(answer)) => self.registry.introduce(answer.into_inner().trusted),
                 Ok(Err(error)) => {
                     tracing::debug!(node = %other, %error, "it did not pass on where this node is");
@@ -132,17 +136,20 @@ impl Announce {
     }
 }
 
-/// Whether the state applied here says the same.
-pub(crate) fn is_known(raft: &Handle, said: &SetNodeAddress) -> bool {
+/// Whether there is nothing to propose: the applied state already matches `announcement`, or has no such
+/// node.
+// RENAME: is_recorded
+pub(crate) fn is_known(raft: &Handle, announcement: &SetNodeAddress) -> bool {
     raft.read(|state| {
-        state.node(said.node).filter(|node| !node.removed).is_none_or(|node| {
+        state.node(announcement.node).filter(|node| !node.removed).is_none_or(|node| {
             (&node.addresses, &node.version, node.max_version)
-                == (&said.addresses, &said.version, said.max_version)
+                == (&announcement.addresses, &announcement.version, announcement.max_version)
         })
     })
 }
 
-/// The nodes and keys that may act.
+/// The keys of all nodes that the state admits.
+// RENAME: admitted_node_keys
 pub(crate) fn registered(state: &State) -> Vec<v1::TrustedNode> {
     let admitted =
         |key: &&KeyRecord| query::admission(state, &key.spki, &key.identity) == query::Admission::Admitted;
@@ -154,7 +161,13 @@ pub(crate) fn registered(state: &State) -> Vec<v1::TrustedNode> {
 }
 
 /// The entry's actor is the node that it is about, regardless of which node proposes it.
-pub(crate) fn entry(said: SetNodeAddress) -> Entry {
-    let actor = Actor::Node(said.node);
-    Entry { actor, request_id: None, at: id::now(), term: None, command: Command::SetNodeAddress(said) }
+pub(crate) fn entry(announcement: SetNodeAddress) -> Entry {
+    let actor = Actor::Node(announcement.node);
+    Entry {
+        actor,
+        request_id: None,
+        at: id::now(),
+        term: None,
+        command: Command::SetNodeAddress(announcement),
+    }
 }

@@ -1,4 +1,5 @@
-//! Where this node is reached and where it listens: what `init` recorded, overridden by configuration and flags.
+//! Computes the addresses that this node advertises to others and those that it binds. The values that
+//! `stratavored init` recorded apply unless the configuration or a flag overrides them.
 
 pub(crate) mod announce;
 pub(crate) mod reachable;
@@ -12,14 +13,14 @@ use crate::listen;
 use crate::program::data_dir::Ports;
 use crate::program::exit::{Code, Failure};
 
-/// Host names of RFC 1035 end here; nobody types a longer one.
+/// The longest host name that RFC 1035 allows.
 const HOST_BYTES_MAX: usize = 253;
 
 /// `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advertise {
     pub host: String,
-    /// Of the gRPC port, when it was given.
+    /// The gRPC port, if one was given.
     pub port: Option<u16>,
 }
 
@@ -43,7 +44,8 @@ impl std::str::FromStr for Advertise {
     }
 }
 
-/// The ports to use: set ones first, then `recorded` ones, then the defaults.
+/// Chooses each port from the configuration, else from `recorded`, else the default. `grpc`, the port given
+/// with `--advertise`, ranks just below the configuration.
 pub(crate) fn ports(config: &Config, grpc: Option<u16>, recorded: Option<Ports>) -> Ports {
     let set = &config.daemon;
     let or = |set: Option<u16>, recorded: Option<u16>, default| set.or(recorded).unwrap_or(default);
@@ -56,7 +58,8 @@ pub(crate) fn ports(config: &Config, grpc: Option<u16>, recorded: Option<Ports>)
     }
 }
 
-/// `HOST:PORT`, as it is dialled.
+/// Formats `HOST:PORT`, with brackets around an IPv6 address.
+// RENAME: host_port
 pub(crate) fn at(host: &str, port: u16) -> String {
     match host.parse::<Ipv6Addr>() {
         Ok(address) => SocketAddr::from((address, port)).to_string(),
@@ -64,13 +67,13 @@ pub(crate) fn at(host: &str, port: u16) -> String {
     }
 }
 
-/// What others dial.
+/// The addresses at which others reach this node.
 pub(crate) fn advertised(host: &str, ports: Ports) -> NodeAddresses {
     let at = |port| at(host, port);
     NodeAddresses { grpc: at(ports.grpc), quic: at(ports.quic), raft: at(ports.raft), join: at(ports.join) }
 }
 
-/// What this node binds.
+/// The addresses that this node binds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Binds {
     pub(crate) grpc: SocketAddr,
@@ -81,7 +84,8 @@ pub(crate) struct Binds {
     pub(crate) metrics: Option<SocketAddr>,
 }
 
-/// The advertised address unless `daemon.listen` sets another. Waits for an address that this machine does not have yet.
+/// Returns the addresses to bind: those of the advertised `host`, unless `daemon.listen` is set. Waits for an
+/// address that this machine does not have yet.
 ///
 /// # Errors
 /// An address does not appear, or is invalid.

@@ -1,4 +1,5 @@
-//! P21: a node that advertises loopback cannot be reached from another machine, so such nodes do not mix with others.
+//! Guards against loopback addresses in a cluster of several machines. No other machine can reach a node that
+//! advertises loopback, so either all nodes of a cluster do so or none does (rule P21 in docs/protocol.md).
 
 use std::net::{IpAddr, ToSocketAddrs};
 
@@ -14,22 +15,25 @@ fn is_loopback(address: &str) -> bool {
     named || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Whether a node at these addresses, which asks from `from`, can take part.
+/// Checks that a joining node and the existing nodes can reach each other's addresses. `from` is the source
+/// address of the join request.
 ///
 /// # Errors
 /// `bad_argument` with the node that has to advertise another address.
 pub(crate) fn check(state: &State, joiner: &NodeAddresses, from: Option<IpAddr>) -> Result<(), Rejected> {
-    let here = is_loopback(&joiner.raft);
+    let joiner_is_loopback = is_loopback(&joiner.raft);
     let advertise = |message: String, next: &str| Rejected::bad_argument("advertise", message, next);
-    if here && from.is_some_and(|from| !from.is_loopback()) {
+    if joiner_is_loopback && from.is_some_and(|from| !from.is_loopback()) {
         let message =
             format!("the joining node advertises {}, which only its own machine reaches", joiner.raft);
         return Err(advertise(message, "join with --advertise and an address that the other nodes reach"));
     }
     let mut members = state.nodes().filter(|node| !node.removed);
-    let Some(other) = members.find(|node| is_loopback(&node.addresses.raft) != here) else { return Ok(()) };
+    let Some(other) = members.find(|node| is_loopback(&node.addresses.raft) != joiner_is_loopback) else {
+        return Ok(());
+    };
     let (id, at) = (other.id, &other.addresses.raft);
-    Err(if here {
+    Err(if joiner_is_loopback {
         advertise(
             format!("the joining node advertises {}, which node {id} at {at} cannot reach", joiner.raft),
             "join with --advertise and an address that the other nodes reach",
@@ -42,7 +46,8 @@ pub(crate) fn check(state: &State, joiner: &NodeAddresses, from: Option<IpAddr>)
     })
 }
 
-/// Debian and Ubuntu give a machine's own name the address 127.0.1.1. No refusal: a cluster on one machine works that way.
+/// Warns if the name `host` resolves only to loopback, as a machine's own name does on Debian and Ubuntu
+/// (127.0.1.1). It is no error, because a cluster on one machine works that way.
 pub(crate) fn warn_of_loopback(config: &Config, host: &str) {
     if config.daemon.listen.is_some() || is_loopback(&format!("{host}:0")) {
         return;

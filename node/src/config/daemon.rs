@@ -1,4 +1,5 @@
-//! `daemon`: where the node listens and how often it reconciles everything.
+//! The `daemon` section of the configuration: the node's ports, and the intervals of its periodic exchanges
+//! with agents.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ pub const JOIN_PORT: u16 = 50054;
 /// See [`GRPC_PORT`].
 pub const METRICS_PORT: u16 = 9091;
 
-/// Periods above a day are typos.
+/// An interval above a day is assumed to be a typo.
 const INTERVAL_SECONDS_MAX: u64 = 86_400;
 
 /// Section `daemon`. Ports that are not set are those that `init` recorded.
@@ -29,12 +30,13 @@ pub struct Daemon {
     pub metrics_port: Option<u16>,
     /// Address to bind instead of the advertised one, for example `0.0.0.0`.
     pub listen: Option<String>,
-    /// How often agents report the load of their machine. Liveness is handled by the lease.
+    /// How often agents report the load of their machine. These reports do not decide whether a host counts
+    /// as alive.
     pub heartbeat_interval_seconds: u64,
-    /// How often agents and nodes exchange their full sets, regardless of what was sent before.
+    /// How often agents and nodes send each other their full lists of runners.
     pub reconcile_interval_seconds: u64,
-    /// In a cluster with so many hosts that their renewals would exceed this, those without runners renew less often. 0 = as
-    /// seldom as the lease allows, in any cluster. The leader's value counts.
+    /// If the hosts' lease renewals would exceed this rate, hosts without runners renew less often. With 0
+    /// they always renew as seldom as the lease allows. Only the leader's value is used.
     pub idle_renewals_per_second: u32,
 }
 

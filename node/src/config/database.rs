@@ -1,4 +1,5 @@
-//! `database`: the Postgres server that history is projected to. Without it the event log of the cluster serves.
+//! The `database` section of the configuration: the Postgres server to which the cluster copies its events.
+//! Without one, history queries use the cluster's own event log.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,17 +23,18 @@ pub struct Postgresql {
     pub database: String,
     pub user: String,
     pub password: Secret,
-    /// How far the connection is protected.
+    /// Whether and how TLS is used.
     pub tls: Tls,
-    /// CA certificates to verify the server's against, with `tls: require` or `verify`, beside those of public authorities.
+    /// A file of CA certificates that are trusted in addition to the public ones, with `tls: require` or
+    /// `verify`.
     pub ca_file: Option<String>,
 }
 
-/// What is asked of a server's TLS.
+/// How the connection to Postgres uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tls {
-    /// If the server has it and the handshake succeeds.
+    /// Use TLS if the server offers it and the handshake succeeds.
     #[default]
     Prefer,
     /// Never: for a server on the same machine.
@@ -58,7 +60,7 @@ impl Default for Postgresql {
 }
 
 impl Postgresql {
-    /// Whether history is projected.
+    /// Whether a Postgres server is configured.
     #[must_use]
     pub fn is_configured(&self) -> bool {
         self.host.is_some()

@@ -1,35 +1,36 @@
-//! `history`: how much of the event log the cluster itself keeps.
+//! The `history` section of the configuration: how many events the cluster keeps in its own replicated event
+//! log.
 
 use serde::{Deserialize, Serialize};
 use stratavore_model::history::EVENT_BYTES_MAX;
 
 use crate::config::Problem;
 
-/// The event log is cut in segments of 1024, so fewer could never be reached.
+/// The event log is trimmed in whole segments of 1024 events, so a lower limit could not be met.
 const KEEP_EVENTS_MIN: u64 = 1024;
-/// Above it the bound on bytes is the one that counts.
+/// With more events, the log's limit in bytes would always be reached first.
 const KEEP_EVENTS_MAX: u64 = 100_000_000;
-/// A year; longer is what Postgres is for.
+/// A longer history belongs in Postgres.
 const KEEP_DAYS_MAX: u64 = 366;
 
-/// A few segments of the event log: below it, the events being written would already reach the limit.
+/// A few segments of the event log. With less, the events being written would alone reach the limit.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
-/// Every node holds them on its disk.
+/// Every node keeps the backlog on its disk.
 const BACKLOG_BYTES_MAX: u64 = 1 << 40;
 
 /// Section `history`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct History {
-    /// Events kept, whichever of the two is less.
+    /// The most events that are kept.
     pub keep_events: u64,
-    /// See `keep_events`.
+    /// The most days for which an event is kept.
     pub keep_days: u64,
-    /// P27: never less than this is kept before the last projected event, so that a database that was set back by its
-    /// own recovery finds what it lost.
+    /// Events are kept for at least this long before the last one that was copied to Postgres. If Postgres
+    /// loses recent transactions in a failover, they can then be copied again (rule P27 in docs/protocol.md).
     pub recovery_window_seconds: u64,
-    /// P26: bytes of events that may wait for Postgres, or without it for the broker. At half of it there is an alarm, at
-    /// three quarters launches are refused.
+    /// The most bytes of events that may wait for delivery to Postgres or, without Postgres, to RabbitMQ.
+    /// Half of this raises an alarm, and at three quarters launches are refused (rule P26).
     pub backlog_bytes_max: u64,
 }
 

@@ -1,15 +1,18 @@
-//! `lease`: the numbers that `init` fixes in the replicated state (P5, P7, P9). Afterwards they have no effect.
+//! The `lease` section of the configuration. A host renews its *lease* regularly to count as alive, and a
+//! runner's *hold* is how long it may keep running after its host has lost contact (rules P5, P7, P9 in
+//! docs/protocol.md). `stratavored init` copies these values into the replicated state; changing them
+//! afterwards has no effect.
 
 use serde::{Deserialize, Serialize};
 use stratavore_model::LeaseNumbers;
 
 use crate::config::Problem;
 
-/// Shorter leases would declare a busy machine dead.
+/// With a shorter lease, a busy machine would be declared unreachable.
 const TTL_MS_MIN: u64 = 1_000;
-/// Longer ones are what `hold_ms` is for.
+/// To let runners survive longer outages, raise `hold_ms` instead.
 const TTL_MS_MAX: u64 = 300_000;
-/// P9: the longest hold that any cluster may choose.
+/// The longest hold that any cluster may choose (rule P9).
 const HOLD_MS_MAX: u64 = 24 * 3600 * 1000;
 
 /// Section `lease`, in milliseconds.
@@ -20,9 +23,9 @@ pub struct Lease {
     pub ttl_ms: u64,
     /// How often an agent renews.
     pub renew_ms: u64,
-    /// How long a runner may take to end on TERM before KILL.
+    /// How long a runner gets between SIGTERM and SIGKILL.
     pub kill_grace_ms: u64,
-    /// How long a `stop` runner may live without contact.
+    /// The default hold of a runner that was launched with `--on-disconnect stop`.
     pub hold_ms: u64,
     /// The longest hold that a launch may ask for.
     pub hold_max_ms: u64,
@@ -43,8 +46,8 @@ impl Lease {
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
-        let mut check = |key, holds: bool, message: String| {
-            if !holds {
+        let mut check = |key, is_valid: bool, message: String| {
+            if !is_valid {
                 problems.push(Problem::new(key, message));
             }
         };

@@ -1,4 +1,4 @@
-//! `messaging`: the RabbitMQ broker that events are published to.
+//! The `messaging` section of the configuration: the RabbitMQ broker to which events are published.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,12 +32,12 @@ pub struct Rabbitmq {
     pub exchange: String,
     /// Whether the connection is TLS.
     pub tls: bool,
-    /// CA certificates to verify the broker's against, beside those of public authorities.
+    /// A file of CA certificates that are trusted in addition to the public ones.
     pub ca_file: Option<String>,
     /// Without confirms a message could be lost, so this can only be true.
     pub publisher_confirms: bool,
-    /// Whether every load report of a host also publishes, with the key `runner.heartbeat.RUNNER`, that each of its runners is alive:
-    /// unconfirmed and not persistent, so for dashboards and not for records.
+    /// Whether each load report of a host publishes a message `runner.heartbeat.RUNNER` for each of its
+    /// runners. These messages are neither confirmed nor persistent, so they suit only dashboards.
     pub heartbeats: bool,
 }
 
@@ -65,7 +65,8 @@ impl Rabbitmq {
         self.host.is_some()
     }
 
-    /// The ports to try. With TLS the default port means the usual TLS port first and then itself, as in the first release.
+    /// The ports to try, in order. With TLS and the default port, the standard TLS port is tried first. The
+    /// default port follows, because the first release used it.
     pub(crate) fn ports(&self) -> Vec<u16> {
         if self.tls && self.port == AMQP_PORT { vec![AMQPS_PORT, AMQP_PORT] } else { vec![self.port] }
     }
@@ -73,8 +74,8 @@ impl Rabbitmq {
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let Some(host) = &self.host else { return Vec::new() };
         let mut problems = Vec::new();
-        let mut check = |key, holds: bool, message: &str| {
-            if !holds {
+        let mut check = |key, is_valid: bool, message: &str| {
+            if !is_valid {
                 problems.push(Problem::new(key, message));
             }
         };

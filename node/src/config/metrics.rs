@@ -1,4 +1,4 @@
-//! `metrics`: the HTTP port for Prometheus and probes.
+//! The `metrics` section of the configuration: the HTTP port for Prometheus and health probes.
 
 use std::net::IpAddr;
 
@@ -20,9 +20,9 @@ pub struct Metrics {
 pub struct Prometheus {
     /// False: no HTTP port at all.
     pub enabled: bool,
-    /// The port is without TLS and without authentication, so it stays on loopback unless this says otherwise.
+    /// The address to bind. The default is loopback, because the port has neither TLS nor authentication.
     pub listen: String,
-    /// Another name of `daemon.metrics_port`.
+    /// An alias of `daemon.metrics_port`.
     pub port: Option<u16>,
 }
 
@@ -49,7 +49,7 @@ impl Metrics {
     }
 }
 
-/// The port that was set, if one was.
+/// The metrics port, if either of its two keys is set.
 pub(crate) fn port(daemon: &Daemon, metrics: &Metrics) -> Option<u16> {
     daemon.metrics_port.or(metrics.prometheus.port)
 }

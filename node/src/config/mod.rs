@@ -1,5 +1,5 @@
-//! What an operator can set: one struct per part, defaults beside it, and a `validate` that lists every problem at
-//! once. Frozen after start.
+//! The configuration of a node. Each section has its own struct, with defaults and a `validate` method that
+//! returns all problems at once. The configuration is read at startup and never reloaded.
 
 pub mod daemon;
 pub mod database;
@@ -64,7 +64,7 @@ impl Problem {
 }
 
 impl Config {
-    /// Everything that is wrong, not only the first thing.
+    /// Returns all problems of the configuration.
     #[must_use]
     pub fn validate(&self) -> Vec<Problem> {
         let mut problems = self.daemon.validate();

@@ -1,4 +1,5 @@
-//! `quotas`: the global quotas, which a leader applies whenever the section has changed.
+//! The `quotas` section of the configuration: cluster-wide limits, which the leader copies into the
+//! replicated state whenever the section has changed.
 
 use serde::{Deserialize, Serialize};
 use stratavore_model::command::SetResourceQuotas;
@@ -6,7 +7,8 @@ use stratavore_settings::quotas::Quota;
 
 use crate::config::Problem;
 
-/// Section `quotas`, with amounts as `quotas set` takes them. What is not set stays as the cluster has it.
+/// Section `quotas`. Amounts are written as for `stratavore quotas set`. A quota that is not set here keeps
+/// its value in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Quotas {
@@ -26,12 +28,13 @@ impl Quotas {
         }
     }
 
-    /// 0 = no limit.
+    /// The parsed amount, where 0 means no limit. `None` if it is not set or is invalid.
     pub(crate) fn amount(&self, quota: Quota) -> Option<u64> {
         quota.amount(self.text(quota).1?).ok()
     }
 
-    /// All but the tokens, which are a budget.
+    /// Builds the command that sets the quotas. The caller sets the daily tokens separately, as a budget.
+    /// `configured` is a text form of the whole section, by which the leader detects changes.
     pub(crate) fn command(&self) -> SetResourceQuotas {
         let named =
             Quota::ALL.into_iter().filter_map(|it| Some(format!("{}={}", it.name(), self.amount(it)?)));

@@ -1,4 +1,5 @@
-//! `raft`: how soon an unresponsive leader is replaced, and how much of the log a node keeps (P19).
+//! The `raft` section of the configuration: how soon an unresponsive leader is replaced, and how much of the
+//! Raft log a node keeps (rule P19 in docs/protocol.md).
 
 use std::ops::RangeInclusive;
 
@@ -9,21 +10,21 @@ use crate::config::Problem;
 
 /// With fewer, a follower that was away for a moment under load is sent a whole snapshot.
 const KEPT_LOG_ENTRIES_MIN: u64 = 1_000;
-/// The limit of 1 GiB would trim any more.
+/// With more entries, the log's limit of 1 GiB would always be reached first.
 const KEPT_LOG_ENTRIES_MAX: u64 = 10_000_000;
 
-/// Shorter ones make a busy machine look dead.
+/// With a shorter interval, a busy leader would look dead.
 const HEARTBEAT_MS_MIN: u64 = 50;
-/// Longer ones leave a farm without a leader for ten seconds and more.
+/// With a longer interval, a failed leader would not be replaced for ten seconds or more.
 const HEARTBEAT_MS_MAX: u64 = 1_000;
 
 /// Section `raft`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Raft {
-    /// Between two heartbeats of a leader; five to ten missed ones trigger an election.
+    /// The interval of the leader's heartbeats. Five to ten missed ones trigger an election.
     pub heartbeat_ms: u64,
-    /// Entries kept before a snapshot's position; at most 1 GiB of them, whichever is reached first.
+    /// How many log entries that a snapshot already includes are kept for lagging followers, up to 1 GiB.
     pub kept_log_entries: u64,
 }
 

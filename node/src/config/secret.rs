@@ -1,16 +1,17 @@
-//! A password in the configuration: usable, and shown nowhere.
+//! A wrapper for passwords in the configuration that keeps them out of debug output.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Text that no log line and no message shows. `config show` masks it by the name of its key.
+/// A string whose `Debug` output is masked. It serializes in the clear; `config show` masks it by the name of
+/// its key.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
 
 impl Secret {
-    /// For the one call that hands it to a server.
+    /// Returns the plain text. Use it only to authenticate to a server.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0

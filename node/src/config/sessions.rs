@@ -1,4 +1,5 @@
-//! `sessions`: the store, its archive, and how long sessions wait for an unresponsive host.
+//! The `sessions` section of the configuration: the nodes' store of session data, its optional archive in
+//! object storage, and time limits of sessions.
 
 use std::time::Duration;
 
@@ -14,15 +15,16 @@ const BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Sessions {
-    /// How long a session lives on a host without contact; at most `lease.hold_max_ms`.
+    /// How long a session keeps running on a host that has lost contact; at most `lease.hold_max_ms`.
     pub hold: String,
-    /// Sessions that have rested this long are deleted; empty = never.
+    /// Sessions that have been inactive this long are deleted. Empty means never.
     pub keep: String,
     /// Size limit of the store on this node.
     pub bytes_max: u64,
-    /// `s3://bucket/prefix`, `gs://`, `az://` or `file://`; empty = none.
+    /// The archive's URL: `s3://bucket/prefix`, `gs://`, `az://` or `file://`. Empty means no archive.
     pub archive: String,
-    /// For S3. Empty values come from the provider's usual environment variables.
+    /// This and the following keys are for S3. If one is empty, the provider's usual environment variable
+    /// applies.
     pub archive_endpoint: String,
     pub archive_region: String,
     pub archive_access_key: Secret,

@@ -1,4 +1,5 @@
-//! `web`: the page for browsers that have no certificate, such as a phone's.
+//! The `web` section of the configuration: an extra port that serves the web page to browsers without a
+//! client certificate, such as a phone's.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,11 +13,13 @@ use crate::config::Problem;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Web {
-    /// ADDRESS:PORT. None: this node serves no such browsers.
+    /// The `ADDRESS:PORT` to bind. Without it the port is not opened.
     pub listen: Option<String>,
-    /// What browsers type, which may be a reverse proxy or another node. Links in messages and QR codes begin with it.
+    /// The URL that people open, which may lead to a reverse proxy or another node. Links in notifications
+    /// and QR codes begin with it.
     pub url: Option<String>,
-    /// PEM. Without these two the port speaks plain HTTP, for a reverse proxy.
+    /// The certificate and its key, as PEM files. Without them the port speaks plain HTTP, for use behind a
+    /// reverse proxy.
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
 }

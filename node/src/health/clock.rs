@@ -1,6 +1,9 @@
-//! P4: the time that this node stamps while it leads. Every node polls the voters' clocks, so that a new leader already knows whether
-//! its own can be trusted. A leader whose clock is off their median hands over leadership, and stamps the median while no node can take
-//! over. No safety decision depends on any of it.
+//! Chooses the timestamps that this node gives Raft entries while it leads (rule P4 in docs/protocol.md).
+//! Every node polls the voters' wall clocks, so that a new leader already knows whether its own is *off*,
+//! that is, far from their median.
+//!
+//! A leader whose clock is off transfers leadership, and uses the median until another node takes over. No
+//! safety guarantee depends on these timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -19,23 +22,24 @@ use crate::convert::id;
 use crate::health::notes::NodeNotes;
 use crate::peer::channels::Channels;
 
-/// P4: farther than this from the voters' median a clock is off.
+/// A clock is off if it differs from the voters' median by more than this.
 pub(crate) const OFF_MS: u64 = 5_000;
 
-/// P4: a median of fewer clocks is meaningless.
-const KNOWN_MIN: usize = 3;
+/// The fewest clocks from which a median is computed.
+const SAMPLES_MIN: usize = 3;
 
-/// A voter's clock counts as known for this long after its last answer: clocks drift by milliseconds a minute.
-const KNOWN_FOR: Duration = Duration::from_secs(600);
+/// How long a sample of a voter's clock stays valid. Clocks drift only by milliseconds a minute.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Pause between two polling rounds.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Until the next round while fewer voters than needed have answered.
+/// The pause between two rounds while too few voters have answered.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// An answer that takes longer says too little about the time; a dead voter must not hold the round up.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// The time limit of one poll. A slower answer would be too imprecise, and a dead voter must not delay the
+/// round.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a voter's clock showed, and when that was by this node's monotonic clock.
 #[derive(Debug, Clone, Copy)]
@@ -44,51 +48,53 @@ struct ClockSample {
     at: Instant,
 }
 
-/// What is known of the voters' clocks. No I/O, no clock.
+/// The latest samples of the voters' clocks. This type does no I/O and reads no clock; callers pass this
+/// node's wall clock as `own` and its monotonic clock as `now`.
 #[derive(Debug)]
 pub struct Clocks {
     me: NodeId,
     voters: BTreeSet<NodeId>,
-    heard: BTreeMap<NodeId, ClockSample>,
+    samples: BTreeMap<NodeId, ClockSample>,
 }
 
 impl Clocks {
     /// For the node `me`, before it knows any other.
     #[must_use]
     pub const fn new(me: NodeId) -> Self {
-        Self { me, voters: BTreeSet::new(), heard: BTreeMap::new() }
+        Self { me, voters: BTreeSet::new(), samples: BTreeMap::new() }
     }
 
-    /// The clock of `node` showed `wall` at `at`.
+    /// Records that the clock of `node` showed `wall` at `at`.
+    // RENAME: record_sample
     pub fn learn(&mut self, node: NodeId, wall: Millis, at: Instant) {
-        self.heard.insert(node, ClockSample { wall, at });
+        self.samples.insert(node, ClockSample { wall, at });
     }
 
     /// Sets the voters whose clocks count; samples of other nodes are forgotten.
     pub fn set_voters(&mut self, voters: BTreeSet<NodeId>) {
-        self.heard.retain(|node, _| voters.contains(node));
+        self.samples.retain(|node, _| voters.contains(node));
         self.voters = voters;
     }
 
-    /// What the clocks of the known voters show now; this node's own is `own`.
-    fn shown(&self, own: Millis, now: Instant) -> Vec<(NodeId, Millis)> {
-        let shown = |voter: &NodeId| {
+    /// Estimates what each voter's clock shows now, for the voters that have a valid sample.
+    fn estimates(&self, own: Millis, now: Instant) -> Vec<(NodeId, Millis)> {
+        let estimate = |voter: &NodeId| {
             if *voter == self.me {
                 return Some((*voter, own));
             }
-            let heard = self.heard.get(voter)?;
-            let since = now.saturating_duration_since(heard.at);
+            let sample = self.samples.get(voter)?;
+            let since = now.saturating_duration_since(sample.at);
             let passed = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-            (since < KNOWN_FOR).then(|| (*voter, Millis(heard.wall.0.saturating_add(passed))))
+            (since < SAMPLE_LIFETIME).then(|| (*voter, Millis(sample.wall.0.saturating_add(passed))))
         };
-        self.voters.iter().filter_map(shown).collect()
+        self.voters.iter().filter_map(estimate).collect()
     }
 
-    /// The median of the voters' clocks, once three or more are known. With an even number, the lower one: a time that is behind does no
-    /// harm, while one that is ahead persists.
+    /// The median of the voters' clocks, if at least three are known. Of two middle values it takes the
+    /// lower, because the cluster's time never goes back, and so a timestamp in the future would persist.
     fn median(&self, own: Millis, now: Instant) -> Option<Millis> {
-        let mut times: Vec<Millis> = self.shown(own, now).into_iter().map(|(_, shown)| shown).collect();
-        if times.len() < KNOWN_MIN {
+        let mut times: Vec<Millis> = self.estimates(own, now).into_iter().map(|(_, time)| time).collect();
+        if times.len() < SAMPLES_MIN {
             return None;
         }
         times.sort_unstable();
@@ -101,7 +107,8 @@ impl Clocks {
         self.median(own, now).map(|median| signed(own).saturating_sub(signed(median)))
     }
 
-    /// What a leader stamps; the state's own time stays monotone in apply.
+    /// The timestamp for an entry: this node's own time, or the median if its clock is off. The state machine
+    /// ensures that the cluster's time never goes back.
     #[must_use]
     pub fn stamp(&self, own: Millis, now: Instant) -> Millis {
         match self.median(own, now) {
@@ -110,13 +117,14 @@ impl Clocks {
         }
     }
 
-    /// Other voters whose clocks are right, by the median.
+    /// The other voters whose clocks are not off.
     #[must_use]
+    // RENAME: accurate_voters
     pub fn right(&self, own: Millis, now: Instant) -> Vec<NodeId> {
         let Some(median) = self.median(own, now) else { return Vec::new() };
-        let right =
-            |(node, shown): &(NodeId, Millis)| *node != self.me && shown.0.abs_diff(median.0) <= OFF_MS;
-        self.shown(own, now).iter().filter(|clock| right(clock)).map(|(node, _)| *node).collect()
+        let is_accurate =
+            |(node, time): &(NodeId, Millis)| *node != self.me && time.0.abs_diff(median.0) <= OFF_MS;
+        self.estimates(own, now).iter().filter(|clock| is_accurate(clock)).map(|(node, _)| *node).collect()
     }
 }
 
@@ -129,13 +137,14 @@ pub fn is_off(ahead_ms: i64) -> bool {
     ahead_ms.unsigned_abs() > OFF_MS
 }
 
-/// The time for people: "3600 s ahead of" or "behind".
+/// Formats an offset for a message, such as "3600 s ahead of" or "3600 s behind".
+// RENAME: describe_offset
 pub(crate) fn described(ahead_ms: i64) -> String {
     let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
     format!("{} s {side}", ahead_ms.unsigned_abs() / 1000)
 }
 
-/// This node's clock among the others'. Cheap to clone.
+/// The shared handle of [`Clocks`], which supplies the real time. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Clock {
     clocks: Arc<Mutex<Clocks>>,
@@ -178,10 +187,10 @@ impl ClockWatch {
         loop {
             leadership.mark_unchanged();
             let round = async {
-                let known = self.ask().await;
-                was_off = self.judge(was_off, &mut notes).await;
+                let has_enough = self.poll_voters().await;
+                was_off = self.check_own_clock(was_off, &mut notes).await;
                 notes.tell().await;
-                if known { PERIOD } else { RETRY }
+                if has_enough { PERIOD } else { RETRY }
             };
             let pause = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
@@ -196,11 +205,12 @@ impl ClockWatch {
         }
     }
 
-    /// Asks every other voter. False while too few have answered although there are enough.
-    async fn ask(&self) -> bool {
+    /// Polls the other voters' clocks. Returns false if the cluster has enough voters for a median, but too
+    /// few have answered.
+    async fn poll_voters(&self) -> bool {
         let voters: BTreeSet<NodeId> = self.raft.membership().voters().collect();
         let others: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != self.node).collect();
-        let enough = voters.len() >= KNOWN_MIN;
+        let enough = voters.len() >= SAMPLES_MIN;
         self.clock.lock().set_voters(voters);
         if !enough {
             return true;
@@ -210,20 +220,21 @@ impl ClockWatch {
         for (voter, wall, at) in answers.into_iter().flatten() {
             clocks.learn(voter, wall, at);
         }
-        clocks.shown(id::now(), Instant::now()).len() >= KNOWN_MIN
+        clocks.estimates(id::now(), Instant::now()).len() >= SAMPLES_MIN
     }
 
     async fn clock_of(&self, voter: NodeId) -> Option<(NodeId, Millis, Instant)> {
         let mut client = PeerServiceClient::new(self.channels.channel(voter).ok()?);
         let asked = Instant::now();
-        let answer = tokio::time::timeout(ANSWER_WITHIN, client.clock(ClockRequest {})).await.ok()?.ok()?;
+        let answer = tokio::time::timeout(POLL_TIMEOUT, client.clock(ClockRequest {})).await.ok()?.ok()?;
         let wall = u64::try_from(answer.into_inner().unix_ms).ok()?;
-        // The clock was read between request and response.
+        // Assume that the peer read its clock halfway between request and response.
         Some((voter, Millis(wall), asked + asked.elapsed() / 2))
     }
 
-    /// Reports changes, and hands over leadership while this clock is off. Returns whether it is off.
-    async fn judge(&self, was_off: bool, notes: &mut NodeNotes) -> bool {
+    /// Logs when this node's clock goes off or is corrected, and transfers leadership while it is off.
+    /// Returns whether it is off.
+    async fn check_own_clock(&self, was_off: bool, notes: &mut NodeNotes) -> bool {
         let off = self.clock.ahead_ms().filter(|ahead| is_off(*ahead));
         match off {
             Some(ahead) if !was_off => {
@@ -241,8 +252,8 @@ impl ClockWatch {
     }
 
     async fn hand_over(&self) {
-        let able = self.clock.lock().right(id::now(), Instant::now());
-        for voter in able {
+        let candidates = self.clock.lock().right(id::now(), Instant::now());
+        for voter in candidates {
             match self.raft.transfer_leadership(Some(voter)).await {
                 Ok(leader) => {
                     tracing::warn!(%leader, "another node leads, because this one's clock is off");
@@ -264,7 +275,7 @@ impl ClockWatch {
 mod tests {
     use super::*;
 
-    const RIGHT: u64 = 1_800_000_000_000;
+    const TRUE_TIME: u64 = 1_800_000_000_000;
     const HOUR: u64 = 3_600_000;
 
     /// Node 1's view of voters 1 to `voters`, of which the others showed `others` at `at`.
@@ -280,9 +291,9 @@ mod tests {
     #[test]
     fn p4_a_clock_an_hour_off_stamps_the_median_and_another_node_may_lead() {
         let now = Instant::now();
-        for own in [RIGHT + HOUR, RIGHT - HOUR] {
-            let clocks = clocks(3, &[RIGHT - 300, RIGHT + 200], now);
-            let median = if own > RIGHT { RIGHT + 200 } else { RIGHT - 300 };
+        for own in [TRUE_TIME + HOUR, TRUE_TIME - HOUR] {
+            let clocks = clocks(3, &[TRUE_TIME - 300, TRUE_TIME + 200], now);
+            let median = if own > TRUE_TIME { TRUE_TIME + 200 } else { TRUE_TIME - 300 };
             assert_eq!(clocks.stamp(Millis(own), now), Millis(median));
             assert!(is_off(clocks.ahead_ms(Millis(own), now).unwrap()));
             assert_eq!(clocks.right(Millis(own), now), [NodeId(2), NodeId(3)]);
@@ -292,45 +303,45 @@ mod tests {
     #[test]
     fn p4_a_clock_within_five_seconds_is_believed() {
         let now = Instant::now();
-        let clocks = clocks(3, &[RIGHT, RIGHT], now);
-        assert_eq!(clocks.stamp(Millis(RIGHT + OFF_MS), now), Millis(RIGHT + OFF_MS));
-        assert_eq!(clocks.stamp(Millis(RIGHT + OFF_MS + 1), now), Millis(RIGHT));
+        let clocks = clocks(3, &[TRUE_TIME, TRUE_TIME], now);
+        assert_eq!(clocks.stamp(Millis(TRUE_TIME + OFF_MS), now), Millis(TRUE_TIME + OFF_MS));
+        assert_eq!(clocks.stamp(Millis(TRUE_TIME + OFF_MS + 1), now), Millis(TRUE_TIME));
     }
 
     #[test]
-    fn p4_fewer_than_three_known_voters_judge_nobody() {
+    fn p4_no_clock_is_off_with_fewer_than_three_samples() {
         let now = Instant::now();
-        let own = Millis(RIGHT + HOUR);
-        for clocks in [clocks(2, &[RIGHT], now), clocks(3, &[RIGHT], now), clocks(1, &[], now)] {
+        let own = Millis(TRUE_TIME + HOUR);
+        for clocks in [clocks(2, &[TRUE_TIME], now), clocks(3, &[TRUE_TIME], now), clocks(1, &[], now)] {
             assert_eq!((clocks.stamp(own, now), clocks.ahead_ms(own, now)), (own, None));
         }
         // Old samples expire.
-        let late = now + KNOWN_FOR;
-        assert_eq!(clocks(3, &[RIGHT, RIGHT], now).ahead_ms(own, late), None);
+        let late = now + SAMPLE_LIFETIME;
+        assert_eq!(clocks(3, &[TRUE_TIME, TRUE_TIME], now).ahead_ms(own, late), None);
     }
 
     #[test]
-    fn p4_the_other_one_that_is_off_is_not_asked_to_lead() {
+    fn p4_a_voter_whose_clock_is_off_is_not_asked_to_lead() {
         let now = Instant::now();
-        let clocks = clocks(5, &[RIGHT, RIGHT + 2 * HOUR, RIGHT, RIGHT], now);
-        assert_eq!(clocks.right(Millis(RIGHT + HOUR), now), [2, 4, 5].map(NodeId));
+        let clocks = clocks(5, &[TRUE_TIME, TRUE_TIME + 2 * HOUR, TRUE_TIME, TRUE_TIME], now);
+        assert_eq!(clocks.right(Millis(TRUE_TIME + HOUR), now), [2, 4, 5].map(NodeId));
     }
 
     #[test]
-    fn p4_what_was_heard_goes_on_and_a_step_of_the_own_clock_is_seen_at_once() {
-        let heard = Instant::now();
-        let clocks = clocks(3, &[RIGHT, RIGHT], heard);
-        let later = heard + Duration::from_secs(60);
-        assert_eq!(clocks.ahead_ms(Millis(RIGHT + 60_000), later), Some(0));
-        assert_eq!(clocks.stamp(Millis(RIGHT + 60_000 + HOUR), later), Millis(RIGHT + 60_000));
+    fn p4_samples_advance_with_time_so_a_jump_of_the_own_clock_is_seen_at_once() {
+        let sampled_at = Instant::now();
+        let clocks = clocks(3, &[TRUE_TIME, TRUE_TIME], sampled_at);
+        let later = sampled_at + Duration::from_secs(60);
+        assert_eq!(clocks.ahead_ms(Millis(TRUE_TIME + 60_000), later), Some(0));
+        assert_eq!(clocks.stamp(Millis(TRUE_TIME + 60_000 + HOUR), later), Millis(TRUE_TIME + 60_000));
     }
 
     #[test]
-    fn p4_a_node_without_a_vote_measures_itself_and_weighs_nothing() {
+    fn p4_a_learner_measures_its_clock_but_does_not_affect_the_median() {
         let now = Instant::now();
-        let mut clocks = clocks(4, &[RIGHT, RIGHT, RIGHT], now);
+        let mut clocks = clocks(4, &[TRUE_TIME, TRUE_TIME, TRUE_TIME], now);
         clocks.set_voters([2, 3, 4].map(NodeId).into());
-        assert_eq!(clocks.ahead_ms(Millis(RIGHT - HOUR), now), Some(-3_600_000));
+        assert_eq!(clocks.ahead_ms(Millis(TRUE_TIME - HOUR), now), Some(-3_600_000));
         assert_eq!(described(-3_600_000), "3600 s behind");
     }
 }

@@ -1,4 +1,5 @@
-//! Metrics that can only be counted while things happen.
+//! The Prometheus metrics that cannot be read from the state at scrape time and must be recorded as things
+//! happen: event counts, runners' start times, and the round trips of lease renewals.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -14,17 +15,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::health::family::float;
 
-/// Placements whose start has not been reported yet; beyond it the start time of the oldest is not measured.
+/// The most placed runners that are tracked until they start. The start times of further runners are not
+/// measured.
 const STARTS_TRACKED_MAX: usize = 10_000;
 
 /// Seconds; a start is a few milliseconds on an idle host and seconds on one that swaps.
 const START_BUCKETS: &[f64] = &[0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
 
-/// Seconds; round trip of a renewal, which includes a quorum round.
+/// Buckets in seconds for the round trip of a lease renewal, which includes the leader's confirmation by a
+/// majority.
 const HEARTBEAT_BUCKETS: &[f64] = &[0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.0];
 
-/// What can only be counted while it happens.
+/// The counters and histograms. Cheap to clone.
 #[derive(Clone)]
+// RENAME: EventMetrics
 pub(crate) struct Counted {
     events: Arc<Mutex<BTreeMap<EventKind, u64>>>,
     /// Runners whose start and end came in one report.
@@ -56,7 +60,7 @@ impl Counted {
         })
     }
 
-    /// A load report named this round trip.
+    /// Records the round trip of a lease renewal, as an agent has measured and reported it.
     pub(crate) fn heartbeat(&self, round_trip: Duration) {
         self.heartbeats.observe(round_trip.as_secs_f64());
     }
@@ -72,7 +76,8 @@ impl Counted {
             };
             match batch {
                 Ok(batch) => batch.events.iter().for_each(|event| self.count(event, &mut placed)),
-                // Counters may miss what was lost in the rush; the state's own figures do not.
+                // The receiver lagged and has missed events. Forget the placed runners, whose starts may be
+                // among them.
                 Err(RecvError::Lagged(_)) => placed.clear(),
                 Err(RecvError::Closed) => return Ok(()),
             }

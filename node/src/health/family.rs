@@ -1,11 +1,11 @@
-//! Values as the metric families of Prometheus.
+//! Helpers that build Prometheus metric families from plain values.
 
 use std::time::Duration;
 
 use prometheus::proto::{Bucket, Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use stratavore_raft::{LATENCY_BUCKETS_US, LatencySnapshot};
 
-/// Counters stay far below 2^53, where this is exact.
+/// Converts a counter to a float. This is exact, since counters stay far below 2^53.
 #[expect(clippy::cast_precision_loss, reason = "Prometheus knows nothing but floats")]
 pub(crate) fn float(value: u64) -> f64 {
     value as f64
@@ -38,6 +38,7 @@ pub(super) fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metr
     family
 }
 
+// RENAME: single_gauge
 pub(crate) fn one(name: &str, help: &str, value: f64) -> MetricFamily {
     gauge(name, help, [(Vec::new(), value)])
 }
@@ -57,6 +58,7 @@ pub(super) fn gauge(
     family(name, help, MetricType::GAUGE, samples.into_iter().map(metric).collect())
 }
 
+// RENAME: counter
 pub(crate) fn total(
     name: &str,
     help: &str,

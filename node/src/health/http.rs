@@ -27,17 +27,18 @@ use crate::link::hub::Hub;
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
 use crate::listen::preauth::{PreauthLimiter, PreauthSlot};
 
-/// Below this a database may fail at any write. What the reserve file holds is not counted as free.
+/// With less free space the node is not ready, because a database write may fail. The space that the node
+/// sets aside in its reserve file does not count as free.
 const DISK_FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
-/// Scrapers and probes are a handful. Each connection may hold 20 KiB and a descriptor, and the more slots there are, the longer a new
-/// connection has before later ones can evict it.
-const SLOTS: usize = 256;
+/// The most open connections. Only a few scrapers and probes are expected, but more slots give a new
+/// connection more time before a flood evicts it. Each takes up to 20 KiB and a file descriptor.
+const CONNECTIONS_MAX: usize = 256;
 
 /// A request is a few hundred bytes. A kept-alive connection is closed after this time too; a scraper opens another.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the probes look at.
+/// The parts of the node that the three endpoints read.
 #[derive(Clone)]
 pub(crate) struct Probes {
     pub(crate) raft: Handle,
@@ -58,7 +59,7 @@ pub(crate) async fn serve(
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .with_state(probes);
-    let preauth = PreauthLimiter::new(SLOTS);
+    let preauth = PreauthLimiter::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -66,7 +67,7 @@ pub(crate) async fn serve(
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((tcp, address)) => {
-                    connections.spawn(converse(tcp, preauth.enter(address.ip()), app.clone()));
+                    connections.spawn(serve_connection(tcp, preauth.enter(address.ip()), app.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(port = "metrics", %error, "cannot accept a connection");
@@ -78,7 +79,7 @@ pub(crate) async fn serve(
 }
 
 /// Answers the requests of one connection until it ends or is evicted.
-async fn converse(tcp: TcpStream, slot: PreauthSlot, app: Router) {
+async fn serve_connection(tcp: TcpStream, slot: PreauthSlot, app: Router) {
     let answer = service_fn(|request: Request<Incoming>| {
         slot.heard();
         app.clone().oneshot(request)
@@ -102,12 +103,13 @@ async fn metrics(Extracted(probes): Extracted<Probes>) -> Response {
     }
 }
 
-/// The process answers; nothing else is claimed.
+/// The liveness probe. It shows only that the process answers.
 async fn healthz() -> Result<Response, Infallible> {
     Ok(answer(StatusCode::OK, &json!({"status": "ok", "version": env!("CARGO_PKG_VERSION")})))
 }
 
-/// Ready = what was committed is applied, a leader is known, the state is the majority's, and the disk takes writes.
+/// The readiness probe. The node is ready if it knows a leader, its state matches the majority's, and its
+/// disk has free space.
 async fn readyz(Extracted(probes): Extracted<Probes>) -> Response {
     let components = [
         ("raft", probes.raft_component()),
@@ -136,7 +138,7 @@ struct Component {
 impl Probes {
     fn raft_component(&self) -> Component {
         let figures = self.raft.metrics();
-        let led = figures.leader.is_some() && figures.role != Role::Stopped;
+        let has_leader = figures.leader.is_some() && figures.role != Role::Stopped;
         let detail = format!(
             "{}, term {}, applied {} of {}",
             figures.role.as_str(),
@@ -144,10 +146,11 @@ impl Probes {
             figures.last_applied,
             figures.committed
         );
-        Component { ok: led, detail }
+        Component { ok: has_leader, detail }
     }
 
-    /// P24.
+    /// Fails while the node is quarantined because its state differs from the majority's (rule P24 in
+    /// docs/protocol.md).
     fn state(&self) -> Component {
         match self.quarantine.why() {
             None => {

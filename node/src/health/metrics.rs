@@ -1,5 +1,5 @@
-//! What Prometheus sees: the metrics of a node, read at the scrape. Labels are bounded: states, projects
-//! and hosts, never runners.
+//! Builds the node's Prometheus metrics at each scrape. To keep the number of series bounded, labels name
+//! states, projects and hosts; only the token counter also names live runners.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,10 +43,10 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// The text of one scrape.
+    /// Encodes all metrics in Prometheus's text format.
     ///
     /// # Errors
-    /// A family that cannot be encoded, which a test would show.
+    /// A metric family is invalid, which is a bug.
     pub(crate) fn text(&self) -> Result<Vec<u8>, prometheus::Error> {
         let mut families = self.node();
         families.extend(self.raft_families());
@@ -60,12 +60,13 @@ impl Metrics {
                 float(store.unarchived_bytes),
             ),
         ]);
-        families.extend(self.flow());
+        families.extend(self.activity_families());
         families.extend(self.raft.read(|state| self.notifier.families(state)));
         families.extend(self.history.families(&self.raft));
         families.extend(self.counted.starts.collect());
         families.extend(self.counted.heartbeats.collect());
-        // The encoder takes a family without samples, such as that of the hosts before there is one, for a mistake.
+        // The encoder rejects a family without samples, such as the per-host gauge of a cluster without
+        // hosts.
         families.retain(|family| !family.get_metric().is_empty());
         let mut text = Vec::new();
         TextEncoder::new().encode(&families, &mut text)?;
@@ -170,7 +171,7 @@ impl Metrics {
         ]
     }
 
-    fn flow(&self) -> Vec<MetricFamily> {
+    fn activity_families(&self) -> Vec<MetricFamily> {
         let placement = self.placement.figures();
         let result = |text: &str| labels(&[("result", text)]);
         let event = |kind| self.counted.of(kind);

@@ -1,4 +1,5 @@
-//! Notes that this node wants recorded in the history about itself. They are queued until there is a leader to send them to.
+//! Queues notes about this node's own health, such as a wrong clock, and proposes them as events for the
+//! cluster's history once a leader is available.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,13 +10,13 @@ use stratavore_raft::Handle;
 
 use crate::convert::id;
 
-/// Maximum queued notes; more than a quarantine produces.
+/// The most queued notes. One incident produces fewer.
 const PENDING_MAX: usize = 8;
 
-/// An attempt must not hold up its caller.
-const ATTEMPT: Duration = Duration::from_secs(2);
+/// The time limit of one proposal, so that it does not block the caller's loop.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The notes of one loop.
+/// A queue of notes. Each health loop has its own.
 pub(crate) struct NodeNotes {
     node: NodeId,
     raft: Handle,
@@ -35,14 +36,15 @@ impl NodeNotes {
     }
 
     /// Sends the queued notes, in order, as far as that succeeds now. A note whose answer is lost is sent twice.
+    // RENAME: flush
     pub(crate) async fn tell(&mut self) {
         while let Some((what, text)) = self.pending.front().cloned() {
             let command = Command::NoteNode(NoteNode { node: self.node, what, text });
             let actor = Actor::Node(self.node);
             let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
-            match tokio::time::timeout(ATTEMPT, self.raft.propose(entry)).await {
+            match tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.propose(entry)).await {
                 Ok(Ok(applied)) => {
-                    // A cluster that is not finalized takes no notes.
+                    // The cluster refuses notes until its upgrade from the first release is finalized.
                     if let Some(refusal) = applied.reply.rejected() {
                         tracing::debug!(%refusal, "this node's status report was not committed");
                     }

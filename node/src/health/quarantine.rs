@@ -1,5 +1,9 @@
-//! P24: a node whose state differs from the majority's serves nothing until it has copied a peer's. Its log and its votes continue. If
-//! no majority says who is right, there is only an alarm.
+//! Detects that this node's replicated state is wrong, and repairs it (rule P24 in docs/protocol.md). The
+//! nodes regularly compare *digests*, hashes of their state.
+//!
+//! A node whose digest differs from the majority's is *quarantined*: it serves no clients or agents and does
+//! not lead until it has copied a peer's state. It still replicates the Raft log and votes. If no majority
+//! agrees on a digest, the nodes only raise an alarm.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -16,13 +20,13 @@ use tokio_util::sync::CancellationToken;
 use crate::health::notes::NodeNotes;
 use crate::link::hub::{Cut, Hub};
 
-/// Digests are cheap to compare, and rows do not rot by the second.
+/// The interval between comparisons. They are cheap, but corruption is too rare to check more often.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// While quarantined, or not compared yet: until the next attempt.
+/// The shorter interval while this node is quarantined, or a comparison had no result.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// The slow scrub reads every row from disk.
+/// One check in this many also scrubs the state: it reads every row from disk, which is slow.
 const SCRUB_EVERY: u32 = 60;
 
 /// Whether this node is quarantined, for the code that serves requests.
@@ -30,29 +34,29 @@ const SCRUB_EVERY: u32 = 60;
 pub(crate) struct Quarantine {
     why: watch::Sender<Option<String>>,
     rebuilds: Arc<AtomicU64>,
-    /// States differ and no majority says which is right.
+    /// The alarm text while digests differ and no majority agrees.
     dispute: watch::Sender<Option<String>>,
-    /// A host has seen more than the cluster has.
-    surpassed: watch::Sender<Option<String>>,
+    /// The alarm text once a host has seen a higher Raft index than the cluster has.
+    behind_host: watch::Sender<Option<String>>,
 }
 
 impl Quarantine {
-    /// `damage` is what startup found: known before the first request is served.
+    /// `damage` describes corruption that was found at startup. If it is set, the node starts in quarantine.
     pub(crate) fn new(damage: Option<String>) -> Self {
         Self {
             why: watch::Sender::new(damage),
             rebuilds: Arc::default(),
             dispute: watch::Sender::new(None),
-            surpassed: watch::Sender::new(None),
+            behind_host: watch::Sender::new(None),
         }
     }
 
-    /// Why this node serves nothing now; none while it does.
+    /// The reason for the quarantine, or `None` if this node is not quarantined.
     pub(crate) fn why(&self) -> Option<String> {
         self.why.borrow().clone()
     }
 
-    /// Why, as it changes.
+    /// Watches the value of [`Self::why`].
     pub(crate) fn watch(&self) -> watch::Receiver<Option<String>> {
         self.why.subscribe()
     }
@@ -62,19 +66,20 @@ impl Quarantine {
         let mut why = self.why.subscribe();
         match why.wait_for(Option::is_some).await.map(|why| why.clone()) {
             Ok(Some(why)) => why,
-            // The sender is part of `self`.
+            // This cannot happen, because `self` owns the sender.
             Ok(None) | Err(_) => std::future::pending().await,
         }
     }
 
-    /// What an administrator has to settle, since no majority does.
+    /// An alarm about a problem that the nodes cannot repair without an administrator.
     pub(crate) fn dispute(&self) -> Option<String> {
-        self.dispute.borrow().clone().or_else(|| self.surpassed.borrow().clone())
+        self.dispute.borrow().clone().or_else(|| self.behind_host.borrow().clone())
     }
 
-    /// A host has seen more of this cluster, in this incarnation, than the cluster now has: the nodes' directories are older copies. New
-    /// placements get numbers that the host has already seen, so it starts none of them (P2). The alarm lasts until this process ends:
-    /// only a recovery helps.
+    /// Raises the alarm that `host` has seen the Raft index `seen`, although the log ends at `ends_at`. The
+    /// nodes must have been started from older copies of their data directories. New runners would get epoch
+    /// numbers that the host has already seen, so it would not start them (rule P2). Only `stratavored
+    /// recover` fixes this, so the alarm lasts until the process ends.
     pub(crate) fn alarm_if_behind_host(&self, host: &str, seen: u64, ends_at: u64, voters: usize) {
         let alone =
             "stop this node, run `stratavored recover --accept-loss --data-dir DIR`, and start it again";
@@ -85,7 +90,7 @@ impl Quarantine {
             "host {host} has seen this cluster at entry {seen}, and it ends at {ends_at}: its data directory is an older \
              copy, so launches will hang; {next}"
         );
-        if self.surpassed.send_replace(Some(text.clone())).is_none() {
+        if self.behind_host.send_replace(Some(text.clone())).is_none() {
             tracing::error!("{text}");
         }
     }
@@ -96,20 +101,20 @@ impl Quarantine {
     }
 
     /// # Errors
-    /// The reason, for a caller.
+    /// A message for the client if this node is quarantined.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.why()
             .map_or(Ok(()), |why| Err(format!("this node is quarantined and rebuilds its state: {why}")))
     }
 }
 
-/// What a look says.
+/// The result of one comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum DigestCheck {
-    Sound,
-    /// There was nothing to compare with yet.
+    Matches,
+    /// Too few digests were available to decide.
     Unknown,
-    /// Serve nothing; the state can be taken from any of these, best first.
+    /// This node's state is wrong. It can be copied from the nodes in `from`, best first.
     Quarantine {
         why: String,
         from: Vec<NodeId>,
@@ -117,12 +122,12 @@ enum DigestCheck {
     Alarm(String),
 }
 
-/// What one look sees.
+/// The inputs of one comparison.
 struct DigestSample {
     me: NodeId,
     /// All other members.
     peers: BTreeSet<NodeId>,
-    /// No other node has a vote: without this one nothing is served at all.
+    /// Whether this is the only voter, so that its quarantine would stop the whole cluster.
     sole_voter: bool,
     damage: Option<String>,
     report: DigestReport,
@@ -144,11 +149,11 @@ impl DigestSample {
                 report.index
             ));
         }
-        if report.agree.contains(&self.me) { DigestCheck::Sound } else { DigestCheck::Unknown }
+        if report.agree.contains(&self.me) { DigestCheck::Matches } else { DigestCheck::Unknown }
     }
 
-    /// The rows are not those that this node wrote, whatever other nodes have. Any peer's state is better: a peer whose own rows are
-    /// damaged cannot pass them on, because they do not match their digest.
+    /// Decides for a node whose stored rows are corrupt. Any peer's state is better than that. A peer cannot
+    /// pass on corrupt rows of its own, because they would not match their digest.
     fn damaged(&self, why: String) -> DigestCheck {
         if self.sole_voter && self.report.differ.is_empty() {
             return DigestCheck::Alarm(format!("{why}; no other node can give its state"));
@@ -163,12 +168,13 @@ impl DigestSample {
     }
 }
 
-fn begin(notes: &mut NodeNotes, why: &str) {
+fn report_quarantine(notes: &mut NodeNotes, why: &str) {
     tracing::error!(%why, "quarantined: no reads, no agents, no leadership until the state is rebuilt");
     notes.add(NodeNote::Quarantined, why.to_owned());
 }
 
-/// The loop of one node.
+/// The task that compares digests, and starts and ends this node's quarantine.
+// RENAME: QuarantineGuard
 pub(crate) struct Guard {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
@@ -181,17 +187,17 @@ impl Guard {
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut notes = NodeNotes::new(self.node, self.raft.clone());
         if let Some(why) = self.quarantine.why() {
-            begin(&mut notes, &why);
+            report_quarantine(&mut notes, &why);
             self.enter(&why).await;
         }
-        let mut looks = 0_u32;
+        let mut checks = 0_u32;
         loop {
             let pause = tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                pause = self.look(looks, &mut notes) => pause,
+                pause = self.check_once(checks, &mut notes) => pause,
             };
-            // The quick retries in between do not bring the scrub forward.
-            looks = looks.wrapping_add(u32::from(pause == PERIOD));
+            // Count only the regular checks, so that quick retries do not make scrubs more frequent.
+            checks = checks.wrapping_add(u32::from(pause == PERIOD));
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = tokio::time::sleep(pause) => {}
@@ -199,14 +205,14 @@ impl Guard {
         }
     }
 
-    async fn look(&self, looks: u32, notes: &mut NodeNotes) -> Duration {
-        let pause = self.compare(looks, notes).await;
+    async fn check_once(&self, checks: u32, notes: &mut NodeNotes) -> Duration {
+        let pause = self.compare(checks, notes).await;
         notes.tell().await;
         pause
     }
 
-    async fn compare(&self, looks: u32, notes: &mut NodeNotes) -> Duration {
-        if looks % SCRUB_EVERY == SCRUB_EVERY - 1
+    async fn compare(&self, checks: u32, notes: &mut NodeNotes) -> Duration {
+        if checks % SCRUB_EVERY == SCRUB_EVERY - 1
             && let Err(error) = self.raft.scrub().await
         {
             tracing::warn!(%error, "the state could not be read completely");
@@ -219,9 +225,9 @@ impl Guard {
         let sole_voter = view.voters().all(|voter| voter == self.node);
         let report = self.raft.compare_digests().await;
         let peers = view.members.iter().map(|member| member.node).filter(|node| *node != self.node).collect();
-        let seen = DigestSample { me: self.node, peers, sole_voter, damage, report };
-        match seen.verdict() {
-            DigestCheck::Sound => {
+        let sample = DigestSample { me: self.node, peers, sole_voter, damage, report };
+        match sample.verdict() {
+            DigestCheck::Matches => {
                 self.quarantine.dispute.send_replace(None);
                 self.lift();
                 PERIOD
@@ -235,7 +241,7 @@ impl Guard {
             DigestCheck::Quarantine { why, from } => {
                 self.quarantine.dispute.send_replace(None);
                 if self.quarantine.why().is_none() {
-                    begin(notes, &why);
+                    report_quarantine(notes, &why);
                 }
                 self.enter(&why).await;
                 self.rebuild(&from, notes).await;
@@ -270,7 +276,7 @@ impl Guard {
         }
     }
 
-    /// The next comparison after a rebuild finds the states equal.
+    /// Ends the quarantine, if there is one. Called when a comparison finds this node in the majority.
     fn lift(&self) {
         if self.quarantine.why.send_replace(None).is_some() {
             self.raft.set_may_lead(true);
@@ -295,7 +301,7 @@ mod tests {
         }
     }
 
-    fn seen(me: u64, voters: &[u64], damage: Option<&str>, report: DigestReport) -> DigestSample {
+    fn sample(me: u64, voters: &[u64], damage: Option<&str>, report: DigestReport) -> DigestSample {
         let peers = voters.iter().filter(|voter| **voter != me).map(|voter| NodeId(*voter)).collect();
         DigestSample {
             me: NodeId(me),
@@ -308,26 +314,26 @@ mod tests {
 
     #[test]
     fn p24_only_the_minority_is_quarantined_and_rebuilds_from_the_majority() {
-        let at = |me| seen(me, &[1, 2, 3], None, report(&[1, 2], &[3], false)).verdict();
-        assert_eq!(at(1), DigestCheck::Sound);
-        let DigestCheck::Quarantine { from, .. } = at(3) else { panic!("served on") };
+        let at = |me| sample(me, &[1, 2, 3], None, report(&[1, 2], &[3], false)).verdict();
+        assert_eq!(at(1), DigestCheck::Matches);
+        let DigestCheck::Quarantine { from, .. } = at(3) else { panic!("not quarantined") };
         assert_eq!(from, [NodeId(1), NodeId(2)]);
     }
 
     #[test]
     fn p24_without_a_majority_there_is_an_alarm_only() {
-        let verdict = seen(1, &[1, 2, 3], None, report(&[], &[], true)).verdict();
+        let verdict = sample(1, &[1, 2, 3], None, report(&[], &[], true)).verdict();
         assert!(matches!(verdict, DigestCheck::Alarm(_)));
     }
 
     #[test]
-    fn p24_silence_is_no_verdict() {
-        assert_eq!(seen(1, &[1, 2, 3], None, report(&[], &[], false)).verdict(), DigestCheck::Unknown);
+    fn p24_without_answers_the_result_is_unknown() {
+        assert_eq!(sample(1, &[1, 2, 3], None, report(&[], &[], false)).verdict(), DigestCheck::Unknown);
     }
 
     #[test]
-    fn p24_damage_found_at_home_takes_any_peers_state_the_majoritys_first() {
-        let from = |report| match seen(3, &[1, 2, 3], Some("rows differ"), report).verdict() {
+    fn p24_local_damage_is_repaired_from_any_peer_preferring_the_majority() {
+        let from = |report| match sample(3, &[1, 2, 3], Some("rows differ"), report).verdict() {
             DigestCheck::Quarantine { from, .. } => from,
             other => panic!("{other:?}"),
         };
@@ -337,8 +343,8 @@ mod tests {
     }
 
     #[test]
-    fn p24_the_only_voter_serves_on_with_an_alarm() {
-        let verdict = seen(1, &[1], Some("rows differ"), report(&[1], &[], false)).verdict();
+    fn p24_the_only_voter_keeps_serving_with_an_alarm() {
+        let verdict = sample(1, &[1], Some("rows differ"), report(&[1], &[], false)).verdict();
         assert!(matches!(verdict, DigestCheck::Alarm(_)));
     }
 

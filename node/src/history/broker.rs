@@ -1,4 +1,5 @@
-//! The connection to RabbitMQ: a durable topic exchange, persistent messages, publisher confirms, `mandatory`.
+//! Publishes messages to RabbitMQ and reports what became of each. It declares a durable topic exchange,
+//! sends persistent messages with the `mandatory` flag, and uses publisher confirms.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -24,21 +25,21 @@ use crate::history::envelope::{message_id, rfc3339};
 use crate::history::error::HistoryError;
 use crate::history::key_queues::Message;
 
-/// A broker on the network answers within this time or counts as unavailable.
+/// The time limit for connecting, after which the broker counts as unavailable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SECTION: &str = "messaging.rabbitmq";
 
-/// A confirm takes milliseconds; this long without any is reported.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(30);
+/// A confirm normally takes milliseconds. If none arrives for this long, the broker is reported as stuck.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A blocked connection never answers a close.
+/// Closing needs a time limit, because a broker that blocks publishers never answers it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Seconds between heartbeats: a broker that hangs is noticed within two of them.
 const HEARTBEAT_SECONDS: u16 = 10;
 
-/// AMQP: kept on disk by durable queues.
+/// The AMQP delivery mode for messages that durable queues keep on disk.
 const PERSISTENT: u8 = 2;
 
 /// An open channel in confirm mode.
@@ -49,11 +50,11 @@ pub(crate) struct Broker {
     cluster: String,
     source: String,
     unconfirmed: Vec<Unconfirmed>,
-    /// Ids of messages that came back and whose confirm has not been seen yet.
+    /// The ids of messages that the broker has returned as unroutable, until their confirms are processed.
     returned: BTreeSet<String>,
-    /// Since when the next confirm has been awaited.
-    awaited: Instant,
-    /// The one queue that gets the messages, instead of the exchange.
+    /// When the wait for the next confirm began.
+    waiting_since: Instant,
+    /// If set, messages go only to this queue instead of the exchange.
     queue: Option<String>,
 }
 
@@ -66,26 +67,27 @@ struct Confirmed {
     confirmation: Confirmation,
 }
 
-/// The outcome of a message.
+/// A published message and its outcome.
 #[derive(Debug)]
 pub(crate) struct Settled {
     pub(crate) message: Message,
+    // RENAME: outcome
     pub(crate) fate: PublishOutcome,
 }
 
 /// The broker's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PublishOutcome {
-    /// Every queue that wants it has it.
+    /// Every matching queue has accepted the message.
     Routed,
-    /// No queue wants it.
+    /// No queue is bound to the message's routing key.
     Unrouted,
     /// A queue has not accepted it (nack); others may have.
     Refused,
 }
 
 impl Broker {
-    /// Connects, declares the exchange and asks for confirms.
+    /// Connects, declares the exchange and enables publisher confirms.
     ///
     /// # Errors
     /// What is wrong with the settings or the broker.
@@ -96,7 +98,7 @@ impl Broker {
     ) -> Result<Self, HistoryError> {
         let (connection, channel) = open(settings, true).await?;
         let exchange = settings.exchange.as_str().into();
-        let (unconfirmed, returned, awaited) = (Vec::new(), BTreeSet::new(), Instant::now());
+        let (unconfirmed, returned, waiting_since) = (Vec::new(), BTreeSet::new(), Instant::now());
         Ok(Self {
             connection,
             channel,
@@ -105,12 +107,13 @@ impl Broker {
             source,
             unconfirmed,
             returned,
-            awaited,
+            waiting_since,
             queue: None,
         })
     }
 
     /// Sends to this queue alone. The default exchange finds it by the header `BCC`, so messages keep their routing keys.
+    // RENAME: for_queue
     pub(crate) fn only_for(self, queue: &str) -> Self {
         Self { exchange: "".into(), queue: Some(queue.to_owned()), ..self }
     }
@@ -123,14 +126,15 @@ impl Broker {
                 "free what `rabbitmq-diagnostics alarms` names; messages wait until then",
             ));
         }
-        (!self.is_idle() && self.awaited.elapsed() > CONFIRM_WITHIN).then(no_confirms_error)
+        (!self.is_idle() && self.waiting_since.elapsed() > CONFIRM_TIMEOUT).then(no_confirms_error)
     }
 
-    /// Sends a message as soon as [`Self::settled`] is awaited, which also returns its outcome. Messages do not wait for each other: the
-    /// client finishes one only when its bytes are written.
+    /// Queues a message. It is sent while [`Self::settled`] is awaited, which also returns its outcome. Each
+    /// message gets its own future, because lapin completes a publish only after writing its bytes, and
+    /// messages should not wait for each other.
     pub(crate) fn publish(&mut self, message: Message) {
         if self.is_idle() {
-            self.awaited = Instant::now();
+            self.waiting_since = Instant::now();
         }
         let id = message_id(&self.cluster, message.id);
         let properties = self.properties(&message, &id);
@@ -145,7 +149,8 @@ impl Broker {
         }));
     }
 
-    /// CloudEvents 1.0, binary mode: attributes as headers, the event as JSON in the body.
+    /// Builds the properties of a CloudEvents 1.0 message in binary mode, which has the event's attributes in
+    /// the headers.
     fn properties(&self, message: &Message, id: &str) -> BasicProperties {
         let mut headers = FieldTable::default();
         let time = rfc3339(Millis(message.occurred_at_ms));
@@ -158,7 +163,8 @@ impl Broker {
             ("time", &time),
         ];
         for (name, value) in attributes {
-            // The binding prefers the underscore, which JMS selectors need; consumers of the first release read the colon.
+            // Each header is sent in two spellings. The CloudEvents AMQP binding prefers the underscore,
+            // which JMS selectors need, and consumers of the first release read the colon.
             for separator in ['_', ':'] {
                 headers.insert(
                     format!("cloudEvents{separator}{name}").into(),
@@ -180,51 +186,55 @@ impl Broker {
             .with_headers(headers)
     }
 
-    /// Waits for messages whose outcome is known.
+    /// Waits until the outcome of at least one message is known, and returns all such messages.
     ///
     /// # Errors
-    /// The channel is gone, and with it everything that is unconfirmed.
+    /// The channel has failed. The outcome of all unconfirmed messages is then unknown.
     pub(crate) async fn settled(&mut self) -> Result<Vec<Settled>, lapin::Error> {
         poll_fn(|context| self.poll_settled(context)).await
     }
 
-    /// P28: the broker also confirms a message that it has returned. The client attaches a returned message to an arbitrary confirm of
-    /// the same frame, so it is matched by its id here, and only once the frame is fully processed and has brought nothing new.
+    /// Collects the confirms that have arrived. The broker also confirms a message that it has returned as
+    /// unroutable (rule P28 in docs/protocol.md), and lapin may attach the returned message to any confirm of
+    /// the same AMQP frame. So returns are matched by message id, and outcomes are decided only after a pass
+    /// that finds no new confirm.
     fn poll_settled(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<Settled>, lapin::Error>> {
-        let mut known = Vec::new();
+        let mut confirms_seen = Vec::new();
         loop {
-            let before = known.len();
+            let before = confirms_seen.len();
             let mut at = 0;
             while at < self.unconfirmed.len() {
                 match self.unconfirmed[at].as_mut().poll(context) {
                     Poll::Pending => at += 1,
                     Poll::Ready(confirmed) => {
                         drop(self.unconfirmed.swap_remove(at));
-                        known.push(self.note(confirmed?));
+                        confirms_seen.push(self.record_confirm(confirmed?));
                     }
                 }
             }
-            if known.len() == before {
+            if confirms_seen.len() == before {
                 break;
             }
             self.finish_frame();
         }
-        if known.is_empty() {
+        if confirms_seen.is_empty() {
             return Poll::Pending;
         }
-        self.awaited = Instant::now();
-        let settled = known.into_iter().map(|(id, message, nacked)| self.judge(&id, message, nacked));
+        self.waiting_since = Instant::now();
+        let settled =
+            confirms_seen.into_iter().map(|(id, message, nacked)| self.settle(&id, message, nacked));
         Poll::Ready(Ok(settled.collect()))
     }
 
-    /// Waits until the client has processed the confirms of one frame: it holds a lock meanwhile, which the first poll of this call
-    /// takes too.
+    /// Blocks until lapin has processed all confirms of the current frame. lapin holds a lock during that,
+    /// and polling `wait_for_confirms` once takes the same lock.
     fn finish_frame(&self) {
         drop(self.channel.wait_for_confirms().now_or_never());
     }
 
-    /// Records which message was returned with this confirmation, and whether it was a refusal.
-    fn note(&mut self, confirmed: Confirmed) -> (String, Message, bool) {
+    /// Records the id of any returned message that is attached to this confirm. Returns the confirmed message
+    /// with its id, and whether it was a nack.
+    fn record_confirm(&mut self, confirmed: Confirmed) -> (String, Message, bool) {
         let Confirmed { id, message, confirmation } = confirmed;
         let refused = confirmation.is_nack();
         if let Some(returned) = confirmation.take_message() {
@@ -234,7 +244,7 @@ impl Broker {
         (id, message, refused)
     }
 
-    fn judge(&mut self, id: &str, message: Message, nacked: bool) -> Settled {
+    fn settle(&mut self, id: &str, message: Message, nacked: bool) -> Settled {
         let returned = self.returned.remove(id);
         let fate = match (returned, nacked) {
             (true, _) => PublishOutcome::Unrouted,
@@ -249,14 +259,14 @@ impl Broker {
         self.unconfirmed.is_empty()
     }
 
-    /// Says goodbye.
+    /// Closes the connection.
     pub(crate) async fn close(self) {
-        // It is going anyway.
+        // Errors do not matter, since the connection is dropped anyway.
         tokio::time::timeout(CLOSE_TIMEOUT, self.connection.close(200, "done".into())).await.ok();
     }
 }
 
-/// A connection and a channel to the exchange, which is declared.
+/// Opens a connection and a channel, and declares the exchange.
 ///
 /// # Errors
 /// See [`explain`].
@@ -267,24 +277,27 @@ pub(crate) async fn open(settings: &Rabbitmq, confirms: bool) -> Result<(Connect
         None => None,
     };
     let ports = settings.ports();
-    let within = CONNECT_TIMEOUT / ports.len() as u32;
-    let mut absent = None;
+    let timeout_per_port = CONNECT_TIMEOUT / ports.len() as u32;
+    let mut first_error = None;
     for port in ports {
         let settings = &Rabbitmq { port, ..settings.clone() };
-        let why = match tokio::time::timeout(within, Box::pin(declare(settings, ca.clone(), confirms))).await
-        {
-            Ok(Ok(opened)) => return Ok(opened),
-            Ok(Err(error)) if is_absence(&error) => explain(&error, settings),
-            Ok(Err(error)) => return Err(explain(&error, settings)),
-            Err(_) => away(settings, "it does not answer"),
-        };
-        absent.get_or_insert(why);
+        let why =
+            match tokio::time::timeout(timeout_per_port, Box::pin(declare(settings, ca.clone(), confirms)))
+                .await
+            {
+                Ok(Ok(opened)) => return Ok(opened),
+                Ok(Err(error)) if is_unreachable(&error) => explain(&error, settings),
+                Ok(Err(error)) => return Err(explain(&error, settings)),
+                Err(_) => unreachable_error(settings, "it does not answer"),
+            };
+        first_error.get_or_insert(why);
     }
-    Err(absent.unwrap_or_else(|| away(settings, "it does not answer")))
+    Err(first_error.unwrap_or_else(|| unreachable_error(settings, "it does not answer")))
 }
 
-/// Nothing listens there; a failed handshake shows as invalid data.
-fn is_absence(error: &lapin::Error) -> bool {
+/// Whether nothing listens on the port. A failed TLS handshake is an I/O error too, but of the kind
+/// `InvalidData`.
+fn is_unreachable(error: &lapin::Error) -> bool {
     matches!(error.kind(), ErrorKind::IOError(error) if error.kind() != std::io::ErrorKind::InvalidData)
 }
 
@@ -330,32 +343,32 @@ fn uri(settings: &Rabbitmq) -> AMQPUri {
     }
 }
 
-fn place(settings: &Rabbitmq) -> String {
+fn host_port(settings: &Rabbitmq) -> String {
     format!("{}:{}", settings.host.as_deref().unwrap_or_default(), settings.port)
 }
 
-fn away(settings: &Rabbitmq, why: &str) -> HistoryError {
+fn unreachable_error(settings: &Rabbitmq, why: &str) -> HistoryError {
     HistoryError::new(
-        format!("no RabbitMQ broker at {}: {why}", place(settings)),
+        format!("no RabbitMQ broker at {}: {why}", host_port(settings)),
         "start it, or correct messaging.rabbitmq.host, .port and .tls; messages wait until then",
     )
 }
 
-/// What an error of the driver or the broker means here.
+/// Turns an error from lapin or the broker into a message and a next step for the operator.
 pub(crate) fn explain(error: &lapin::Error, settings: &Rabbitmq) -> HistoryError {
-    let server = format!("RabbitMQ at {}", place(settings));
+    let server = format!("RabbitMQ at {}", host_port(settings));
     if let Some(problem) = endpoint::bad_certificate(SECTION, &server, &error.to_string()) {
         return problem;
     }
     let refusal = match error.kind() {
         ErrorKind::ProtocolError(refusal) => refusal,
-        ErrorKind::IOError(error) => return away(settings, &error.to_string()),
-        _ => return away(settings, &error.to_string()),
+        ErrorKind::IOError(error) => return unreachable_error(settings, &error.to_string()),
+        _ => return unreachable_error(settings, &error.to_string()),
     };
-    let said = refusal.get_message();
+    let reason = refusal.get_message();
     let (what, next) = match refusal.kind() {
         AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED)
-            if said.as_str().to_lowercase().contains("login") =>
+            if reason.as_str().to_lowercase().contains("login") =>
         {
             (
                 format!("RabbitMQ refuses user {:?} or the password", settings.user),
@@ -363,19 +376,19 @@ pub(crate) fn explain(error: &lapin::Error, settings: &Rabbitmq) -> HistoryError
             )
         }
         AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED) => (
-            format!("user {:?} lacks a permission: {said}", settings.user),
+            format!("user {:?} lacks a permission: {reason}", settings.user),
             "rabbitmqctl set_permissions: configure and write on the exchange",
         ),
         AMQPErrorKind::Hard(AMQPHardError::NOTALLOWED) => (
-            format!("RabbitMQ does not let user {:?} into vhost {}: {said}", settings.user, settings.vhost),
+            format!("RabbitMQ does not let user {:?} into vhost {}: {reason}", settings.user, settings.vhost),
             "correct messaging.rabbitmq.vhost, or rabbitmqctl add_vhost and set_permissions",
         ),
         AMQPErrorKind::Soft(AMQPSoftError::PRECONDITIONFAILED) => (
-            format!("exchange {} is of another kind: {said}", settings.exchange),
+            format!("exchange {} is of another kind: {reason}", settings.exchange),
             "delete it, or set messaging.rabbitmq.exchange to a name that is free",
         ),
         _ => (
-            format!("RabbitMQ ends the connection: {said}"),
+            format!("RabbitMQ ends the connection: {reason}"),
             "see the broker's log; messages wait until then",
         ),
     };

@@ -1,4 +1,9 @@
-//! Follows the audit chain through events in the order of their ids, and names the first that breaks it. Pure.
+//! Verifies the *audit chain*. Each event has a *link*, a hash of the event and of the previous event's link,
+//! so altering or removing an event breaks the chain. The caller feeds in events in the order of their ids.
+//! There is no I/O here.
+//!
+//! Events from before the chain was introduced have no link. A restore starts a new *incarnation* of the
+//! cluster, whose first event continues from the last event of the backup.
 
 use std::collections::VecDeque;
 
@@ -7,49 +12,52 @@ use stratavore_model::{BEGINNING, EventId, Link, RecordedEvent};
 /// Where the chain breaks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Break {
-    /// This one is not as it was written.
+    /// This event differs from what the cluster wrote.
     Altered(EventId),
-    /// Between the two is, or was, something else; `after` is none at the beginning.
+    /// `before` does not follow from `after`: an event between them is missing, or one was altered. `after`
+    /// is `None` at the start.
     Missing { after: Option<EventId>, before: EventId },
 }
 
-/// What the next event may follow.
+/// The link from which the next event must continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Predecessor {
-    /// Verification begins in the middle.
+    /// Any link, because verification starts in the middle of the chain.
     Anything,
     Link(Link),
-    /// The first event of an incarnation: it continues from where its backup was made.
+    /// One of these links. Used for the first event of an incarnation, since it is not known exactly where
+    /// its backup ended.
     OneOf(Vec<Link>),
 }
 
-/// The chain so far.
+/// The state of one verification.
 #[derive(Debug)]
 pub(crate) struct Chain {
     before: Predecessor,
-    /// An event with a link has come, so all that follow have one.
+    /// Whether an event with a link has been seen. All later events must have one.
     begun: bool,
     incarnation: u64,
-    /// Events that must be there, in order, with their links.
-    known: VecDeque<(EventId, Option<Link>)>,
+    /// Events that must still appear, in order, with the links that they must have.
+    expected: VecDeque<(EventId, Option<Link>)>,
     pub(crate) first: Option<EventId>,
     pub(crate) last: Option<EventId>,
     pub(crate) events: u64,
-    /// Without link, from before the chain.
+    /// How many events had no link, because they are older than the chain.
     pub(crate) uncovered: u64,
 }
 
 impl Chain {
-    /// Starts at an event that follows this link, or whose chain has not begun.
+    /// Starts a verification whose first event follows `link`. With `None` it starts at or before the
+    /// beginning of the chain.
     pub(crate) fn after(
         link: Option<Link>,
-        known: impl IntoIterator<Item = (EventId, Option<Link>)>,
+        expected: impl IntoIterator<Item = (EventId, Option<Link>)>,
     ) -> Self {
         Self {
             before: Predecessor::Link(link.unwrap_or(BEGINNING)),
             begun: link.is_some(),
             incarnation: u64::MAX,
-            known: known.into_iter().collect(),
+            expected: expected.into_iter().collect(),
             first: None,
             last: None,
             events: 0,
@@ -57,29 +65,32 @@ impl Chain {
         }
     }
 
-    /// From somewhere in the middle.
-    pub(crate) fn anywhere(known: impl IntoIterator<Item = (EventId, Option<Link>)>) -> Self {
-        Self { before: Predecessor::Anything, ..Self::after(None, known) }
+    /// Starts a verification that accepts its first event's link unchecked.
+    pub(crate) fn anywhere(expected: impl IntoIterator<Item = (EventId, Option<Link>)>) -> Self {
+        Self { before: Predecessor::Anything, ..Self::after(None, expected) }
     }
 
-    /// Whether `id` is of another incarnation than what came before it.
+    /// Whether `id` belongs to a later incarnation than the previous event.
+    // RENAME: starts_new_incarnation
     pub(crate) fn is_raised_by(&self, id: EventId) -> bool {
         self.incarnation < id.incarnation
     }
 
-    /// The next event continues from one of these links, or begins the chain.
+    /// Allows the next event to continue from one of `links`, or to begin the chain.
+    // RENAME: allow_predecessors
     pub(crate) fn branches(&mut self, mut links: Vec<Link>) {
-        // An incarnation that was over before Postgres saw it has no cursor to name its end.
+        // Also allow the last link seen. `links` misses it if that incarnation ended before its progress was
+        // recorded in Postgres.
         if let Predecessor::Link(last) = self.before {
             links.push(last);
         }
         self.before = Predecessor::OneOf(links);
     }
 
-    /// The events here were lost, and the cluster recorded that.
+    /// Skips a recorded gap: the events just before `before` were lost, and the last of them had `link`.
     ///
     /// # Errors
-    /// A gap without link where the chain had begun.
+    /// The gap has no link although the chain has begun.
     pub(crate) fn gap(&mut self, before: EventId, link: Option<Link>) -> Result<(), Break> {
         match link {
             Some(link) => (self.before, self.begun) = (Predecessor::Link(link), true),
@@ -90,7 +101,7 @@ impl Chain {
         Ok(())
     }
 
-    /// Takes the next event.
+    /// Verifies the next event.
     ///
     /// # Errors
     /// The chain breaks before or at it.
@@ -109,8 +120,8 @@ impl Chain {
                 (self.before, self.begun) = (Predecessor::Link(link), true);
             }
         }
-        if self.known.front().is_some_and(|(id, _)| *id == event.id)
-            && self.known.pop_front().is_some_and(|(_, link)| link != event.link)
+        if self.expected.front().is_some_and(|(id, _)| *id == event.id)
+            && self.expected.pop_front().is_some_and(|(_, link)| link != event.link)
         {
             return Err(Break::Altered(event.id));
         }
@@ -120,12 +131,12 @@ impl Chain {
         Ok(())
     }
 
-    /// There are no more.
+    /// Finishes the verification.
     ///
     /// # Errors
     /// An expected event has not come.
     pub(crate) fn end(&self) -> Result<(), Break> {
-        match self.known.back() {
+        match self.expected.back() {
             Some((missing, _)) => Err(Break::Missing { after: self.last, before: *missing }),
             None => Ok(()),
         }
@@ -142,7 +153,7 @@ impl Chain {
     }
 
     fn expect(&self, id: EventId) -> Result<(), Break> {
-        match self.known.front() {
+        match self.expected.front() {
             Some((missing, _)) if *missing < id => Err(Break::Missing { after: self.last, before: id }),
             _ => Ok(()),
         }
@@ -155,7 +166,7 @@ mod tests {
     use crate::history::sample::event;
     use stratavore_model::EventKind;
 
-    /// Two without links, then eight of a chain.
+    /// Ten events: two without links, then eight that form a chain.
     fn log() -> Vec<RecordedEvent> {
         let mut before = BEGINNING;
         let mut events: Vec<_> = (1..=10).map(|index| event(index, EventKind::QuotaSet)).collect();
@@ -177,7 +188,7 @@ mod tests {
         events.last().map(|event| (event.id, event.link))
     }
 
-    fn broken(events: &[RecordedEvent]) -> Break {
+    fn break_in(events: &[RecordedEvent]) -> Break {
         verified(Chain::after(None, end(&log())), events).unwrap_err()
     }
 
@@ -198,22 +209,22 @@ mod tests {
         let id = |at: usize| log[at].id;
         let mut changed = log.clone();
         changed[5].reason = "another".into();
-        assert_eq!(broken(&changed), Break::Missing { after: Some(id(4)), before: id(5) });
+        assert_eq!(break_in(&changed), Break::Missing { after: Some(id(4)), before: id(5) });
         let mut changed = log.clone();
         changed[5].link = None;
-        assert_eq!(broken(&changed), Break::Altered(id(5)));
+        assert_eq!(break_in(&changed), Break::Altered(id(5)));
         let mut changed = log.clone();
         changed.remove(5);
-        assert_eq!(broken(&changed), Break::Missing { after: Some(id(4)), before: id(6) });
+        assert_eq!(break_in(&changed), Break::Missing { after: Some(id(4)), before: id(6) });
         let mut changed = log.clone();
         changed.swap(5, 7);
-        assert_eq!(broken(&changed), Break::Missing { after: Some(id(4)), before: id(7) });
-        assert_eq!(broken(&log[..9]), Break::Missing { after: Some(id(8)), before: id(9) });
-        assert_eq!(broken(&log[3..]), Break::Missing { after: None, before: id(3) });
+        assert_eq!(break_in(&changed), Break::Missing { after: Some(id(4)), before: id(7) });
+        assert_eq!(break_in(&log[..9]), Break::Missing { after: Some(id(8)), before: id(9) });
+        assert_eq!(break_in(&log[3..]), Break::Missing { after: None, before: id(3) });
     }
 
     #[test]
-    fn a_gap_goes_on_where_it_says_and_a_branch_where_its_backup_was_made() {
+    fn the_chain_continues_after_a_recorded_gap_and_after_a_restore() {
         let log = log();
         let mut chain = verified(Chain::after(None, None), &log[..4]).unwrap();
         chain.gap(log[7].id, log[6].link).unwrap();

@@ -1,4 +1,8 @@
-//! Checks Postgres and RabbitMQ from this node, now: for `stratavore test` and `stratavore health`.
+//! On-demand operations on Postgres and RabbitMQ: the connection checks behind `stratavore test`, `stratavore
+//! health` and `--config-check`, a lookup for `restore`, and `stratavore history rebuild`.
+//!
+//! The leader copies (*projects*) events into Postgres, and stores its position there in a *cursor* row. The
+//! cluster's *incarnation* is a counter that each restore raises.
 
 use std::time::Duration;
 
@@ -14,15 +18,17 @@ use crate::history::schema::{self, NEWEST};
 use crate::history::store;
 use crate::program::exit::{Code, Failure};
 
-/// A caller is waiting for the answer, so a lock on a table is not waited out.
-const WITHIN: Duration = Duration::from_secs(8);
+/// The time limit of a check. It is short because a caller is waiting.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What a look found.
+/// The result of checking one server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Finding {
     /// Not configured.
     Off(String),
+    // RENAME: Healthy
     Well(String),
+    // RENAME: Failed
     Bad(HistoryError),
 }
 
@@ -48,8 +54,9 @@ pub async fn servers(config: &Config) -> Result<String, Failure> {
     Err(Failure::saying(Code::Usage, what.join("; "), next))
 }
 
-/// The first incarnation of a cluster that Postgres has not seen, so that a second restore of one backup has ids of its own.
-/// 0 when Postgres cannot say: a restore never depends on it.
+/// The lowest incarnation above all that Postgres has seen of this cluster, so that two restores of one
+/// backup get different event ids. Returns 0 if Postgres is unavailable, since a restore must not depend on
+/// it.
 pub(crate) async fn unused_incarnation(config: &Config, cluster: &str) -> u64 {
     let settings = &config.database.postgresql;
     if !settings.is_configured() {
@@ -59,7 +66,7 @@ pub(crate) async fn unused_incarnation(config: &Config, cluster: &str) -> u64 {
         let cursors = store::cursors(&mut Database::connect(settings).await.ok()?).await.ok()?;
         cursors.iter().filter(|row| row.cluster == cluster).map(|row| row.incarnation + 1).max()
     });
-    tokio::time::timeout(WITHIN, asking).await.ok().flatten().unwrap_or(0)
+    tokio::time::timeout(CHECK_TIMEOUT, asking).await.ok().flatten().unwrap_or(0)
 }
 
 impl History {
@@ -84,7 +91,7 @@ impl History {
             database.close().await;
             Ok::<_, Fault>(found)
         });
-        match tokio::time::timeout(WITHIN, checked).await {
+        match tokio::time::timeout(CHECK_TIMEOUT, checked).await {
             Ok(Ok(found)) => Finding::Well(found),
             Ok(Err(fault)) => Finding::Bad(fault.explain(settings)),
             Err(_) => Finding::Bad(super::database::silent(settings)),
@@ -106,7 +113,9 @@ impl History {
         }
     }
 
-    /// Has the tables seeded again. `caught_up` says whether this node has applied all that is committed.
+    /// Has the tables in Postgres refilled from the replicated state. `take_over` allows taking the database
+    /// from another copy of this cluster. `caught_up` resolves to true once this node has applied everything
+    /// that is committed.
     ///
     /// # Errors
     /// What is wrong with the settings or the server, or that there is no history yet.
@@ -125,7 +134,8 @@ impl History {
         }
         let projector = Projector::new(self, raft.clone());
         let attempt = Box::pin(projector.connect()).await.map_err(|fault| fault.explain(settings))?;
-        // After the cursor was read: a node that lags would take its own leader's rows for another copy's.
+        // Catch up only after reading the cursor. A lagging node would mistake its own leader's rows for
+        // those of another copy of the cluster.
         if !caught_up.await {
             return Err(HistoryError::new(
                 "no quorum confirms this node's history",

@@ -1,6 +1,6 @@
-//! Crash points between an event and its delivered mark, so that tests of real processes can kill the node between any two steps.
+//! Lets tests kill the node between any two steps of exporting an event to Postgres and RabbitMQ.
 
-/// What has just been done.
+/// The step that has just been completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CrashPoint {
     CursorMoved,
@@ -11,17 +11,18 @@ pub(crate) enum CrashPoint {
     Marked,
 }
 
-/// In a debug build: ends the process as `kill -9` would, when the environment says so. Otherwise nothing.
+/// In a debug build, kills the process with SIGKILL if an environment variable names this step. Does nothing
+/// in a release build.
 pub(crate) fn reached(step: CrashPoint) {
     #[cfg(debug_assertions)]
-    death::at(step);
+    crash::at(step);
     #[cfg(not(debug_assertions))]
     let _ = step;
 }
 
 /// Not part of a release build.
 #[cfg(debug_assertions)]
-mod death {
+mod crash {
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -29,7 +30,8 @@ mod death {
 
     use super::CrashPoint;
 
-    /// `Committed:3`: dies when that step is reached for the third time.
+    /// With the value `Committed:3`, for example, the process is killed when it reaches that step for the
+    /// third time.
     const VARIABLE: &str = "STRATAVORE_TEST_DIE_AT_STEP";
 
     static WANTED: LazyLock<Option<(String, u64)>> = LazyLock::new(|| {

@@ -1,13 +1,20 @@
-//! P27: decides where projection resumes, from the state of Postgres and the event log. Pure; it stops on any doubt and never skips.
+//! Decides where the *projector*, which copies events to Postgres, starts after connecting. It compares the
+//! *cursor*, the row in Postgres that names the last copied event, with this node's event log. In doubt it
+//! stops rather than skip events (rule P27 in docs/protocol.md). There is no I/O here.
+//!
+//! Each restore raises the cluster's *incarnation*, and each incarnation has its own cursor. An event's
+//! *link* is a hash over all events up to it, so different links for one id reveal that another copy of the
+//! cluster wrote the row.
 
 use stratavore_model::{EventId, Link};
 
 use crate::history::error::HistoryError;
 
-/// A projector touches its cursor every five seconds. One that has not for this long is taken to be gone.
+/// A running projector updates its cursor every five seconds. After this long without an update, it counts as
+/// gone.
 const GONE_AFTER_MS: u64 = 20_000;
 
-/// The next step wherever two copies of a cluster meet in one database.
+/// The advice for the operator when two copies of a cluster use one database.
 pub(crate) const TAKE_OVER: &str = "run `stratavore history rebuild --take-over` on the one that is to keep the database; \
     stop the other, or give it a database of its own";
 
@@ -20,63 +27,67 @@ pub(crate) struct CursorRow {
     pub(crate) at: EventId,
     /// That event's link: the head of the audit chain in Postgres.
     pub(crate) link: Option<Link>,
-    /// For an abandoned branch: the last index that is still part of this history.
+    /// Set if a restore has undone the later events of this incarnation: the last Raft index that is still
+    /// valid.
     pub(crate) abandoned_after: Option<u64>,
-    /// Somebody asked for the tables to be seeded again.
+    /// Whether an operator has asked for the tables to be refilled from the state.
     pub(crate) rebuild_requested: bool,
-    /// Since its projector last touched it.
+    /// The time since the row was last updated.
     pub(crate) silent_ms: u64,
 }
 
-/// What this node's event log holds.
+/// What this node knows about its own event log and about the cursor's place in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogFacts {
     pub(crate) incarnation: u64,
     /// The oldest kept event.
     pub(crate) oldest: EventId,
     /// The last trimmed event, if any.
+    // RENAME: trimmed_upto
     pub(crate) cut_upto: Option<EventId>,
-    /// Since this incarnation began.
+    /// The time since this incarnation began.
     pub(crate) age_ms: u64,
-    /// Whether the event that the cursor names is on this history.
+    /// Whether the log has the cursor's event, or that event is the last one trimmed.
     pub(crate) has_cursor: bool,
-    /// Whether it is there under another link: the histories diverged before it.
+    /// Whether that event has a different link here, which means that the histories diverged.
     pub(crate) other_link: bool,
     /// Whether everything up to the cursor's index is applied here.
     pub(crate) applied_cursor: bool,
-    /// P26: a person discarded the unprojected events up to here.
+    /// An operator has discarded the events up to here that were not yet copied (rule P26).
     pub(crate) dropped: Option<EventId>,
 }
 
 impl LogFacts {
-    /// Whether events after `at` are gone.
+    /// Whether events after `at` have been trimmed.
+    // RENAME: is_trimmed_after
     pub(crate) fn is_cut_behind(&self, at: EventId) -> bool {
         self.cut_upto.is_some_and(|cut| at < cut)
     }
 }
 
-/// How to go on.
+/// How the projector starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Begin {
-    /// Behind the cursor.
+    /// Continue after the cursor.
     Resume,
 
-    /// An empty history: seed it and begin with the oldest kept event.
+    /// The database is empty: fill the tables from the state, and start with the oldest kept event.
     First,
-    /// A person asked for new tables, or discarded events; `gap`: events after the cursor are gone.
+    /// Refill the tables, because an operator asked for that or discarded events. `gap` is true if events
+    /// after the cursor are lost.
     Rebuild { gap: bool },
-    /// The incarnation was raised, and the previous cluster is gone.
+    /// This cluster was restored, and the one that used the database before is gone.
     TakeOver,
-    /// Not now; if it is stalled, a person has to decide.
+    /// Do not start now. If the error is `stalled`, an operator must act.
     Stop(HistoryError),
 }
 
-/// The row that is being written, if there is one: that of the newest incarnation.
+/// The cursor in use: that of the newest incarnation that is not abandoned.
 pub(crate) fn active(rows: &[CursorRow]) -> Option<&CursorRow> {
     rows.iter().filter(|row| row.abandoned_after.is_none()).max_by_key(|row| row.incarnation)
 }
 
-/// A database belongs to one cluster.
+/// Checks that the database has no cursor of another cluster.
 pub(crate) fn check_cluster(rows: &[CursorRow], cluster: &str) -> Result<(), HistoryError> {
     let Some(other) = rows.iter().find(|row| row.cluster != cluster) else { return Ok(()) };
     Err(HistoryError::stalled(
@@ -102,13 +113,14 @@ pub(crate) fn begin(rows: &[CursorRow], cluster: &str, log: &LogFacts) -> Begin 
             "restore the database from its backup, or begin with an empty one",
         )),
         Some(row) if is_ours(row, log) => resume(row, log),
-        Some(row) if row.incarnation < log.incarnation && !log.other_link => succeed(row, log),
-        Some(row) => Begin::Stop(foreign(row, log)),
+        Some(row) if row.incarnation < log.incarnation && !log.other_link => after_restore(row, log),
+        Some(row) => Begin::Stop(foreign_cursor_error(row, log)),
     }
 }
 
-/// After a restore. An original cluster that is still running may be production, and this one a trial.
-fn succeed(row: &CursorRow, log: &LogFacts) -> Begin {
+/// Decides whether a restored cluster may take over from an older incarnation. It must not while that one
+/// still runs, since the restore may be only a trial.
+fn after_restore(row: &CursorRow, log: &LogFacts) -> Begin {
     let old = row.incarnation;
     if row.silent_ms < log.age_ms {
         let what =
@@ -122,7 +134,7 @@ fn succeed(row: &CursorRow, log: &LogFacts) -> Begin {
     Begin::TakeOver
 }
 
-fn foreign(row: &CursorRow, log: &LogFacts) -> HistoryError {
+fn foreign_cursor_error(row: &CursorRow, log: &LogFacts) -> HistoryError {
     let CursorRow { at, incarnation, .. } = row;
     let what = if *incarnation > log.incarnation {
         format!("a restored copy of this cluster, incarnation {incarnation}, has taken the database over")
@@ -142,8 +154,8 @@ fn foreign(row: &CursorRow, log: &LogFacts) -> HistoryError {
 
 fn resume(row: &CursorRow, log: &LogFacts) -> Begin {
     let gap = log.is_cut_behind(row.at);
-    let given_up = gap && log.dropped.is_some_and(|dropped| row.at < dropped);
-    if row.rebuild_requested || given_up {
+    let was_discarded = gap && log.dropped.is_some_and(|dropped| row.at < dropped);
+    if row.rebuild_requested || was_discarded {
         return Begin::Rebuild { gap };
     }
     if log.has_cursor {
@@ -178,8 +190,8 @@ mod tests {
         }
     }
 
-    /// Everything since the first entry is kept, the cursor's event too.
-    fn whole() -> LogFacts {
+    /// A log that was never trimmed and contains the cursor's event.
+    fn complete_log() -> LogFacts {
         LogFacts {
             incarnation: 1,
             oldest: id(1, 1),
@@ -193,31 +205,32 @@ mod tests {
     }
 
     #[track_caller]
-    fn stops(begin: Begin) -> HistoryError {
+    fn expect_stop(begin: Begin) -> HistoryError {
         match begin {
             Begin::Stop(problem) => problem,
-            other => panic!("goes on with {other:?}"),
+            other => panic!("continues with {other:?}"),
         }
     }
 
     #[test]
-    fn p27_goes_on_behind_the_cursor_and_begins_where_there_is_none() {
-        assert_eq!(begin(&[], "c", &whole()), Begin::First);
-        assert_eq!(begin(&[row(1, id(1, 7))], "c", &whole()), Begin::Resume);
-        let behind = LogFacts { has_cursor: false, applied_cursor: false, ..whole() };
-        assert!(!stops(begin(&[row(1, id(1, 99))], "c", &behind)).stalled);
+    fn p27_projection_resumes_after_the_cursor_or_starts_without_one() {
+        assert_eq!(begin(&[], "c", &complete_log()), Begin::First);
+        assert_eq!(begin(&[row(1, id(1, 7))], "c", &complete_log()), Begin::Resume);
+        let behind = LogFacts { has_cursor: false, applied_cursor: false, ..complete_log() };
+        assert!(!expect_stop(begin(&[row(1, id(1, 99))], "c", &behind)).stalled);
     }
 
     #[test]
-    fn p27_older_than_what_is_kept_stops_and_names_the_rebuild() {
-        let cut = LogFacts { oldest: id(1, 50), cut_upto: Some(id(1, 49)), has_cursor: false, ..whole() };
-        let problem = stops(begin(&[row(1, id(1, 7))], "c", &cut));
+    fn p27_a_cursor_before_the_kept_events_stops_and_suggests_a_rebuild() {
+        let cut =
+            LogFacts { oldest: id(1, 50), cut_upto: Some(id(1, 49)), has_cursor: false, ..complete_log() };
+        let problem = expect_stop(begin(&[row(1, id(1, 7))], "c", &cut));
         assert!(problem.stalled && problem.next.contains("stratavore history rebuild"), "{problem}");
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };
         assert_eq!(begin(std::slice::from_ref(&asked), "c", &cut), Begin::Rebuild { gap: true });
-        assert_eq!(begin(&[asked], "c", &whole()), Begin::Rebuild { gap: false });
-        let given_up = LogFacts { dropped: Some(id(1, 49)), ..cut };
-        assert_eq!(begin(&[row(1, id(1, 7))], "c", &given_up), Begin::Rebuild { gap: true }, "P26");
+        assert_eq!(begin(&[asked], "c", &complete_log()), Begin::Rebuild { gap: false });
+        let was_discarded = LogFacts { dropped: Some(id(1, 49)), ..cut };
+        assert_eq!(begin(&[row(1, id(1, 7))], "c", &was_discarded), Begin::Rebuild { gap: true }, "P26");
         // The cursor's own event may be trimmed: nothing after it is missing.
         let just = LogFacts { has_cursor: true, ..cut };
         assert_eq!(begin(&[row(1, id(1, 49))], "c", &just), Begin::Resume);
@@ -225,25 +238,25 @@ mod tests {
 
     #[test]
     fn p27_a_cursor_that_is_not_on_our_history_stops() {
-        let elsewhere = LogFacts { has_cursor: false, ..whole() };
-        assert!(stops(begin(&[row(1, id(1, 7))], "c", &elsewhere)).what.contains("1.7.0"));
-        assert!(stops(begin(&[row(1, id(1, 7))], "other", &whole())).what.contains("cluster c"));
+        let elsewhere = LogFacts { has_cursor: false, ..complete_log() };
+        assert!(expect_stop(begin(&[row(1, id(1, 7))], "c", &elsewhere)).what.contains("1.7.0"));
+        assert!(expect_stop(begin(&[row(1, id(1, 7))], "other", &complete_log())).what.contains("cluster c"));
         let two = [row(2, id(2, 7)), CursorRow { abandoned_after: Some(5), ..row(1, id(1, 5)) }];
-        assert!(stops(begin(&two, "c", &whole())).what.contains("incarnation 2"));
+        assert!(expect_stop(begin(&two, "c", &complete_log())).what.contains("incarnation 2"));
     }
 
     #[test]
     fn p27_an_audit_head_that_is_not_on_our_history_stops_in_every_incarnation() {
-        let parted = LogFacts { other_link: true, ..whole() };
+        let parted = LogFacts { other_link: true, ..complete_log() };
         assert!(
-            stops(begin(&[row(1, id(1, 7))], "c", &parted))
+            expect_stop(begin(&[row(1, id(1, 7))], "c", &parted))
                 .what
                 .contains("another history up to event 1.7.0")
         );
         let raised = LogFacts { incarnation: 2, ..parted };
-        assert!(stops(begin(&[row(1, id(1, 7))], "c", &raised)).stalled);
+        assert!(expect_stop(begin(&[row(1, id(1, 7))], "c", &raised)).stalled);
         let asked = CursorRow { rebuild_requested: true, ..row(1, id(1, 7)) };
-        assert!(stops(begin(&[asked], "c", &parted)).stalled, "the other copy has asked");
+        assert!(expect_stop(begin(&[asked], "c", &parted)).stalled, "the other copy has asked");
     }
 
     #[test]
@@ -252,12 +265,15 @@ mod tests {
             begin(
                 &[CursorRow { silent_ms, ..row(1, id(1, 90)) }],
                 "c",
-                &LogFacts { incarnation: 2, age_ms, ..whole() },
+                &LogFacts { incarnation: 2, age_ms, ..complete_log() },
             )
         };
-        assert!(!stops(after(3000, 1000)).stalled);
+        assert!(!expect_stop(after(3000, 1000)).stalled);
         assert_eq!(after(GONE_AFTER_MS, 1000), Begin::TakeOver);
-        assert!(stops(after(500, 1000)).stalled);
-        assert!(stops(after(10 * GONE_AFTER_MS, 11 * GONE_AFTER_MS)).stalled, "an outage of production");
+        assert!(expect_stop(after(500, 1000)).stalled);
+        assert!(
+            expect_stop(after(10 * GONE_AFTER_MS, 11 * GONE_AFTER_MS)).stalled,
+            "the original ran after the restore"
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! The connection to Postgres: opened only after the server has passed all checks, or refused with the reason.
+//! A connection to Postgres, and the translation of its errors into advice for the operator.
 //!
-//! Nothing is kept in the session, since a pooler may give each transaction another one: every statement is unnamed and runs
-//! in a transaction, which brings its own settings.
+//! The connection keeps no session state, because a connection pooler may give each transaction a different
+//! session. So every statement is unnamed, and every transaction sets its own options.
 
 use std::io;
 use std::sync::Once;
@@ -16,13 +16,14 @@ use crate::history::{endpoint, sql};
 
 const SECTION: &str = "database.postgresql";
 
-/// A server on the network answers within this time or counts as unavailable.
+/// The time limit for connecting, after which the server counts as unavailable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A transaction that takes longer has lost its server.
+/// If a transaction takes longer than this, the server is assumed to be dead.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A batch takes milliseconds, and a transaction whose node has vanished must not keep its locks.
+/// Begins a transaction with server-side time limits, so that its locks are released if this node dies. A
+/// normal one takes milliseconds.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = '30s'; \
     SET LOCAL idle_in_transaction_session_timeout = '30s';";
 
@@ -36,7 +37,7 @@ pub(crate) fn statement(sql: impl SqlSafeStr) -> Statement {
 /// A connection to a primary.
 pub(crate) struct Database {
     connection: PgConnection,
-    /// What begins each transaction.
+    /// The SQL that begins each transaction.
     begin: String,
     /// Why `tls: prefer` continued without TLS although the server offers it.
     pub(crate) without_tls: Option<HistoryError>,
@@ -51,21 +52,22 @@ impl Database {
         match opening.await.map_err(|_| silent(settings))? {
             Ok((database, true)) => Ok(database),
             Ok((_, false)) => Err(HistoryError::new(
-                format!("Postgres at {} is a read-only replica", place(settings)),
+                format!("Postgres at {} is a read-only replica", host_port(settings)),
                 "set database.postgresql.host and .port to the primary",
             )),
             Err(error) => Err(explain(&error, settings)),
         }
     }
 
-    /// Also returns whether the server is a primary.
+    /// Connects, and returns the connection and whether the server is a primary.
     async fn open(options: PgConnectOptions, settings: &Postgresql) -> Result<(Self, bool), sqlx::Error> {
         static WARNED: Once = Once::new();
         let (connection, without_tls) = match PgConnection::connect_with(&options).await {
-            Err(error) if settings.tls == Tls::Prefer && is_of_tls(&error) => {
+            Err(error) if settings.tls == Tls::Prefer && is_tls_error(&error) => {
                 let why = explain(&error, settings);
                 let plain = PgConnection::connect_with(&options.ssl_mode(PgSslMode::Disable)).await;
-                // Where the server insists on TLS, the first error is the one to fix.
+                // If the server refuses plaintext (code 28000), report the TLS error, which is the one to
+                // fix.
                 let plain =
                     plain.map_err(|second| if has_code(&second, "28000") { error } else { second })?;
                 WARNED.call_once(|| tracing::warn!("going on without TLS, as `tls: prefer` allows: {why}"));
@@ -87,7 +89,7 @@ impl Database {
         self
     }
 
-    /// A transaction, after some more `SET LOCAL`.
+    /// Begins a transaction, and runs the extra `SET LOCAL` statements in `settings`.
     pub(crate) async fn begin(&mut self, settings: &str) -> Result<Transaction<'_, Postgres>, sqlx::Error> {
         self.connection.begin_with(AssertSqlSafe(format!("{}{settings}", self.begin))).await
     }
@@ -103,27 +105,25 @@ impl Database {
         .await
     }
 
-    /// The same for a statement that has one row.
+    /// As [`Self::rows`], for a statement that returns one row.
     pub(crate) async fn row(&mut self, statement: Statement) -> Result<PgRow, sqlx::Error> {
         self.rows(statement).await?.pop().ok_or(sqlx::Error::RowNotFound)
     }
 
-    /// Closes cleanly, which spares the server's log a line.
+    /// Closes the connection cleanly, so that the server logs no error.
     pub(crate) async fn close(self) {
         tokio::time::timeout(CONNECT_TIMEOUT, self.connection.close()).await.ok();
     }
 }
 
-/// Times out on a server that has died silently: the driver sets no keepalive.
-pub(crate) async fn bounded<T>(
-    asking: impl Future<Output = Result<T, sqlx::Error>>,
-) -> Result<T, sqlx::Error> {
-    tokio::time::timeout(ANSWER_TIMEOUT, asking)
-        .await
-        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+/// Adds a time limit to a database call. The driver sets no TCP keepalive, so a dead server would otherwise
+/// block it for ever.
+// RENAME: with_timeout
+pub(crate) async fn bounded<T>(call: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, sqlx::Error> {
+    tokio::time::timeout(ANSWER_TIMEOUT, call).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// Why work on the database has ended, before it is put into words.
+/// An error from the driver, or one that already has its message for the operator.
 #[derive(Debug)]
 pub(crate) enum Fault {
     Driver(sqlx::Error),
@@ -151,6 +151,7 @@ impl Fault {
     }
 }
 
+// RENAME: permission_error
 pub(crate) fn no_right(settings: &Postgresql, why: &str) -> HistoryError {
     HistoryError::stalled(
         format!("user {:?} may not do that in database {}: {why}", settings.user, settings.database),
@@ -190,8 +191,8 @@ async fn options(settings: &Postgresql) -> Result<PgConnectOptions, HistoryError
     })
 }
 
-/// A failed handshake comes as an I/O error.
-fn is_of_tls(error: &sqlx::Error) -> bool {
+/// Whether the error is a TLS failure. The driver reports a failed handshake as an I/O error.
+fn is_tls_error(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Io(error) => error.kind() == io::ErrorKind::InvalidData,
         error => matches!(error, sqlx::Error::Tls(_)),
@@ -202,26 +203,27 @@ fn has_code(error: &sqlx::Error, code: &str) -> bool {
     error.as_database_error().and_then(|error| error.code()).is_some_and(|found| found == code)
 }
 
+// RENAME: timeout_error
 pub(crate) fn silent(settings: &Postgresql) -> HistoryError {
-    away(settings, "it does not answer")
+    unreachable_error(settings, "it does not answer")
 }
 
-fn place(settings: &Postgresql) -> String {
+fn host_port(settings: &Postgresql) -> String {
     format!("{}:{}", settings.host.as_deref().unwrap_or_default(), settings.port)
 }
 
-fn away(settings: &Postgresql, why: &str) -> HistoryError {
+fn unreachable_error(settings: &Postgresql, why: &str) -> HistoryError {
     HistoryError::new(
-        format!("no Postgres server at {}: {why}", place(settings)),
+        format!("no Postgres server at {}: {why}", host_port(settings)),
         "start it, or correct database.postgresql.host and .port; the cluster runs on and catches up later",
     )
 }
 
-/// What an error of the driver or the server means here.
+/// Turns an error from the driver or the server into a message and a next step for the operator.
 pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> HistoryError {
     match error {
-        error if is_of_tls(error) => {
-            let server = format!("Postgres at {}", place(settings));
+        error if is_tls_error(error) => {
+            let server = format!("Postgres at {}", host_port(settings));
             endpoint::bad_certificate(SECTION, &server, &error.to_string()).unwrap_or_else(|| {
                 HistoryError::new(
                     format!("no TLS with {server}: {error}"),
@@ -230,10 +232,10 @@ pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> HistoryErro
             })
         }
         sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut => silent(settings),
-        sqlx::Error::Io(error) => away(settings, &error.to_string()),
+        sqlx::Error::Io(error) => unreachable_error(settings, &error.to_string()),
         sqlx::Error::Database(error) => explain_refusal(error.downcast_ref::<PgDatabaseError>(), settings),
         error => HistoryError::new(
-            format!("Postgres at {} cannot be used: {error}", place(settings)),
+            format!("Postgres at {} cannot be used: {error}", host_port(settings)),
             "see the server's log; the cluster runs on and catches up later",
         ),
     }
@@ -246,31 +248,35 @@ fn explain_refusal(error: &PgDatabaseError, settings: &Postgresql) -> HistoryErr
             format!("Postgres refuses the password of user {user:?}"),
             "correct database.postgresql.password; it usually comes from STRATAVORE_DB_PASSWORD",
         ),
-        // Also without TLS where the server demands it, and for users that do not exist.
+        // This code also covers an unknown user, and a plaintext connection to a server that requires TLS.
         "28000" => (
             format!("Postgres does not let user {user:?} in: {}", error.message()),
             "set database.postgresql.tls: require if it wants encryption, else see its pg_hba.conf",
         ),
         "3D000" => (
-            format!("there is no database {database} at {}", place(settings)),
+            format!("there is no database {database} at {}", host_port(settings)),
             "create it (createdb), or correct database.postgresql.database",
         ),
         "42501" => return no_right(settings, error.message()),
         // PgBouncer has this one code for all its refusals.
         "08P01" => (
-            format!("Postgres or its connection pooler at {} refuses: {}", place(settings), error.message()),
+            format!(
+                "Postgres or its connection pooler at {} refuses: {}",
+                host_port(settings),
+                error.message()
+            ),
             "check user, password and database there; PgBouncer needs pool_mode transaction or session",
         ),
         "55P03" | "57014" => (
-            format!("Postgres at {} takes too long: {}", place(settings), error.message()),
+            format!("Postgres at {} takes too long: {}", host_port(settings), error.message()),
             "look in pg_stat_activity for a session that holds a lock; the cluster runs on and catches up later",
         ),
         "25006" => (
-            format!("Postgres at {} takes no writes: {}", place(settings), error.message()),
+            format!("Postgres at {} takes no writes: {}", host_port(settings), error.message()),
             "set database.postgresql.host and .port to the primary",
         ),
         "57P03" | "57P01" | "53300" => (
-            format!("Postgres at {} is not ready: {}", place(settings), error.message()),
+            format!("Postgres at {} is not ready: {}", host_port(settings), error.message()),
             "wait; the cluster runs on and catches up later",
         ),
         code => (

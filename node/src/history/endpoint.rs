@@ -1,11 +1,13 @@
-//! Checks the address and the certificate of either server. `section` is that server's part of the configuration.
+//! Checks the host and the TLS settings for Postgres and RabbitMQ. In each function, `section` is the
+//! server's configuration section, which the error messages name.
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::history::error::HistoryError;
 
-/// Refuses a URL or a connection string without echoing it: it may hold a password.
+/// Refuses a `host` that is a URL or a connection string. The error does not repeat it, since it may contain
+/// a password.
 pub(crate) fn check_host(section: &str, host: &str) -> Result<(), HistoryError> {
     let is_socket = host.starts_with('/');
     let has_port = host.matches(':').count() == 1;
@@ -18,7 +20,7 @@ pub(crate) fn check_host(section: &str, host: &str) -> Result<(), HistoryError> 
     ))
 }
 
-/// The certificates of a CA as PEM. Read for each connection, so a new file needs no restart.
+/// Reads a PEM file of CA certificates. It is read for each connection, so replacing it needs no restart.
 pub(crate) async fn read_ca(section: &str, file: &str) -> Result<String, HistoryError> {
     let unusable = |why: String| {
         HistoryError::new(
@@ -33,8 +35,8 @@ pub(crate) async fn read_ca(section: &str, file: &str) -> Result<String, History
     Ok(text)
 }
 
-/// Why the certificate of `server` was refused, if that is the error. Both drivers wrap the error of rustls several times, so
-/// its text is what can be relied on.
+/// If `error` says that the certificate of `server` was refused, explains why. This matches on the text,
+/// because both drivers wrap the rustls error in several layers.
 pub(crate) fn bad_certificate(section: &str, server: &str, error: &str) -> Option<HistoryError> {
     let (_, cause) = error.split_once("invalid peer certificate: ")?;
     let (why, next) = if cause.contains("UnsupportedCertVersion") {

@@ -1,17 +1,17 @@
-//! Builds the message for an event: routing key, order key, stable id, CloudEvents attributes, body. Pure, and the same bytes at every
-//! attempt.
+//! Builds the RabbitMQ message for an event: its routing key, its id, its CloudEvents attributes and its JSON
+//! body. The result depends only on the event, so a repeated message is identical.
 
 use serde::Serialize;
 use stratavore_model::{ClusterId, EventId, EventKind, Millis, RecordedEvent};
 
-/// Severity of an alert whose event names none: it needs attention, but nothing is lost.
+/// The severity in the routing key of every alert.
 const ALERT_SEVERITY: &str = "warning";
 
-/// One message, as stored in the outbox.
+/// One message, as it is stored until the broker has confirmed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) routing_key: String,
-    /// P28: messages of one key are sent one after the other.
+    /// Messages with the same order key are delivered in order, one at a time (rule P28 in docs/protocol.md).
     pub(crate) order_key: String,
     /// CloudEvents `type`.
     pub(crate) kind: String,
@@ -64,7 +64,7 @@ impl Envelope {
     }
 }
 
-/// Stable over every attempt, node and restart: consumers detect duplicates by it (P28).
+/// The message id. It is the same on every attempt and node, so consumers can detect duplicates (rule P28).
 pub(crate) fn message_id(cluster: &str, id: EventId) -> String {
     format!("{cluster}/{}/{}/{}", id.incarnation, id.index, id.ordinal)
 }
@@ -74,7 +74,8 @@ pub(crate) fn source(cluster: ClusterId) -> String {
     format!("/stratavore/{cluster}")
 }
 
-/// `runner.started.<project>` and so on: the type with its project, else its host; an alert with its severity.
+/// The routing key: the event's type followed by its project, or else its host, as in `runner.started.web`.
+/// An alert has its severity there.
 pub(crate) fn routing_key(event: &RecordedEvent) -> String {
     let kind = event.kind.as_str();
     if event.kind == EventKind::SystemAlert {
@@ -87,7 +88,7 @@ pub(crate) fn routing_key(event: &RecordedEvent) -> String {
     }
 }
 
-/// P28: runner, else host, else project, else cluster.
+/// The order key is the event's runner, or else its host, or else its project, or else the cluster.
 fn order_key(event: &RecordedEvent) -> String {
     match (event.runner, event.host, &event.project) {
         (Some(runner), ..) => format!("runner/{runner}"),

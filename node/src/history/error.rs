@@ -7,7 +7,7 @@ use std::fmt;
 pub(crate) struct HistoryError {
     pub(crate) what: String,
     pub(crate) next: String,
-    /// Waiting does not help: a person has to decide.
+    /// Whether retrying cannot help, so that an operator must act.
     pub(crate) stalled: bool,
 }
 

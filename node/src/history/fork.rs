@@ -1,4 +1,11 @@
-//! P27: finds where this cluster's history and the one in Postgres diverge, and takes over the database from there.
+//! Lets this cluster take over a Postgres database whose events come from another copy of the cluster, as
+//! after a restore (rule P27 in docs/protocol.md). It finds the *fork*, the last event that both histories
+//! share, and marks the other history's later rows as *abandoned*. Rows whose ids this cluster needs are
+//! *displaced*: moved to the table `displaced_events`.
+//!
+//! An event id consists of the *incarnation*, which each restore raises, the Raft index and an ordinal. An
+//! event's *link* is a hash over all events up to it. Each incarnation has a *cursor* row that names its last
+//! event in Postgres.
 
 use sqlx::PgConnection;
 use stratavore_model::{EventId, Link, RecordedEvent};
@@ -21,7 +28,7 @@ pub(crate) fn event_at(raft: &Handle, id: EventId) -> Result<Option<RecordedEven
     Ok(raft.events_upto(id, 1)?.pop().filter(|event| event.id == id))
 }
 
-/// Whether a row is an event of this history; none where the log does not reach back to it.
+/// Whether this node's log has the event with this id and link. `None` if that part of the log was trimmed.
 pub(crate) fn is_ours(raft: &Handle, id: EventId, link: Option<Link>) -> Result<Option<bool>, EventError> {
     Ok(match event_at(raft, id)? {
         Some(event) => Some(event.link == link),
@@ -29,8 +36,8 @@ pub(crate) fn is_ours(raft: &Handle, id: EventId, link: Option<Link>) -> Result<
     })
 }
 
-/// The newest row of `events` that is on this history or older than the log, and its link. Equal links mean that everything
-/// before is equal too.
+/// Finds the newest row of `events` that this node's log also has, or that is older than the log, and returns
+/// its id and link. Equal links imply that all earlier events are equal too.
 pub(crate) async fn last_shared(
     database: &mut Database,
     raft: &Handle,
@@ -53,7 +60,7 @@ pub(crate) async fn last_shared(
     }
 }
 
-/// Above every event of an incarnation.
+/// An id that is higher than that of every event of `incarnation`.
 pub(crate) const fn end_of(incarnation: u64) -> EventId {
     EventId { incarnation, index: u64::MAX, ordinal: u32::MAX }
 }
@@ -61,17 +68,18 @@ pub(crate) const fn end_of(incarnation: u64) -> EventId {
 /// What a takeover changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fork {
-    /// The last event that both have, and its link.
+    /// The id and link of the last shared event.
     pub(crate) shared: (EventId, Option<Link>),
     /// The incarnation whose cursor is active.
+    // RENAME: active_incarnation
     pub(crate) holder: Option<u64>,
-    /// Whether rows have ids that this history needs.
+    /// Whether any rows must be displaced.
     pub(crate) displaces: bool,
     incarnation: u64,
-    /// Earlier incarnations in which this history continues after the fork.
+    /// The earlier incarnations in which this cluster has events after the fork.
     continued: Vec<i64>,
-    /// Earlier incarnations with a cursor, and the last index that this history has of each.
-    left: Vec<(u64, u64)>,
+    /// Each earlier incarnation that has a cursor, with the last index that this cluster has of it.
+    last_indexes: Vec<(u64, u64)>,
 }
 
 impl Fork {
@@ -84,7 +92,7 @@ impl Fork {
         let (incarnation, raised_at) = raft.read(|state| {
             (state.incarnation(), state.cluster().map_or(0, |cluster| cluster.raised_at_index))
         });
-        let (mut continued, mut left, mut later) = (Vec::new(), Vec::new(), incarnation);
+        let (mut continued, mut last_indexes, mut later) = (Vec::new(), Vec::new(), incarnation);
         while let Some(last) = raft.newest_event_upto(end_of(later.saturating_sub(1)))?
             && last > shared.0
             && last.incarnation < later
@@ -96,18 +104,20 @@ impl Fork {
             let index = match raft.newest_event_upto(end_of(row.incarnation))? {
                 Some(last) if last.incarnation == row.incarnation => last.index,
                 Some(_) => 0,
-                // Even later events were trimmed: the entry that raised the incarnation is the nearest known one.
+                // All events of that incarnation were trimmed. The best known bound is the entry that began
+                // the current one.
                 None => row.abandoned_after.unwrap_or_else(|| raised_at.saturating_sub(1)),
             };
-            left.push((row.incarnation, index));
+            last_indexes.push((row.incarnation, index));
         }
         let holder = cursor::active(cursors).map(|row| row.incarnation);
-        let fork = Self { shared, holder, displaces: false, incarnation, continued, left };
-        let displaces = !database.rows(fork.contested(sql::ANY_TO_DISPLACE)).await?.is_empty();
+        let fork = Self { shared, holder, displaces: false, incarnation, continued, last_indexes };
+        let displaces = !database.rows(fork.bind_displaced_range(sql::ANY_TO_DISPLACE)).await?.is_empty();
         Ok(Self { displaces, ..fork })
     }
 
-    fn contested(&self, sql: &'static str) -> Statement {
+    /// Binds the parameters that select the rows to displace.
+    fn bind_displaced_range(&self, sql: &'static str) -> Statement {
         let after = store::id(self.shared.0);
         statement(sql)
             .bind(after.0)
@@ -117,18 +127,19 @@ impl Fork {
             .bind(&self.continued)
     }
 
-    /// Abandons the other branch; the caller holds the cursor. False: the other copy has written since, and the fork must be found
-    /// again.
+    /// Abandons the other history. The caller must hold the cursor's lock. Returns false if the other copy
+    /// has written since, so that the fork must be found again.
+    // RENAME: abandon_other_history
     pub(crate) async fn leave(&self, tx: &mut PgConnection) -> Result<bool, sqlx::Error> {
         if self.displaces {
             statement(sql::ALLOW_DISPLACING).execute(&mut *tx).await?;
-            self.contested(sql::DISPLACE_EVENTS).execute(&mut *tx).await?;
-            self.contested(sql::DISPLACE_MESSAGES).execute(&mut *tx).await?;
-        } else if self.contested(sql::ANY_TO_DISPLACE).fetch_optional(&mut *tx).await?.is_some() {
+            self.bind_displaced_range(sql::DISPLACE_EVENTS).execute(&mut *tx).await?;
+            self.bind_displaced_range(sql::DISPLACE_MESSAGES).execute(&mut *tx).await?;
+        } else if self.bind_displaced_range(sql::ANY_TO_DISPLACE).fetch_optional(&mut *tx).await?.is_some() {
             return Ok(false);
         }
-        self.contested(sql::DISPLACE_CURSORS).execute(&mut *tx).await?;
-        for (incarnation, index) in &self.left {
+        self.bind_displaced_range(sql::DISPLACE_CURSORS).execute(&mut *tx).await?;
+        for (incarnation, index) in &self.last_indexes {
             statement(sql::ABANDON_CURSOR)
                 .bind(number(*incarnation))
                 .bind(number(*index))

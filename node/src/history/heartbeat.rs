@@ -1,5 +1,6 @@
-//! Publishes runners' heartbeats to the broker, for consumers that want to watch activity. They come from the load reports of this
-//! node's agents, and are unconfirmed, not persistent, and without any guarantee. Off unless configured.
+//! Publishes a heartbeat message to RabbitMQ for each running runner, whenever its host sends this node a
+//! load report. The messages are meant for dashboards: they are neither confirmed nor persistent, and may be
+//! lost. They are off unless configured.
 
 use std::time::Duration;
 
@@ -20,12 +21,12 @@ use crate::history::{History, broker};
 use crate::link::hub::Hub;
 
 /// Pause between two checks for new load reports, which come every `daemon.heartbeat_interval_seconds`.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A queue that is not read drops them after this many milliseconds.
+/// The broker drops an unread heartbeat after this many milliseconds.
 const EXPIRES_MS: &str = "60000";
 
-/// AMQP: not kept on disk.
+/// The AMQP delivery mode for messages that are not written to disk.
 const TRANSIENT: u8 = 1;
 
 #[derive(Debug, Serialize)]
@@ -35,7 +36,7 @@ struct Heartbeat {
     host: String,
     state: &'static str,
     time: String,
-    /// The host's value, like the following fields.
+    /// This and the following fields describe the whole host.
     load1: f64,
     memory_available_bytes: u64,
     disk_available_bytes: u64,
@@ -49,11 +50,11 @@ impl History {
             return;
         }
         let publishing = async {
-            let mut pause = Pause::default();
+            let mut backoff = Pause::default();
             loop {
-                let ended = publish(settings, &raft, &hub, &mut pause).await;
+                let ended = publish(settings, &raft, &hub, &mut backoff).await;
                 tracing::debug!(?ended, "heartbeats pause");
-                pause.wait().await;
+                backoff.wait().await;
             }
         };
         tokio::select! {
@@ -67,9 +68,9 @@ async fn publish(
     settings: &Rabbitmq,
     raft: &Handle,
     hub: &Hub,
-    pause: &mut Pause,
+    backoff: &mut Pause,
 ) -> Result<std::convert::Infallible, HistoryError> {
-    // The connection lives as long as it is held.
+    // Keep the connection in a variable, since dropping it would close the channel.
     let (_connection, channel) = broker::open(settings, false).await?;
     loop {
         for (host, load) in hub.new_loads() {
@@ -79,8 +80,8 @@ async fn publish(
                     .map_err(|error| broker::explain(&error, settings))?;
             }
         }
-        tokio::time::sleep(LOOK).await;
-        pause.reset();
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        backoff.reset();
     }
 }
 
@@ -99,10 +100,10 @@ async fn send(channel: &Channel, settings: &Rabbitmq, heartbeat: &Heartbeat) -> 
     channel.basic_publish(exchange, key.as_str().into(), options, &body, properties).await.map(drop)
 }
 
-/// One for each runner that runs there.
+/// Builds a heartbeat for each runner that is running or paused on `host`.
 fn of_host(state: &State, host: HostId, load: &LoadReport, now: Millis) -> Vec<Heartbeat> {
     let name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
-    let lives = |runner: &&RunnerRecord| {
+    let is_alive = |runner: &&RunnerRecord| {
         runner.lost.is_none() && matches!(runner.state, RunnerState::Running | RunnerState::Paused)
     };
     let heartbeat = |runner: &RunnerRecord| Heartbeat {
@@ -115,5 +116,5 @@ fn of_host(state: &State, host: HostId, load: &LoadReport, now: Millis) -> Vec<H
         memory_available_bytes: load.memory_available_bytes,
         disk_available_bytes: load.disk_available_bytes,
     };
-    state.runners_on(host).filter(lives).map(heartbeat).collect()
+    state.runners_on(host).filter(is_alive).map(heartbeat).collect()
 }

@@ -1,5 +1,11 @@
-//! P28: decides which message may be sent when. One unconfirmed message per key and many keys in flight; a message that fails holds back
-//! only its own key. No I/O and no clock: the caller passes in the time.
+//! Decides which message the *relay*, the task that publishes events to RabbitMQ, sends next (rule P28 in
+//! docs/protocol.md). Messages with the same *key* are delivered in order, so each key has a queue whose head
+//! is its only unconfirmed message. Many keys are in flight at once, and a refused message delays only its
+//! own key. There is no I/O and no clock here.
+//!
+//! Messages come from the *outbox*, a table or the event log. A message that the broker keeps refusing,
+//! normally because one of its queues is full, is *parked*: the relay gives up on it and continues with the
+//! next.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -9,32 +15,34 @@ use stratavore_model::{EventId, Held, RecordedEvent, RelayCursor};
 
 use crate::history::envelope::Envelope;
 
-/// Messages of different keys that may be unconfirmed: where a broker's throughput stops rising.
+/// The most unconfirmed messages. More would not raise a broker's throughput.
 pub(crate) const IN_FLIGHT_MAX: usize = 1_000;
 
-/// Messages held in memory for keys that are not blocked, about 4 MiB; the database keeps the others.
+/// With this many messages in memory, about 4 MiB, no more are read from the outbox.
 pub(crate) const HELD_MAX: usize = 8_192;
 
-/// Keys that wait to try again, each with one message held, about 10 MiB. Beyond it nothing new is read until some of
-/// them get through.
+/// With this many keys waiting to retry, no more messages are read. Each such key holds one message, about 10
+/// MiB in all.
 pub(crate) const WAITING_MAX: usize = 20_000;
 
-/// Rows of one key read at a time after it was held back.
+/// How many messages of one key are read again at a time after they were skipped.
 pub(crate) const REFILL_ROWS: usize = 256;
 
-/// The first pause after a failure; each further one is twice as long …
+/// The pause after a message's first refusal. It doubles with each further one.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 
-/// … up to this.
+/// The longest such pause.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Refusals after which a message is parked: 7.5 s of trying, enough for a queue to elect a leader.
+/// A message is parked at this many refusals. That takes 7.5 s, enough for a replicated broker queue to elect
+/// a leader.
 const PARK_AFTER: u32 = 5;
 
-/// A queue counts as full until nothing was refused for this long.
+/// After a message was parked, a broker queue is assumed to be full until nothing has been refused for this
+/// long.
 const FULL_FOR: Duration = Duration::from_secs(120);
 
-/// What waits.
+/// The number of undelivered messages, and the age of the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Depth {
     pub(crate) depth: u64,
@@ -57,7 +65,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// Straight from the log: the same bytes as through the outbox.
+    /// Builds the message for an event. It is the same as the one that the outbox table would hold.
     pub(crate) fn of(event: &RecordedEvent) -> Self {
         let Envelope { routing_key, order_key, kind, subject, payload } = Envelope::of(event);
         let (id, occurred_at_ms) = (event.id, event.at.0);
@@ -67,13 +75,13 @@ impl Message {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The head may go.
+    /// The head may be sent.
     Ready,
     /// The head is sent and not confirmed.
     InFlight,
-    /// The head has failed and waits.
+    /// The head was refused, and is retried at `until`.
     Waiting { until: Duration },
-    /// Empty, and the database has more of this key.
+    /// The queue is empty, and the outbox has more messages of this key.
     Refill,
 }
 
@@ -81,20 +89,21 @@ enum Phase {
 struct KeyQueue {
     queue: VecDeque<Message>,
     phase: Phase,
-    /// Rows of this key were skipped: they are read again when the head is delivered.
-    spilled: bool,
-    /// The broker has refused the key once, and it has not caught up since.
-    late: bool,
-    /// The last delivered message of this key, as far as it is remembered.
-    through: EventId,
+    /// Whether messages of this key were left in the outbox. They are read again once this queue is empty.
+    has_skipped: bool,
+    /// Whether the broker has refused a message of this key, and the key has not caught up since.
+    is_lagging: bool,
+    /// The last message of this key that was delivered from this queue.
+    last_delivered: EventId,
 }
 
-/// The position up to which the broker has everything.
+/// How far delivery has progressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
+// RENAME: DeliveryProgress
 pub(crate) struct Reached {
-    /// Every message up to here is delivered, or its key waits: each of them was offered to the broker.
+    /// Every message up to here was delivered, or belongs to a key that the broker has refused.
     pub(crate) tried: EventId,
-    /// Where another relay resumes.
+    /// The position from which another relay would resume: an id, and the keys that lag behind it.
     pub(crate) cursor: RelayCursor,
 }
 
@@ -105,7 +114,7 @@ pub(crate) struct Failed {
     pub(crate) attempts: u32,
 }
 
-/// The relay's memory.
+/// The queues of all keys that have undelivered messages.
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueues {
     key_queues: BTreeMap<String, KeyQueue>,
@@ -114,16 +123,20 @@ pub(crate) struct KeyQueues {
     refill: VecDeque<String>,
     in_flight: usize,
     held: usize,
-    /// Keys that were late when these queues were created.
-    late_before: BTreeSet<String>,
-    /// When the last message was parked, and how many were parked since a queue became full.
+    /// The keys that lagged in the cursor from which this relay started.
+    lagging_at_start: BTreeSet<String>,
+    /// When the last message was parked, and how many have been parked since a broker queue became full.
     full: Option<(Duration, u64)>,
 }
 
 impl KeyQueues {
-    /// Queues that begin after a cursor.
+    /// Creates empty queues for a relay that resumes from `cursor`.
+    // RENAME: resuming_from
     pub(crate) fn behind(cursor: &RelayCursor) -> Self {
-        Self { late_before: cursor.held.iter().map(|held| held.key.clone()).collect(), ..Self::default() }
+        Self {
+            lagging_at_start: cursor.held.iter().map(|held| held.key.clone()).collect(),
+            ..Self::default()
+        }
     }
 
     /// The delivery progress, given that the log was read up to `read_upto`.
@@ -131,8 +144,9 @@ impl KeyQueues {
         let mut upto = read_upto;
         let mut held = Vec::new();
         for (key, key_queue) in &self.key_queues {
-            let first = key_queue.queue.front().map_or_else(|| key_queue.through.next(), |head| head.id);
-            if key_queue.late {
+            let first =
+                key_queue.queue.front().map_or_else(|| key_queue.last_delivered.next(), |head| head.id);
+            if key_queue.is_lagging {
                 held.push(Held { key: key.clone(), first });
             } else {
                 upto = upto.min(first.previous());
@@ -147,7 +161,7 @@ impl KeyQueues {
         Reached { tried, cursor: RelayCursor { upto, held } }
     }
 
-    /// The depth of these queues, at this time in milliseconds.
+    /// The number of messages in memory, and the age of the oldest at the Unix time `now_ms`.
     pub(crate) fn depth(&self, now_ms: u64) -> Depth {
         let heads = self.key_queues.values().filter_map(|key_queue| key_queue.queue.front());
         let oldest = heads.map(|head| head.occurred_at_ms).min();
@@ -164,12 +178,13 @@ impl KeyQueues {
         self.key_queues.is_empty()
     }
 
-    /// Messages that were parked for a queue that still counts as full.
+    /// How many messages have been parked, or 0 if no broker queue counts as full any more.
     pub(crate) fn parked(&self, now: Duration) -> u64 {
         self.full.filter(|(last, _)| now < *last + FULL_FOR).map_or(0, |(_, count)| count)
     }
 
     /// Whether another page may be read.
+    // RENAME: has_capacity
     pub(crate) fn has_room(&self) -> bool {
         self.held < HELD_MAX && self.waiting.len() < WAITING_MAX
     }
@@ -178,15 +193,15 @@ impl KeyQueues {
     pub(crate) fn add_page(&mut self, page: Vec<Message>) {
         for message in page {
             let key = message.order_key.clone();
-            let late_before = &self.late_before;
+            let lagging_at_start = &self.lagging_at_start;
             let key_queue = self.key_queues.entry(key.clone()).or_insert_with(|| {
                 let (queue, phase) = (VecDeque::new(), Phase::Ready);
-                let late = late_before.contains(&key);
+                let is_lagging = lagging_at_start.contains(&key);
                 self.ready.push_back(key);
-                KeyQueue { queue, phase, spilled: false, late, through: EventId::default() }
+                KeyQueue { queue, phase, has_skipped: false, is_lagging, last_delivered: EventId::default() }
             });
-            if key_queue.spilled || matches!(key_queue.phase, Phase::Waiting { .. }) {
-                key_queue.spilled = true;
+            if key_queue.has_skipped || matches!(key_queue.phase, Phase::Waiting { .. }) {
+                key_queue.has_skipped = true;
                 continue;
             }
             key_queue.queue.push_back(message);
@@ -194,7 +209,7 @@ impl KeyQueues {
         }
     }
 
-    /// The next message to send, if one may go.
+    /// The next message to send, if any may be sent now.
     pub(crate) fn next(&mut self) -> Option<Message> {
         if self.in_flight >= IN_FLIGHT_MAX {
             return None;
@@ -207,18 +222,18 @@ impl KeyQueues {
         Some(head)
     }
 
-    /// The broker has the head of this key.
+    /// Records that the broker has confirmed the head of this key.
     pub(crate) fn confirmed(&mut self, key: &str) {
         let Some(key_queue) = self.key_queues.get_mut(key) else { return };
-        if let Some(through) = key_queue.queue.pop_front() {
-            key_queue.through = through.id;
+        if let Some(last_delivered) = key_queue.queue.pop_front() {
+            key_queue.last_delivered = last_delivered.id;
         }
         self.in_flight -= 1;
         self.held -= 1;
         if !key_queue.queue.is_empty() {
             key_queue.phase = Phase::Ready;
             self.ready.push_back(key.to_owned());
-        } else if key_queue.spilled {
+        } else if key_queue.has_skipped {
             key_queue.phase = Phase::Refill;
             self.refill.push_back(key.to_owned());
         } else {
@@ -226,8 +241,10 @@ impl KeyQueues {
         }
     }
 
-    /// A queue has refused the head of this key: the message waits, and its key with it. None: the message is parked and the key
-    /// continues, since the other queues have it and wait for the next. While a queue is full, that happens at the first refusal.
+    /// Records that the broker has refused the head of this key. Normally the key then waits for a retry, and
+    /// the failure is returned. Returns `None` if the message is parked instead, so that the broker's other
+    /// queues, which already have it, get the next one. While a broker queue counts as full, a message is
+    /// parked at its first refusal.
     pub(crate) fn failed(&mut self, key: &str, now: Duration) -> Option<Failed> {
         let parked = self.parked(now);
         let key_queue = self.key_queues.get_mut(key)?;
@@ -238,8 +255,8 @@ impl KeyQueues {
         }
         let behind = key_queue.queue.len().saturating_sub(1);
         key_queue.queue.truncate(1);
-        key_queue.spilled |= behind > 0;
-        key_queue.late = true;
+        key_queue.has_skipped |= behind > 0;
+        key_queue.is_lagging = true;
         self.held -= behind;
         self.in_flight -= 1;
         let head = key_queue.queue.front_mut()?;
@@ -266,17 +283,19 @@ impl KeyQueues {
         self.waiting.first().map(|(until, _)| *until)
     }
 
-    /// A key whose rows were skipped and can be read now, and its last delivered message.
+    /// Takes the next key whose skipped messages should be read now, with the id of its last delivered
+    /// message.
     pub(crate) fn wants_refill(&mut self) -> Option<(String, EventId)> {
         let key = self.refill.pop_front()?;
-        let through = self.key_queues.get(&key)?.through;
-        Some((key, through))
+        let last_delivered = self.key_queues.get(&key)?.last_delivered;
+        Some((key, last_delivered))
     }
 
-    /// The oldest undelivered rows of a key, at most [`REFILL_ROWS`].
+    /// Supplies the oldest undelivered messages of a key, at most [`REFILL_ROWS`], after
+    /// [`Self::wants_refill`] asked for them.
     pub(crate) fn refill(&mut self, key: &str, rows: Vec<Message>) {
         let Some(key_queue) = self.key_queues.get_mut(key) else { return };
-        key_queue.spilled = rows.len() >= REFILL_ROWS;
+        key_queue.has_skipped = rows.len() >= REFILL_ROWS;
         if rows.is_empty() {
             self.key_queues.remove(key);
             return;
@@ -312,7 +331,7 @@ mod tests {
         }
     }
 
-    fn sent(key_queues: &mut KeyQueues) -> Vec<(String, u64)> {
+    fn send_all(key_queues: &mut KeyQueues) -> Vec<(String, u64)> {
         std::iter::from_fn(|| key_queues.next())
             .map(|message| (message.order_key, message.id.index))
             .collect()
@@ -323,14 +342,14 @@ mod tests {
     }
 
     #[test]
-    fn p28_the_next_of_a_key_goes_only_after_the_confirm() {
+    fn p28_a_key_sends_its_next_message_only_after_the_confirm() {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page(vec![message("a", 1), message("a", 2), message("b", 3)]);
-        assert_eq!(sent(&mut key_queues), [of("a", 1), of("b", 3)]);
+        assert_eq!(send_all(&mut key_queues), [of("a", 1), of("b", 3)]);
         key_queues.confirmed("b");
-        assert_eq!(sent(&mut key_queues), []);
+        assert_eq!(send_all(&mut key_queues), []);
         key_queues.confirmed("a");
-        assert_eq!(sent(&mut key_queues), [of("a", 2)]);
+        assert_eq!(send_all(&mut key_queues), [of("a", 2)]);
         key_queues.confirmed("a");
         assert_eq!((key_queues.in_flight, key_queues.key_queues.len(), key_queues.held), (0, 0, 0));
     }
@@ -339,20 +358,20 @@ mod tests {
     fn p28_a_failed_message_holds_back_its_key_and_no_other() {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page(vec![message("a", 1), message("a", 2), message("b", 3), message("b", 4)]);
-        sent(&mut key_queues);
+        send_all(&mut key_queues);
         let failed = key_queues.failed("a", START).unwrap();
         assert_eq!((failed.id.index, failed.attempts), (1, 1));
         key_queues.confirmed("b");
         key_queues.add_page(vec![message("a", 5), message("b", 6)]);
-        assert_eq!(sent(&mut key_queues), [of("b", 4)]);
+        assert_eq!(send_all(&mut key_queues), [of("b", 4)]);
         key_queues.wake(START + BACKOFF_FIRST / 2);
-        assert_eq!(sent(&mut key_queues), []);
+        assert_eq!(send_all(&mut key_queues), []);
         key_queues.wake(START + BACKOFF_FIRST);
-        assert_eq!(sent(&mut key_queues), [of("a", 1)], "the failed one goes first");
+        assert_eq!(send_all(&mut key_queues), [of("a", 1)], "the failed one goes first");
         key_queues.confirmed("a");
         assert_eq!(key_queues.wants_refill().unwrap().0, "a");
         key_queues.refill("a", vec![message("a", 2), message("a", 5)]);
-        assert_eq!(sent(&mut key_queues), [of("a", 2)]);
+        assert_eq!(send_all(&mut key_queues), [of("a", 2)]);
     }
 
     #[test]
@@ -361,18 +380,18 @@ mod tests {
         key_queues.add_page((1..=3).map(|n| message("a", n)).collect());
         let mut now = START;
         for _ in 1..PARK_AFTER {
-            assert_eq!(sent(&mut key_queues), [of("a", 1)]);
+            assert_eq!(send_all(&mut key_queues), [of("a", 1)]);
             key_queues.failed("a", now).unwrap();
             now = key_queues.next_wake().unwrap();
             key_queues.wake(now);
         }
-        assert_eq!((now.as_millis(), sent(&mut key_queues)), (7500, vec![of("a", 1)]));
+        assert_eq!((now.as_millis(), send_all(&mut key_queues)), (7500, vec![of("a", 1)]));
         assert_eq!(key_queues.failed("a", now), None);
         key_queues.refill("a", vec![message("a", 2), message("a", 3)]);
-        assert_eq!(sent(&mut key_queues), [of("a", 2)]);
+        assert_eq!(send_all(&mut key_queues), [of("a", 2)]);
         assert_eq!((key_queues.failed("a", now), key_queues.parked(now)), (None, 2));
-        assert_eq!(sent(&mut key_queues), [of("a", 3)]);
-        assert!(key_queues.failed("a", now + FULL_FOR).is_some(), "a later refusal may be a passing one");
+        assert_eq!(send_all(&mut key_queues), [of("a", 3)]);
+        assert!(key_queues.failed("a", now + FULL_FOR).is_some(), "a later refusal is retried again");
     }
 
     fn id(index: u64) -> EventId {
@@ -380,23 +399,23 @@ mod tests {
     }
 
     #[test]
-    fn p28_the_cursor_is_behind_the_first_that_flows_and_names_the_keys_that_wait() {
+    fn p28_the_cursor_stops_before_unconfirmed_messages_and_lists_refused_keys() {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page(vec![message("a", 1), message("b", 2), message("c", 3), message("b", 4)]);
-        sent(&mut key_queues);
+        send_all(&mut key_queues);
         key_queues.failed("a", START);
         key_queues.confirmed("c");
         let held = vec![Held { key: "a".into(), first: id(1) }];
         let reached = key_queues.reached(id(4));
         assert_eq!(reached.cursor, RelayCursor { upto: id(2).previous(), held: held.clone() });
         key_queues.confirmed("b");
-        sent(&mut key_queues);
+        send_all(&mut key_queues);
         key_queues.confirmed("b");
         assert_eq!(key_queues.reached(id(4)).cursor, RelayCursor { upto: id(4), held });
-        // Another relay begins there: the key is late until it has caught up.
+        // A new relay resumes from that cursor, and treats the key as lagging until it has caught up.
         let mut next = KeyQueues::behind(&key_queues.reached(id(4)).cursor);
         next.add_page(vec![message("a", 1), message("d", 5)]);
-        sent(&mut next);
+        send_all(&mut next);
         next.confirmed("d");
         assert_eq!(next.reached(id(5)).cursor.upto, id(5));
         next.confirmed("a");
@@ -404,11 +423,11 @@ mod tests {
     }
 
     #[test]
-    fn p28_more_keys_than_a_cursor_names_hold_it_back_and_not_what_may_be_forgotten() {
+    fn p28_too_many_refused_keys_hold_back_the_cursor_but_not_trimming() {
         let mut key_queues = KeyQueues::default();
         let keys = KEYS_NAMED_MAX as u64 + 10;
         key_queues.add_page((1..=keys).map(|n| message(&format!("k{n}"), n)).collect());
-        sent(&mut key_queues);
+        send_all(&mut key_queues);
         (1..=keys).for_each(|n| {
             key_queues.failed(&format!("k{n}"), START);
         });
@@ -418,29 +437,29 @@ mod tests {
     }
 
     #[test]
-    fn so_many_are_in_flight_and_no_more() {
+    fn the_number_of_messages_in_flight_is_limited() {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page((0..2_000).map(|n| message(&format!("k{n}"), n)).collect());
-        assert_eq!(sent(&mut key_queues).len(), IN_FLIGHT_MAX);
+        assert_eq!(send_all(&mut key_queues).len(), IN_FLIGHT_MAX);
         assert!(key_queues.has_room());
         key_queues.confirmed("k0");
-        assert_eq!(sent(&mut key_queues).len(), 1);
+        assert_eq!(send_all(&mut key_queues).len(), 1);
     }
 
     #[test]
     fn a_key_that_waits_holds_one_message_however_long_it_waits() {
         let mut key_queues = KeyQueues::default();
         key_queues.add_page(vec![message("a", 0)]);
-        sent(&mut key_queues);
+        send_all(&mut key_queues);
         key_queues.failed("a", START);
         key_queues.add_page((1..10_000).map(|n| message("a", n)).collect());
         assert_eq!(key_queues.held, 1);
         key_queues.wake(BACKOFF_MAX);
-        sent(&mut key_queues);
+        send_all(&mut key_queues);
         key_queues.confirmed("a");
         assert_eq!(key_queues.wants_refill().unwrap().0, "a");
         key_queues.refill("a", (1..=REFILL_ROWS as u64).map(|n| message("a", n)).collect());
-        // There may be more of them in the database, so later messages are skipped until then.
+        // The outbox may have more messages of this key, so a later one is skipped to keep the order.
         key_queues.add_page(vec![message("a", 10_000)]);
         assert_eq!(key_queues.held, REFILL_ROWS);
     }

@@ -1,4 +1,5 @@
-//! Metrics of projection and relay. Without Postgres and RabbitMQ none of them is exported.
+//! The Prometheus metrics of the *projector*, which copies events to Postgres, and of the *relay*, which
+//! publishes them to RabbitMQ. Only the leader exports them, and only for the servers that are configured.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,7 +18,8 @@ use crate::history::progress_notes::Destination;
 /// Seconds from the event to the broker's confirm: milliseconds while everything is up, hours after an outage.
 const CONFIRM_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0, 3600.0];
 
-/// Metrics that can only be counted as things happen.
+/// The counters and the histogram that the projector and the relay update as they work.
+// RENAME: HistoryCounters
 pub(crate) struct Counted {
     events: AtomicU64,
     delivered: AtomicU64,

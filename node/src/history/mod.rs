@@ -1,6 +1,10 @@
-//! History: events and tables in Postgres, messages through RabbitMQ. These are projections of the replicated state, never its
-//! authority: no command waits for anything here. The leader projects and relays. Exactly-once projection and at-least-once delivery
-//! come from the cursor in Postgres (P27) and the outbox (P28), not from leadership.
+//! Exports the cluster's events, and answers queries about past events. On the leader, the *projector* copies
+//! events and tables to Postgres, and the *relay* publishes events to RabbitMQ. Both are optional. They only
+//! copy the replicated state, so no request waits for them.
+//!
+//! Their guarantees hold even if two nodes believe that they lead. Each event reaches Postgres exactly once,
+//! because a *cursor* row moves in the same transaction (rule P27 in docs/protocol.md). It reaches RabbitMQ
+//! at least once, because it stays in an *outbox* until the broker confirms it (rule P28).
 
 mod broker;
 mod chain;
@@ -56,7 +60,7 @@ use crate::history::relay::Relay;
 use crate::history::retention::KeepWindow;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// Bytes of events kept without Postgres.
+/// The size limit of the cluster's event log when Postgres is not configured.
 const EMBEDDED_BYTES: u64 = 1 << 30;
 
 /// The handle to the history for the rest of the node. Cheap to clone.
@@ -71,9 +75,9 @@ struct Settings {
     postgresql: Postgresql,
     rabbitmq: Rabbitmq,
     keep: KeepWindow,
-    /// P26: bytes of events that may wait for Postgres or the broker.
+    /// Bytes of events that may wait for Postgres or the broker (rule P26).
     bytes_max: u64,
-    /// When this node read it.
+    /// When this node read the configuration.
     started: Millis,
 }
 
@@ -109,6 +113,7 @@ impl History {
     }
 
     /// Where events are exported to, and how far that has progressed.
+    // RENAME: destination
     pub(crate) fn wanted(&self) -> Destination {
         let now = self.shared.now();
         if self.is_projected() {
@@ -120,12 +125,12 @@ impl History {
         }
     }
 
-    /// P26: bytes of events that may wait for export.
+    /// Bytes of events that may wait for export (rule P26).
     pub(crate) fn bytes_max(&self) -> u64 {
         self.settings.bytes_max
     }
 
-    /// How much of the event log the next trim leaves (P26, P27).
+    /// How much of the event log the next trim leaves (rules P26, P27).
     pub(crate) fn retention(&self, raft: &Handle) -> EventRetention {
         let keep = self.settings.keep;
         if self.is_projected() {
@@ -134,29 +139,30 @@ impl History {
         EventRetention { age_ms: keep.age_ms, count: keep.count, bytes: EMBEDDED_BYTES }
     }
 
-    /// Problems that need action; known on the leader.
+    /// The problems that an operator must act on. Only the leader knows them.
     pub(crate) fn alarms(&self) -> Vec<String> {
         self.shared.now().alarms()
     }
 
-    /// Starts what a leader does, in the group of its term.
+    /// Starts the projector and the relay in `tasks`, the group that ends with this node's term as leader.
     pub(crate) fn start(&self, raft: &Handle, tasks: &Tasks) {
-        // What another leader has projected since is not known here before the cursor is read again.
+        // Forget the progress of earlier terms, since another leader may have moved the cursor.
         self.shared.begin_term();
         if self.is_projected() {
             let projector = Projector::new(self, raft.clone());
-            tasks.spawn_infallible(TaskKind::History, ended_by(tasks.token().clone(), projector.run()));
+            tasks
+                .spawn_infallible(TaskKind::History, until_cancelled(tasks.token().clone(), projector.run()));
         }
         if self.settings.rabbitmq.is_configured() {
             let relay = Relay::new(self, raft.clone());
-            tasks.spawn_infallible(TaskKind::History, ended_by(tasks.token().clone(), relay.run()));
+            tasks.spawn_infallible(TaskKind::History, until_cancelled(tasks.token().clone(), relay.run()));
         }
     }
 }
 
-/// Drops `task` wherever it is when the term ends: the server rolls back an uncommitted transaction, and a committed one shows in the
-/// cursor.
-async fn ended_by(stop: CancellationToken, task: impl Future<Output = ()>) {
+/// Runs `task` until `stop` is cancelled. Dropping it at any point is safe: Postgres rolls back an open
+/// transaction, and the cursor shows whether one was committed.
+async fn until_cancelled(stop: CancellationToken, task: impl Future<Output = ()>) {
     tokio::select! {
         () = stop.cancelled() => {}
         () = task => {}

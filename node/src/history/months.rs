@@ -1,4 +1,4 @@
-//! Months of the `events` table, in UTC.
+//! The monthly partitions of the `events` table in Postgres. Months are in UTC.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ pub(crate) struct Month {
 }
 
 impl Month {
-    /// The month that contains `at`; for later times, the last one that Postgres accepts.
+    /// The month that contains `at`. A time after the year 9999 gives the last month of that year.
     pub(crate) fn of(at: Millis) -> Self {
         let time = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let day = time.map_or(Date::MAX, |time| time.to_zoned_datetime(TimeZone::UTC).date());
@@ -39,7 +39,8 @@ impl Month {
         format!("events_{:04}_{:02}", self.year, self.month)
     }
 
-    /// The statements that create its partition, under a name that is not `taken` by a detached one. Unlike `PARTITION OF`, attaching
+    /// The SQL that creates this month's partition. `taken` lists table names in use, for example by a
+    /// detached partition. The table is created and then attached, because that, unlike `PARTITION OF`,
     /// neither waits for readers nor blocks them.
     pub(crate) fn partition(self, taken: &[String]) -> String {
         let Self { year, month } = self;

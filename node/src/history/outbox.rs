@@ -1,5 +1,9 @@
-//! Where messages wait until the broker has them: in Postgres, written with their events; without Postgres in the event log itself,
-//! after a replicated cursor (P28).
+//! The *outbox*: the messages that RabbitMQ has not confirmed yet, as the *relay* reads them for publishing
+//! (rule P28 in docs/protocol.md). With Postgres it is a table that is written together with the events.
+//! Without Postgres it is the cluster's event log after a *cursor* in the replicated state.
+//!
+//! Messages with the same *key* are delivered in order. The cursor has an event id, and lists (`held`) the
+//! keys that lag behind that id because the broker refused them.
 
 use stratavore_model::{EventId, RecordedEvent, RelayCursor, RunnerId};
 use stratavore_raft::{EVENTS_READ_MAX, EventError, Handle};
@@ -11,30 +15,30 @@ use crate::history::error::HistoryError;
 use crate::history::key_queues::{Depth, Failed, KeyQueues, Message, REFILL_ROWS};
 use crate::history::outbox_table::{self, Done};
 
-/// Rows of one read.
+/// The most messages in one read.
 const PAGE: usize = 1_000;
 
 /// Messages in the order of their ids.
 pub(crate) struct Page {
     pub(crate) messages: Vec<Message>,
-    /// Everything up to here was looked at.
+    /// The last id that was read, or `None` if there was nothing.
     pub(crate) upto: Option<EventId>,
     pub(crate) more: bool,
 }
 
-/// Either of the two outboxes.
+/// The outbox table or the event log.
 pub(crate) enum Outbox {
     Postgres { connection: Box<Database>, settings: Postgresql },
     Log { raft: Handle, cursor: RelayCursor },
 }
 
 impl Outbox {
-    /// The table in Postgres.
+    /// Connects to the outbox table.
     ///
     /// # Errors
     /// What is wrong with the settings or the server.
     pub(crate) async fn in_postgres(settings: &Postgresql) -> Result<Self, HistoryError> {
-        // A lost mark repeats a message, which P28 allows.
+        // Commits need not be durable. Losing a delivery mark only repeats a message, which is allowed.
         let connection = Box::new(Database::connect(settings).await?.without_sync());
         Ok(Self::Postgres { connection, settings: settings.clone() })
     }
@@ -47,79 +51,84 @@ impl Outbox {
         }
     }
 
-    /// The next undelivered messages after `after`; none = from the first.
+    /// The next undelivered messages after `after`, or from the start if that is `None`.
     ///
     /// # Errors
     /// The outbox cannot be read.
     pub(crate) async fn page(&mut self, after: Option<EventId>) -> Result<Page, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
-                let messages = ask(settings, outbox_table::page(connection, after, PAGE)).await?;
+                let messages = explain_errors(settings, outbox_table::page(connection, after, PAGE)).await?;
                 let (upto, more) = (messages.last().map(|last| last.id), messages.len() == PAGE);
                 Ok(Page { messages, upto, more })
             }
             Self::Log { raft, cursor } => {
                 let events = read(raft, Some(after.unwrap_or_else(|| first_wanted(cursor))))?;
                 let (upto, more) = (events.last().map(|last| last.id), events.len() == PAGE);
-                let messages = events.iter().map(Message::of).filter(|message| is_wanted(cursor, message));
+                let messages =
+                    events.iter().map(Message::of).filter(|message| is_undelivered(cursor, message));
                 Ok(Page { messages: messages.collect(), upto, more })
             }
         }
     }
 
-    /// The oldest undelivered messages of one key up to `upto`, at most [`REFILL_ROWS`]; `through` = the last one that is
-    /// delivered.
+    /// The oldest undelivered messages of one key up to `upto`, at most [`REFILL_ROWS`]. `last_delivered` is
+    /// the key's last delivered message.
     ///
     /// # Errors
     /// The outbox cannot be read.
     pub(crate) async fn of_key(
         &mut self,
         key: &str,
-        through: EventId,
+        last_delivered: EventId,
         upto: EventId,
     ) -> Result<Vec<Message>, HistoryError> {
         match self {
             Self::Postgres { connection, settings } => {
-                ask(settings, outbox_table::of_key(connection, key, upto)).await
+                explain_errors(settings, outbox_table::of_key(connection, key, upto)).await
             }
-            Self::Log { raft, .. } => of_key_in_log(raft, key, through, upto).await,
+            Self::Log { raft, .. } => of_key_in_log(raft, key, last_delivered, upto).await,
         }
     }
 
-    /// Records the outcome of messages. For the event log, the cursor records it.
+    /// Records the outcomes of messages in the table. Does nothing for the event log, where the cursor
+    /// records them.
     ///
     /// # Errors
     /// The outbox cannot be written: the messages are sent again.
     pub(crate) async fn mark(&mut self, confirmed: &[Done], failed: &[Failed]) -> Result<(), HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(()) };
         if !confirmed.is_empty() {
-            ask(settings, connection.rows(outbox_table::mark_delivered(confirmed))).await?;
+            explain_errors(settings, connection.rows(outbox_table::mark_delivered(confirmed))).await?;
         }
         if !failed.is_empty() {
-            ask(settings, connection.rows(outbox_table::mark_failed(failed))).await?;
+            explain_errors(settings, connection.rows(outbox_table::mark_failed(failed))).await?;
         }
         Ok(())
     }
 
-    /// The waiting messages; for the event log, only as far as the relay has read.
+    /// Counts the undelivered messages. For the event log it counts only those that the relay has read.
     ///
     /// # Errors
     /// The outbox cannot be queried.
     pub(crate) async fn depth(&mut self, key_queues: &KeyQueues) -> Result<Depth, HistoryError> {
         match self {
-            Self::Postgres { connection, settings } => ask(settings, outbox_table::depth(connection)).await,
+            Self::Postgres { connection, settings } => {
+                explain_errors(settings, outbox_table::depth(connection)).await
+            }
             Self::Log { .. } => Ok(key_queues.depth(crate::convert::id::now().0)),
         }
     }
 
-    /// Whether an undelivered row up to `read_upto` is in no per-key queue: someone has reset it to undelivered.
+    /// Whether the table has an undelivered row that the relay has already passed, which happens if an
+    /// operator resets a row to undelivered.
     pub(crate) async fn has_skipped_rows(
         &mut self,
         read_upto: Option<EventId>,
         key_queues: &KeyQueues,
     ) -> Result<bool, HistoryError> {
         let Self::Postgres { connection, settings } = self else { return Ok(false) };
-        let oldest = ask(settings, outbox_table::page(connection, None, 1)).await?.pop();
+        let oldest = explain_errors(settings, outbox_table::page(connection, None, 1)).await?.pop();
         Ok(oldest.is_some_and(|oldest| Some(oldest.id) <= read_upto && !key_queues.has(&oldest.order_key)))
     }
 
@@ -129,17 +138,19 @@ impl Outbox {
     /// The outbox cannot be written.
     pub(crate) async fn prune(&mut self) -> Result<bool, HistoryError> {
         match self {
-            Self::Postgres { connection, settings } => ask(settings, outbox_table::prune(connection)).await,
+            Self::Postgres { connection, settings } => {
+                explain_errors(settings, outbox_table::prune(connection)).await
+            }
             Self::Log { .. } => Ok(false),
         }
     }
 }
 
-async fn ask<T>(
+async fn explain_errors<T>(
     settings: &Postgresql,
-    asking: impl Future<Output = Result<T, sqlx::Error>>,
+    call: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, HistoryError> {
-    asking.await.map_err(|error| database::explain(&error, settings))
+    call.await.map_err(|error| database::explain(&error, settings))
 }
 
 impl History {
@@ -149,8 +160,10 @@ impl History {
         noted.unwrap_or_else(|| RelayCursor { upto: self.before_messaging(raft), held: Vec::new() })
     }
 
-    /// Where messaging begins when it is new: after the last event from before this node was started with it. A cluster that had
-    /// no project by then is new itself, and sends everything.
+    /// The event after which publishing starts when a broker is first configured: the last one from before
+    /// this node started. If the cluster had no project then, it counts as new, and all its events are
+    /// published.
+    // RENAME: messaging_start
     pub(crate) fn before_messaging(&self, raft: &Handle) -> EventId {
         let started = self.settings.started;
         let near = raft.read(|state| {
@@ -171,18 +184,20 @@ impl History {
     }
 }
 
-/// Everything below this was delivered.
+/// The id after which a relay that resumes from `cursor` must start reading.
+// RENAME: resume_position
 pub(crate) fn first_wanted(cursor: &RelayCursor) -> EventId {
     let held = cursor.held.iter().map(|held| held.first.previous());
     held.fold(cursor.upto, EventId::min)
 }
 
-fn is_wanted(cursor: &RelayCursor, message: &Message) -> bool {
+fn is_undelivered(cursor: &RelayCursor, message: &Message) -> bool {
     let is_held = |held: &stratavore_model::Held| held.key == message.order_key && held.first <= message.id;
     message.id > cursor.upto || cursor.held.iter().any(is_held)
 }
 
-/// Events after `after`. Any that were trimmed before delivery were discarded by a person.
+/// Reads a page of events after `after`. If those were trimmed, an operator has discarded them, so it starts
+/// at the oldest kept event.
 fn read(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, HistoryError> {
     let events = match raft.events_after(after, PAGE) {
         Err(EventError::Trimmed { .. }) => raft.events_after(None, PAGE),
@@ -196,15 +211,15 @@ fn read(raft: &Handle, after: Option<EventId>) -> Result<Vec<RecordedEvent>, His
 async fn of_key_in_log(
     raft: &Handle,
     key: &str,
-    through: EventId,
+    last_delivered: EventId,
     upto: EventId,
 ) -> Result<Vec<Message>, HistoryError> {
     let is_missing =
-        |message: &Message| message.order_key == key && message.id > through && message.id <= upto;
-    if let Some(found) = of_runner(raft, key, through) {
+        |message: &Message| message.order_key == key && message.id > last_delivered && message.id <= upto;
+    if let Some(found) = of_runner(raft, key, last_delivered) {
         return Ok(found.into_iter().filter(is_missing).take(REFILL_ROWS).collect());
     }
-    let (mut found, mut at) = (Vec::new(), through);
+    let (mut found, mut at) = (Vec::new(), last_delivered);
     while found.len() < REFILL_ROWS && at < upto {
         let events = read(raft, Some(at))?;
         let Some(last) = events.last() else { break };
@@ -217,12 +232,13 @@ async fn of_key_in_log(
     Ok(found)
 }
 
-/// A runner's events have an index of their own; none when it does not reach back to `through`.
-fn of_runner(raft: &Handle, key: &str, through: EventId) -> Option<Vec<Message>> {
+/// Reads a runner's messages through the index of events by runner. Returns `None` if `key` is not a
+/// runner's, or the index does not reach back to `last_delivered`.
+fn of_runner(raft: &Handle, key: &str, last_delivered: EventId) -> Option<Vec<Message>> {
     let runner: RunnerId = key.strip_prefix("runner/")?.parse().ok()?;
     let newest_first = raft.runner_events(runner, EVENTS_READ_MAX).ok()?;
     let reaches = newest_first.len() < EVENTS_READ_MAX
-        || newest_first.last().is_some_and(|oldest| oldest.id <= through);
+        || newest_first.last().is_some_and(|oldest| oldest.id <= last_delivered);
     reaches.then(|| newest_first.iter().rev().map(Message::of).collect())
 }
 
@@ -237,14 +253,14 @@ mod tests {
     }
 
     #[test]
-    fn p28_a_relay_goes_on_behind_the_cursor_and_with_what_its_keys_lack() {
+    fn p28_a_relay_resumes_after_the_cursor_and_with_the_lagging_keys() {
         let held = vec![Held { key: "cluster".into(), first: id(3) }];
         let cursor = RelayCursor { upto: id(9), held };
         assert_eq!(first_wanted(&cursor), id(3).previous());
         let wanted = |index, project: Option<&str>| {
             let project = project.map(|name| name.parse().unwrap());
             let event = RecordedEvent { project, ..event(index, EventKind::QuotaSet) };
-            is_wanted(&cursor, &Message::of(&event))
+            is_undelivered(&cursor, &Message::of(&event))
         };
         assert!(!wanted(2, None) && wanted(3, None) && wanted(9, None) && wanted(10, None));
         assert!(!wanted(9, Some("web")) && wanted(10, Some("web")));

@@ -1,4 +1,6 @@
-//! The table in which messages wait until the broker has them. Errors are those of the server.
+//! Reads and writes the `outbox` table in Postgres, where each event's message waits until RabbitMQ has
+//! confirmed it. The *relay* is the task that publishes these messages. All functions return the driver's
+//! errors unchanged.
 
 use sqlx::Row;
 use sqlx::postgres::PgRow;
@@ -9,10 +11,11 @@ use crate::history::key_queues::{Depth, Failed, Message, REFILL_ROWS};
 use crate::history::store::{self, event_id, inserting, number, unsigned};
 use crate::history::{sql, verify};
 
-/// A message that the relay has finished with, and why a queue did not get it, if so.
+/// A message that will not be sent again, with the reason if some queue did not get it.
+// RENAME: FinishedMessage
 pub(crate) type Done = (EventId, Option<&'static str>);
 
-/// Inserts messages; `overlaps`: some may already exist.
+/// Builds the statement that inserts `messages`. Set `overlaps` if some of them may exist already.
 pub(crate) fn insert(messages: &[Message], overlaps: bool) -> Statement {
     let column = |of: fn(&Message) -> &str| messages.iter().map(of).collect::<Vec<_>>();
     let times: Vec<_> = messages.iter().map(|message| store::ms(message.occurred_at_ms)).collect();
@@ -37,7 +40,7 @@ pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, s
     database.rows(statement(sql::NEWEST_MESSAGE)).await?.first().map(event_id).transpose()
 }
 
-/// Records where messaging begins, as a row that is not sent.
+/// Records that publishing starts after `event`, by inserting its message as already delivered.
 pub(crate) async fn begin_after(database: &mut Database, event: &RecordedEvent) -> Result<(), sqlx::Error> {
     let mut tx = database.begin("").await?;
     if insert(&[Message::of(event)], true).execute(&mut *tx).await?.rows_affected() > 0 {
@@ -46,7 +49,7 @@ pub(crate) async fn begin_after(database: &mut Database, event: &RecordedEvent) 
     tx.commit().await
 }
 
-/// Creates the messages of events that were projected without them.
+/// Creates the messages for events that were written to Postgres while no broker was configured.
 pub(crate) async fn backfill(
     database: &mut Database,
     after: EventId,
@@ -105,13 +108,13 @@ fn message(row: &PgRow) -> Result<Message, sqlx::Error> {
     })
 }
 
-/// They are not sent again.
+/// Builds the statement that marks messages as delivered.
 pub(crate) fn mark_delivered(done: &[Done]) -> Statement {
     with_ids(statement(sql::MARK_DELIVERED), done.iter().map(|(id, _)| *id))
         .bind(done.iter().map(|(_, why)| *why).collect::<Vec<_>>())
 }
 
-/// They are tried again.
+/// Builds the statement that records the attempts of refused messages, which will be retried.
 pub(crate) fn mark_failed(failed: &[Failed]) -> Statement {
     with_ids(statement(sql::MARK_FAILED), failed.iter().map(|row| row.id))
         .bind(failed.iter().map(|row| i64::from(row.attempts)).collect::<Vec<_>>())

@@ -1,15 +1,16 @@
-//! What a subscriber may write after `--type`: a type, a prefix of types, `alerts`, or a pattern of routing keys as a
-//! topic exchange takes it (`runner.*.web`, `#.web`).
+//! Matches events against the patterns of `--type`. A pattern is an event type, a prefix such as `runner.*`,
+//! the word `alerts`, or an AMQP topic pattern for routing keys, such as `runner.*.web` or `#.web`.
 
 use stratavore_model::{EventKind, RecordedEvent};
 
 use crate::history::envelope::routing_key;
 use crate::history::query::type_fits;
 
-/// Words of a pattern: keys have four at most, and a longer pattern would only cost time.
+/// The most words in a topic pattern. Routing keys have at most four, and long patterns are slow to match.
 const WORDS_MAX: usize = 8;
 
-/// Whether an event fits one of the patterns; none = all.
+/// Whether an event matches one of the patterns. An empty list matches every event.
+// RENAME: matches_any
 pub(crate) fn fits(event: &RecordedEvent, patterns: &[String]) -> bool {
     if type_fits(event.kind.as_str(), patterns) {
         return true;
@@ -21,15 +22,17 @@ pub(crate) fn fits(event: &RecordedEvent, patterns: &[String]) -> bool {
     }
     let key = routing_key(event);
     let words: Vec<&str> = key.split('.').collect();
-    topics.any(|pattern| topic(&pattern.split('.').collect::<Vec<_>>(), &words))
+    topics.any(|pattern| topic_matches(&pattern.split('.').collect::<Vec<_>>(), &words))
 }
 
 /// Whether any event could match: otherwise the pattern is a typo.
+// RENAME: can_match
 pub(crate) fn can_fit(pattern: &String) -> bool {
     let words: Vec<&str> = pattern.split('.').collect();
     let fits_key = |kind: &str| {
         let kind: Vec<&str> = kind.split('.').collect();
-        topic(&words, &kind) || words.iter().any(|name| topic(&words, &[&kind[..], &[*name]].concat()))
+        topic_matches(&words, &kind)
+            || words.iter().any(|name| topic_matches(&words, &[&kind[..], &[*name]].concat()))
     };
     is_short(pattern)
         && EventKind::ALL
@@ -42,14 +45,15 @@ fn is_short(pattern: &str) -> bool {
 }
 
 /// AMQP's rule: `*` is one word, `#` is any number of words.
-fn topic(pattern: &[&str], words: &[&str]) -> bool {
+fn topic_matches(pattern: &[&str], words: &[&str]) -> bool {
     match (pattern.split_first(), words.split_first()) {
         (None, None) => true,
         (Some((&"#", rest)), _) => {
-            topic(rest, words) || words.split_first().is_some_and(|(_, less)| topic(pattern, less))
+            topic_matches(rest, words)
+                || words.split_first().is_some_and(|(_, less)| topic_matches(pattern, less))
         }
         (Some((head, pattern)), Some((word, words))) => {
-            (*head == "*" || head == word) && topic(pattern, words)
+            (*head == "*" || head == word) && topic_matches(pattern, words)
         }
         (None, Some(_)) | (Some(_), None) => false,
     }
@@ -61,7 +65,7 @@ mod tests {
     use crate::history::sample::event;
 
     #[test]
-    fn types_alerts_and_keys_fit() {
+    fn patterns_match_types_alerts_and_routing_keys() {
         let mut started = event(1, EventKind::RunnerStarted);
         started.project = Some("web".parse().unwrap());
         let wants = |pattern: &str| fits(&started, &[pattern.to_owned()]);

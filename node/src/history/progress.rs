@@ -1,4 +1,6 @@
-//! The progress of projection and relay, for metrics, health and trimming, and so that one can wake the other.
+//! The shared status of the *projector*, which copies events to Postgres, and of the *relay*, which publishes
+//! them to RabbitMQ. Both record their progress and their errors here. Metrics, health checks and the
+//! trimming of the event log read it, and the projector wakes the relay through it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,31 +17,32 @@ const PROJECTION: &str = "projection into Postgres";
 
 const RELAY: &str = "relay to RabbitMQ";
 
-/// Shared by the loops of a term and everyone who asks.
+/// The handle of the status. Cheap to clone.
 #[derive(Clone)]
+// RENAME: ExportStatus
 pub(crate) struct Shared(Arc<Inner>);
 
 struct Inner {
     now: Mutex<Progress>,
-    /// Transactions with messages in them: wakes the relay.
+    /// Changes whenever the projector commits, which wakes the relay.
     committed: watch::Sender<u64>,
     counted: Counted,
 }
 
-/// One look.
+/// The status at one moment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
-    /// This node leads, so these values are its own.
+    /// Whether this node leads. Otherwise the other fields are empty.
     pub(crate) leads: bool,
     pub(crate) projected: Option<Projected>,
     pub(crate) projector: Option<HistoryError>,
     pub(crate) relay: Option<HistoryError>,
     pub(crate) outbox: Depth,
-    /// What will stop the projector when the month ends.
+    /// Why next month's partition cannot be created, which will stop the projector when this month ends.
     pub(crate) next_month: Option<HistoryError>,
-    /// Messages that were dropped for a queue that is still full.
+    /// How many messages the relay has given up on (*parked*) because a broker queue is still full.
     pub(crate) parked: u64,
-    /// How many messages of this term no queue wanted, and the last one's routing key.
+    /// How many messages matched no queue in this Raft term, and the routing key of the last one.
     pub(crate) unrouted: Option<(u64, String)>,
     /// Without Postgres: the position up to which the broker has everything.
     pub(crate) relayed: Option<Reached>,
@@ -52,7 +55,8 @@ impl Progress {
  "find it with `rabbitmqctl list_queues`, make room, then `stratavore history replay --queue NAME --since TIME`"))
     }
 
-    /// Problems that waiting does not fix (P27), and messages that the broker keeps refusing (P28).
+    /// Problems that waiting does not fix (rule P27 in docs/protocol.md), and messages that the broker keeps
+    /// refusing (rule P28).
     pub(crate) fn alarms(&self) -> Vec<String> {
         let stalled = |what: &str, problem: &Option<HistoryError>| {
             problem
@@ -95,12 +99,12 @@ impl Shared {
         *self.lock() = Progress::default();
     }
 
-    /// What the committed cursor says, if this term knows.
+    /// The last event in Postgres, once the projector has read that in this term.
     pub(crate) fn projected(&self) -> Option<Projected> {
         self.lock().projected
     }
 
-    /// The cursor is at `upto`, whose event happened at `at`.
+    /// Records that Postgres has all events up to `upto`, which happened at `at`.
     pub(crate) fn committed(&self, upto: EventId, at: Millis) {
         self.lock().projected = Some(Projected { upto, at });
         self.0.committed.send_modify(|n| *n = n.wrapping_add(1));
@@ -111,23 +115,26 @@ impl Shared {
     }
 
     /// Records the problem that blocks the projector, and logs it once.
+    // RENAME: set_projector_error
     pub(crate) fn projector_is_held(&self, problem: HistoryError) {
         let mut now = self.lock();
         if now.projector.as_ref() != Some(&problem) {
-            say(PROJECTION, &problem);
+            log_problem(PROJECTION, &problem);
             now.projector = Some(problem);
         }
     }
 
-    /// The same for the relay.
+    /// Records the problem that blocks the relay, and logs it once.
+    // RENAME: set_relay_error
     pub(crate) fn relay_is_held(&self, problem: HistoryError) {
         let mut now = self.lock();
         if now.relay.as_ref() != Some(&problem) {
-            say(RELAY, &problem);
+            log_problem(RELAY, &problem);
             now.relay = Some(problem);
         }
     }
 
+    // RENAME: clear_projector_error
     pub(crate) fn projector_is_free(&self) {
         self.lock().projector = None;
     }
@@ -155,6 +162,7 @@ impl Shared {
         now.unrouted = Some((now.unrouted.as_ref().map_or(1, |(count, _)| count + 1), key));
     }
 
+    // RENAME: clear_relay_error
     pub(crate) fn relay_is_free(&self) {
         self.lock().relay = None;
     }
@@ -169,7 +177,7 @@ impl Shared {
     }
 }
 
-fn say(what: &str, problem: &HistoryError) {
+fn log_problem(what: &str, problem: &HistoryError) {
     if problem.stalled {
         tracing::error!("{what} has stopped: {problem}");
     } else {
@@ -177,8 +185,9 @@ fn say(what: &str, problem: &HistoryError) {
     }
 }
 
-/// Pauses between attempts: twice as long each time, up to a cap, and back to the first after a success.
+/// Exponential back-off between attempts.
 #[derive(Debug, Default)]
+// RENAME: Backoff
 pub(crate) struct Pause(u32);
 
 impl Pause {

@@ -1,5 +1,7 @@
-//! Records in the replicated state how far events have been exported to Postgres or RabbitMQ (P26, P28). Each note is a log entry, so
-//! one is written when something depends on it, and otherwise seldom.
+//! Records in the replicated state how far events have been exported to Postgres or RabbitMQ (rules P26, P28
+//! in docs/protocol.md). The state machine uses this *note* to keep events that are not exported yet, the
+//! *backlog*, and to limit their size. Each note costs a Raft entry, so the leader writes one at once only if
+//! it matters, and otherwise seldom.
 
 use std::time::{Duration, Instant};
 
@@ -11,17 +13,18 @@ use crate::history::crash_point::{self, CrashPoint};
 use crate::history::retention::Projected;
 use crate::leader::Term;
 
-/// Messages relayed since the last note are sent again by the next leader: a few seconds' worth, with one entry for all that happened
-/// meanwhile.
+/// The interval of notes without Postgres. It is short because the next leader publishes again everything
+/// after the last note.
 const RELAYED_EVERY: Duration = Duration::from_secs(10);
 
-/// Postgres stores its own position; the note only limits what may be trimmed.
+/// The interval of notes with Postgres. It can be long because Postgres stores its own position, and the note
+/// only limits trimming.
 const PROJECTED_EVERY: Duration = Duration::from_secs(3600);
 
-/// A backlog of one part in this many of the limit is worth checking for its real size.
-const CLOSE_TO_BOUND: u64 = 8;
+/// Once the recorded backlog reaches its limit divided by this, all progress is noted at once.
+const NEAR_LIMIT_DIVISOR: u64 = 8;
 
-/// Where events are exported to, and the progress as this term knows it.
+/// Where events are exported to, with the progress if this leader knows it yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Destination {
     Nowhere,
@@ -29,23 +32,26 @@ pub(crate) enum Destination {
     AtBroker(Option<(EventId, RelayCursor)>),
 }
 
-/// The leader's memory of its last note.
+/// Remembers when this leader last wrote a note.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressNotes {
     last: Option<Instant>,
 }
 
 impl ProgressNotes {
-    /// Proposes a note if one is due. `at_once`: even one that could wait.
+    /// Proposes a note if one is due. With `at_once`, any progress is noted without waiting for the interval.
+    // RENAME: propose_if_due
     pub(crate) async fn look(&mut self, history: &History, term: &Term, at_once: bool) {
         let since = self.last.filter(|_| !at_once).map(|last| last.elapsed());
-        let (wanted, bytes_max) = (history.wanted(), history.bytes_max());
-        let Some(mut note) = term.raft.read(|state| due(state, wanted, bytes_max, since)) else { return };
+        let (destination, bytes_max) = (history.wanted(), history.bytes_max());
+        let Some(mut note) = term.raft.read(|state| due(state, destination, bytes_max, since)) else {
+            return;
+        };
         if history.settings.rabbitmq.is_configured()
             && history.shared.projected().is_none()
             && term.raft.read(|state| state.history().is_none())
         {
-            // Where messaging begins is decided once, for every later leader.
+            // The first note fixes where publishing starts, so that later leaders use the same position.
             let begin = history.relay_cursor(&term.raft);
             if !history.is_projected() {
                 note.upto = begin.upto;
@@ -65,46 +71,53 @@ impl ProgressNotes {
     }
 }
 
-/// The note to propose now, if any. `since`: time since the last note; none if there was none, or the note may not wait.
-fn due(state: &State, wanted: Destination, bytes_max: u64, since: Option<Duration>) -> Option<NoteHistory> {
+/// The note to propose now, if any. `since` is the time since the last note, or `None` to ignore the
+/// interval.
+fn due(
+    state: &State,
+    destination: Destination,
+    bytes_max: u64,
+    since: Option<Duration>,
+) -> Option<NoteHistory> {
     let Some(row) = state.history() else {
-        // From now on no event is trimmed before it is exported.
-        return next(None, wanted, bytes_max);
+        // The first note is always due, since only it protects unexported events from trimming.
+        return next(None, destination, bytes_max);
     };
     let backlog = state.backlog();
-    let note = next(Some(row), wanted, bytes_max)?;
+    let note = next(Some(row), destination, bytes_max)?;
     let moved = note.upto != row.upto || note.relay != row.relay;
     let every = if note.relay.is_some() { RELAYED_EVERY } else { PROJECTED_EVERY };
     let matters = note.bytes_max != row.bytes_max
         || note.relay.is_some() != row.relay.is_some()
         || note.upto < row.upto
         || backlog.is_alarming() != row.alarmed
-        || (moved && (is_close(backlog) || since.is_none_or(|since| since >= every)));
+        || (moved && (is_near_limit(backlog) || since.is_none_or(|since| since >= every)));
     matters.then_some(note)
 }
 
-fn is_close(backlog: Backlog) -> bool {
-    backlog.bytes >= backlog.bytes_max / CLOSE_TO_BOUND
+fn is_near_limit(backlog: Backlog) -> bool {
+    backlog.bytes >= backlog.bytes_max / NEAR_LIMIT_DIVISOR
 }
 
-/// The row as it should be. Values that this term does not know stay as recorded, unless the destination has changed: then none of the
-/// kept events is known to be there.
-fn next(row: Option<&HistoryRecord>, wanted: Destination, bytes_max: u64) -> Option<NoteHistory> {
+/// The note that describes the current progress. If this leader does not know the progress yet, the recorded
+/// one stays, unless the destination has changed. Then no event counts as exported.
+fn next(row: Option<&HistoryRecord>, destination: Destination, bytes_max: u64) -> Option<NoteHistory> {
     let same = |relay: bool| row.filter(|row| row.relay.is_some() == relay);
-    let said = |row: &HistoryRecord| (row.upto, row.at, row.relay.clone());
-    let (upto, at, relay) = match wanted {
-        // Only a person may discard events that a person wanted exported.
-        Destination::Nowhere => said(row?),
+    let recorded = |row: &HistoryRecord| (row.upto, row.at, row.relay.clone());
+    let (upto, at, relay) = match destination {
+        // Keep the record when the destination is removed from the configuration. Only an operator may
+        // discard the backlog.
+        Destination::Nowhere => recorded(row?),
         Destination::InPostgres(Some(Projected { upto, at })) => (upto, at, None),
         // The broker's progress is remembered until the outbox table takes over.
         Destination::InPostgres(None) => same(false)
-            .map_or_else(|| (EventId::default(), Millis(0), row.and_then(|row| row.relay.clone())), said),
+            .map_or_else(|| (EventId::default(), Millis(0), row.and_then(|row| row.relay.clone())), recorded),
         Destination::AtBroker(Some((upto, cursor))) => (upto, Millis(0), Some(cursor)),
         Destination::AtBroker(None) => {
-            same(true).map_or_else(|| (EventId::default(), Millis(0), Some(RelayCursor::default())), said)
+            same(true).map_or_else(|| (EventId::default(), Millis(0), Some(RelayCursor::default())), recorded)
         }
     };
-    // There is nothing to wait for among the events that a person discarded.
+    // Events that an operator has discarded are not part of the backlog.
     let upto = row.and_then(|row| row.dropped).map_or(upto, |dropped| dropped.max(upto));
     Some(NoteHistory { upto, at, bytes_max, relay })
 }
@@ -173,14 +186,14 @@ mod tests {
     const SOON: Option<Duration> = Some(Duration::from_secs(1));
 
     #[test]
-    fn p26_nothing_is_said_where_nobody_asks() {
+    fn p26_no_note_is_written_without_a_destination() {
         assert_eq!(due(&state(COMMAND_VERSION, None), Destination::Nowhere, BOUND, None), None);
         let first = due(&state(COMMAND_VERSION, None), Destination::InPostgres(None), BOUND, None).unwrap();
         assert_eq!(first.upto, EventId::default(), "everything that is kept stays");
     }
 
     #[test]
-    fn p26_progress_is_said_seldom_unless_the_bound_is_near() {
+    fn p26_progress_is_noted_seldom_unless_the_limit_is_near() {
         let calm = state(COMMAND_VERSION, Some(row(95)));
         assert_eq!(due(&calm, projected(99), BOUND, SOON), None);
         assert_eq!(due(&calm, projected(99), BOUND, Some(PROJECTED_EVERY)).unwrap().upto, id(99));
@@ -188,24 +201,20 @@ mod tests {
         assert!(due(&calm, projected(90), BOUND, SOON).is_some(), "a database was set back");
         let near = state(COMMAND_VERSION, Some(row(70)));
         assert!(due(&near, projected(99), BOUND, SOON).is_some());
-        assert_eq!(
-            due(&near, Destination::InPostgres(None), BOUND, SOON),
-            None,
-            "there is nothing new to say"
-        );
+        assert_eq!(due(&near, Destination::InPostgres(None), BOUND, SOON), None, "there is no new progress");
         let alarming = state(COMMAND_VERSION, Some(row(45)));
         assert!(due(&alarming, Destination::Nowhere, BOUND, SOON).is_some());
     }
 
     #[test]
-    fn p28_who_wants_events_now_is_not_believed_to_have_those_of_before() {
+    fn p28_a_new_destination_starts_without_progress() {
         let before = state(COMMAND_VERSION, Some(row(95)));
         let note = due(&before, Destination::AtBroker(None), BOUND, SOON).unwrap();
         assert_eq!((note.upto, note.relay), (EventId::default(), Some(RelayCursor::default())));
     }
 
     #[test]
-    fn p26_what_was_given_up_is_not_waited_for() {
+    fn p26_discarded_events_are_not_part_of_the_backlog() {
         let given_up = HistoryRecord { dropped: Some(id(90)), ..row(90) };
         let state = state(COMMAND_VERSION, Some(given_up));
         assert_eq!(due(&state, projected(5), BOUND, SOON), None);

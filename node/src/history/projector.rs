@@ -1,5 +1,11 @@
-//! Projects the event log into Postgres (P27). Level-triggered: whenever the applied index has moved, reading continues from the cursor,
-//! with one transaction per page. The compare-and-swap on the cursor makes it exactly once, even if another node thinks that it leads.
+//! The *projector*: the leader's task that copies the event log to Postgres, one page per transaction
+//! (rule P27 in docs/protocol.md). Each transaction also moves the *cursor*, the row that names the last copied
+//! event, by compare-and-swap. So every event is written exactly once, even if another node believes that it
+//! leads.
+//!
+//! A *seed* fills the tables from the whole state. A restore raises the cluster's *incarnation*; the
+//! projector then *takes over* the database from the *fork*, the last event that both histories share. An
+//! event's *link* is a hash over all events up to it. The *outbox* table holds the messages for RabbitMQ.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,14 +30,14 @@ use crate::history::rows::Batch;
 use crate::history::store::{self, CursorMove, Write};
 use crate::history::{History, outbox, outbox_table, schema, sql};
 
-/// The cursor row is touched this often even when nothing happens.
-const LOOK: Duration = Duration::from_secs(5);
+/// The interval of the periodic work, which includes showing in the cursor row that this projector is alive.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// New events wait this long for more: a launch has begun by then and need not share the processor with its history, and one transaction
-/// has the events of several. The broker's confirm is due within 50 ms.
+/// How long new events wait before they are written. This batches them, and keeps the work from competing
+/// with the launch that caused them. It is short because messages should reach the broker within 50 ms.
 const LINGER: Duration = Duration::from_millis(10);
 
-/// The loop of one term.
+/// The task that runs for one term of this node as leader.
 pub(crate) struct Projector {
     raft: Handle,
     settings: Postgresql,
@@ -39,23 +45,23 @@ pub(crate) struct Projector {
     shared: Shared,
 }
 
-/// A connection and its position.
+/// The state of one connection to Postgres. After an error the projector starts a new attempt.
 pub(crate) struct Attempt {
     database: Database,
-    /// As they were when the attempt began.
+    /// The cursor rows at the start of the attempt.
     cursors: Vec<CursorRow>,
-    /// The age of this incarnation, just before those were read.
+    /// The age of this incarnation, measured just before `cursors` was read.
     age_ms: u64,
     months: BTreeSet<Month>,
     cluster: String,
     incarnation: u64,
     at: EventId,
-    /// Of that event.
+    /// The link of the event `at`, the last one written.
     link: Option<Link>,
-    /// The newest row of `events` when the attempt began: up to it there may be rows already.
+    /// The newest row of `events` at the start of the attempt. Events up to it may already have rows.
     newest: Option<EventId>,
     reader: Reader,
-    /// As they were last written.
+    /// The budget and quota rows that were last written.
     quotas: Option<QuotaRows>,
 }
 
@@ -71,28 +77,28 @@ impl Projector {
 
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        let mut pause = Pause::default();
+        let mut backoff = Pause::default();
         loop {
-            let Err(fault) = Box::pin(self.follow(&mut pause)).await;
+            let Err(fault) = Box::pin(self.follow(&mut backoff)).await;
             self.shared.projector_is_held(fault.explain(&self.settings));
-            pause.wait().await;
+            backoff.wait().await;
         }
     }
 
     /// Connects, finds the position, and follows the log.
-    async fn follow(&self, pause: &mut Pause) -> Result<std::convert::Infallible, Fault> {
+    async fn follow(&self, backoff: &mut Pause) -> Result<std::convert::Infallible, Fault> {
         let mut attempt = self.connect().await?;
         self.begin(&mut attempt).await?;
-        // Without the event its age is unknown, and nothing is trimmed by age.
+        // If the event was trimmed, its time is unknown. Time 0 then prevents all trimming by age.
         let time = fork::event_at(&self.raft, attempt.at)?.map_or(Millis(0), |event| event.at);
         self.shared.committed(attempt.at, time);
         let mut applied = self.raft.applied();
-        let mut looked = Instant::now();
+        let mut last_upkeep = Instant::now();
         let mut next = None;
         loop {
-            if looked.elapsed() >= LOOK {
-                self.look(&mut attempt).await?;
-                looked = Instant::now();
+            if last_upkeep.elapsed() >= UPKEEP_INTERVAL {
+                self.upkeep(&mut attempt).await?;
+                last_upkeep = Instant::now();
             }
             if next.is_none() {
                 applied.mark_unchanged();
@@ -100,14 +106,18 @@ impl Projector {
             }
             let is_idle = next.is_none();
             if let Some(batch) = next.take() {
-                next = self.forward(&mut attempt, batch).await?;
+                next = self.write_and_read_next(&mut attempt, batch).await?;
             }
-            // Only now: a server that takes connections may still refuse every write.
-            pause.reset();
+            // Reset the back-off only here, since a server that accepts connections may still refuse every
+            // write.
+            backoff.reset();
             self.shared.projector_is_free();
-            if is_idle && let Ok(changed) = tokio::time::timeout_at(looked + LOOK, applied.changed()).await {
-                // The sender lives as long as the node.
-                tokio::time::sleep(if changed.is_ok() { LINGER } else { LOOK }).await;
+            if is_idle
+                && let Ok(changed) =
+                    tokio::time::timeout_at(last_upkeep + UPKEEP_INTERVAL, applied.changed()).await
+            {
+                // `changed` fails only when the node stops. The longer sleep then avoids spinning.
+                tokio::time::sleep(if changed.is_ok() { LINGER } else { UPKEEP_INTERVAL }).await;
             }
         }
     }
@@ -143,7 +153,7 @@ impl Projector {
         })
     }
 
-    /// Finds where to resume, and writes what has to be written first.
+    /// Decides where to resume, and first seeds or takes over the database if that is needed.
     async fn begin(&self, attempt: &mut Attempt) -> Result<(), Fault> {
         let facts = self.facts(attempt)?;
         let opening = match cursor::begin(&attempt.cursors, &attempt.cluster, &facts) {
@@ -168,7 +178,8 @@ impl Projector {
         Ok(())
     }
 
-    /// `history rebuild`, on any node that has applied what the attempt's cursor may name.
+    /// Implements `stratavore history rebuild`. It may run on any node, provided that the node caught up
+    /// after the attempt's cursors were read.
     pub(crate) async fn rebuild(&self, mut attempt: Attempt, take_over: bool) -> Result<(), Fault> {
         cursor::check_cluster(&attempt.cursors, &attempt.cluster)?;
         let facts = self.facts(&attempt)?;
@@ -193,21 +204,22 @@ impl Projector {
         self.take_over(&mut attempt, fork, &facts).await
     }
 
-    /// The first events after the fork go into the same transaction, so the other copy cannot take the cursor for its own.
+    /// Takes over the database. The first events after the fork are written in the same transaction, so that
+    /// the other copy of the cluster cannot mistake the new cursor for its own.
     async fn take_over(&self, attempt: &mut Attempt, fork: Fork, facts: &LogFacts) -> Result<(), Fault> {
         if fork.displaces {
             Box::pin(schema::migrate(&mut attempt.database, &self.settings, schema::NEWEST)).await?;
         }
         (attempt.at, attempt.link) = fork.shared;
         self.catch_up_messages(attempt).await?;
-        // Later rows of the outbox are the other branch's.
+        // Outbox rows after the fork belong to the other history.
         attempt.reader.messages_after = attempt.reader.messages_after.min(Some(attempt.at));
         let gap = facts.is_cut_behind(attempt.at);
         self.open(attempt, CursorMove::TakeOver(fork), gap).await
     }
 
-    /// P28: the newest row of the outbox says how far messages were created, so those that a leader without a broker left out are
-    /// created now. Without any row, messaging is new: returns the event after which it begins.
+    /// Creates the outbox rows that a leader without a broker has left out (rule P28). If the outbox is
+    /// empty, publishing is being switched on, and this returns the event after which it starts.
     async fn catch_up_messages(&self, attempt: &mut Attempt) -> Result<Option<EventId>, Fault> {
         if !self.history.settings.rabbitmq.is_configured() {
             return Ok(None);
@@ -225,7 +237,8 @@ impl Projector {
         Ok(newest.is_none().then_some(after))
     }
 
-    /// The first transaction of a history, a takeover, or a rebuild.
+    /// Writes the first transaction of an empty database, a takeover or a rebuild: the seed, the first events
+    /// and, with `has_gap`, a row that records lost events.
     async fn open(&self, attempt: &mut Attempt, cursor: CursorMove, has_gap: bool) -> Result<(), Fault> {
         let is_first = cursor == CursorMove::First;
         let events = attempt.reader.page((!has_gap && !is_first).then_some(attempt.at))?;
@@ -247,8 +260,8 @@ impl Projector {
         Ok(())
     }
 
-    /// Writes what was read, and reads on meanwhile.
-    async fn forward(&self, attempt: &mut Attempt, batch: Batch) -> Result<Option<Batch>, Fault> {
+    /// Writes `batch` while reading the next one, which it returns.
+    async fn write_and_read_next(&self, attempt: &mut Attempt, batch: Batch) -> Result<Option<Batch>, Fault> {
         let Some((upto, at)) = batch.events.last().map(|last| (last.id, last.at)) else { return Ok(None) };
         if upto.incarnation > attempt.incarnation {
             return Err(HistoryError::new("the incarnation was raised", "the history follows").into());
@@ -291,9 +304,10 @@ impl Projector {
         Ok(())
     }
 
-    /// Touches the cursor; if another writer has changed it, the attempt restarts. Writes budgets and quotas. Creates the next month's
-    /// partition in advance, which leaves weeks to fix any obstacle.
-    async fn look(&self, attempt: &mut Attempt) -> Result<(), Fault> {
+    /// The periodic work. It updates the cursor's timestamp, and fails if another writer has changed the
+    /// cursor. It writes budgets and quotas. And it creates next month's partition early, which leaves weeks
+    /// to fix any problem.
+    async fn upkeep(&self, attempt: &mut Attempt) -> Result<(), Fault> {
         let at = store::id(attempt.at);
         let touch = statement(sql::TOUCH_CURSOR)
             .bind(store::number(attempt.incarnation))
@@ -325,7 +339,8 @@ impl Projector {
         let cut_upto = self.raft.events_cut_upto()?;
         let applied_cursor = *self.raft.applied().borrow() >= attempt.at.index;
         let link = if cut_upto == Some(attempt.at) {
-            // The state may be ahead of the log on disk, and then says nothing about this position.
+            // The cursor's event was the last one trimmed, so take its link from the state. The state may be
+            // ahead of the log on disk and no longer know it; then trust the cursor.
             Some(self.raft.read(|state| state.link_before(oldest)).or(attempt.link))
         } else {
             fork::event_at(&self.raft, attempt.at)?.map(|event| event.link)

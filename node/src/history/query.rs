@@ -1,30 +1,31 @@
-//! History queries, and how the results from Postgres and from the event log are merged into one page. Pure.
+//! The filter of a query about past events, and the merging of its results from Postgres and from the
+//! cluster's event log into one page. There is no I/O here.
 
 use stratavore_model::{EventId, EventKind, Link, RecordedEvent};
 use stratavore_proto::v1;
 
 use crate::convert::event;
 
-/// What is asked for; empty = any.
+/// A query. An empty string or list matches every event.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Query {
     pub(crate) after: Option<EventId>,
     pub(crate) before: Option<EventId>,
-    /// From the newest event on.
+    /// Whether to search from the newest event backwards.
     pub(crate) backwards: bool,
     pub(crate) limit: usize,
     pub(crate) project: String,
     pub(crate) runner: String,
     pub(crate) actor: String,
     pub(crate) types: Vec<String>,
-    /// Only what people asked for.
+    /// Whether to return only audit events, which record people's requests.
     pub(crate) audited: bool,
     pub(crate) verbs: Vec<String>,
     pub(crate) since_ms: u64,
     pub(crate) until_ms: u64,
 }
 
-/// An event that fits.
+/// An event that matches a query. `link` is its hash in the audit chain, and `shown` its form in the API.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) id: EventId,
@@ -32,7 +33,7 @@ pub(crate) struct Found {
     pub(crate) shown: v1::Event,
     /// Verb, arguments and outcome.
     pub(crate) request: [String; 3],
-    /// None for a gap, and for a row that this version cannot have written.
+    /// `None` for a row that stands for lost events, and for one that this version cannot parse.
     pub(crate) recorded: Option<RecordedEvent>,
 }
 
@@ -66,7 +67,9 @@ const GAP: &str = "history.gap";
 /// The user-facing name for the type of events that need attention.
 const ALERTS: &str = "alerts";
 
-/// Whether an event's type fits one of the patterns: exact names, prefixes ending in `.*`, or `alerts`; none = all.
+/// Whether an event type matches one of the patterns: exact names, prefixes ending in `.*`, or `alerts`. An
+/// empty list matches every type.
+// RENAME: type_matches
 pub(crate) fn type_fits(kind: &str, patterns: &[String]) -> bool {
     let fits = |pattern: &String| match pattern.strip_suffix(".*") {
         Some(prefix) => kind.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('.')),
@@ -76,14 +79,17 @@ pub(crate) fn type_fits(kind: &str, patterns: &[String]) -> bool {
     patterns.is_empty() || patterns.iter().any(fits)
 }
 
-/// The types that fit the patterns, none for no patterns: names have an index.
+/// Expands the patterns to exact type names, which Postgres can look up in an index. No patterns give an
+/// empty list.
+// RENAME: matching_types
 pub(crate) fn fitting(patterns: &[String]) -> Vec<&'static str> {
     let names = EventKind::ALL.iter().map(|kind| kind.as_str()).chain([GAP]);
     names.filter(|name| !patterns.is_empty() && type_fits(name, patterns)).collect()
 }
 
 impl Query {
-    /// Apart from its id.
+    /// Whether `event` matches the query, ignoring the range of ids.
+    // RENAME: matches
     pub(crate) fn fits(&self, event: &RecordedEvent) -> bool {
         let same = |wanted: &str, is: Option<&str>| wanted.is_empty() || is == Some(wanted);
         let verb = event.audit.as_ref().map(|audit| &*audit.verb);
@@ -97,8 +103,8 @@ impl Query {
             && (self.actor.is_empty() || self.actor == event.actor.to_string())
     }
 
-    /// One page of several sources. It ends where the first of them stopped, and never between two rows of one id, since the next
-    /// page begins beyond that id.
+    /// Merges the pages of several sources. The result ends where the first source stopped. It never ends
+    /// between two rows with the same id, since the next page starts beyond that id.
     pub(crate) fn merge(&self, sources: Vec<Page>) -> Page {
         let stops: Vec<_> = sources.iter().filter_map(|page| page.stopped).collect();
         let mut found: Vec<_> = sources.into_iter().flat_map(|page| page.found).collect();
@@ -145,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_means_the_same_in_both_worlds() {
+    fn a_pattern_matches_the_same_types_in_the_log_and_in_postgres() {
         let patterns = ["host.*".to_owned(), "quota.set".to_owned()];
         assert!(type_fits("host.ready", &patterns) && type_fits("quota.set", &patterns));
         assert!(!type_fits("runner.started", &patterns) && !type_fits("hosts.x", &patterns));

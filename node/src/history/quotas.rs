@@ -1,5 +1,6 @@
-//! Writes the table `token_budgets`, and `resource_quotas` except for the projects' runner counts. Spending changes without an event, so
-//! the rows are compared with the state every few seconds.
+//! Copies budgets and quotas to the Postgres tables `token_budgets` and `resource_quotas`. Spending changes
+//! without an event, so the caller compares these rows with the state every few seconds. The projects' runner
+//! limits are written elsewhere, together with the projects.
 
 use stratavore_model::State;
 use stratavore_model::quota::{self, Resource};
@@ -65,7 +66,8 @@ impl QuotaRows {
         Self { budgets: budgets.collect(), quotas: rows }
     }
 
-    /// `seen`: incarnation and index of the state.
+    /// Replaces the rows. `seen` is the version of the state that they come from: the cluster's incarnation,
+    /// which each restore raises, and the Raft index.
     pub(crate) async fn write(&self, database: &mut Database, seen: (u64, u64)) -> Result<(), sqlx::Error> {
         let (budgets, quotas) = (|| self.budgets.iter(), || self.quotas.iter());
         let mut tx = database.begin("").await?;

@@ -1,4 +1,5 @@
-//! Reads what the next transaction writes: the events after a position in the log, and the rows that they touched.
+//! Reads the data for the next transaction that copies events to Postgres: a page of the event log, and the
+//! current rows of the projects, runners and sessions that those events concern.
 
 use stratavore_model::{EventId, RecordedEvent};
 use stratavore_raft::{EventError, Handle};
@@ -7,20 +8,22 @@ use crate::history::error::HistoryError;
 use crate::history::row_hmac::RowHmac;
 use crate::history::rows::Batch;
 
-/// Events of one transaction: above it a transaction gains nothing and takes longer.
+/// The most events in one transaction. Larger ones are no more efficient.
 const BATCH: usize = 1_000;
 
-/// Cheap to clone.
+/// Reads batches from this node's log and state. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reader {
     pub(crate) raft: Handle,
-    /// Later events have a message; none without a broker.
+    /// Events after this one also get a message for RabbitMQ. `None` if no broker is configured.
     pub(crate) messages_after: Option<EventId>,
+    // RENAME: row_hmac
     pub(crate) seal: RowHmac,
 }
 
 impl Reader {
-    /// The next events with their rows, read concurrently with whatever this task waits for; none when the log has no more for now.
+    /// Reads the next batch on a blocking thread, so that the caller can write the previous one meanwhile.
+    /// Returns `None` if there are no new events.
     ///
     /// # Errors
     /// The log begins later, or cannot be read.
@@ -33,7 +36,7 @@ impl Reader {
         reading.await.unwrap_or_else(|error| Err(unreadable(&error)))
     }
 
-    /// Events after `after`, from the oldest kept one for none.
+    /// Reads the events after `after`, or from the oldest kept one if that is `None`.
     ///
     /// # Errors
     /// The log begins later, or cannot be read.
@@ -48,7 +51,8 @@ impl Reader {
         }
     }
 
-    /// The rows for these events; `with_seed`: also every row of the state, which is not older than the events.
+    /// Builds the batch for `events`. With `with_seed`, it also returns the rows of the whole state, for
+    /// filling empty tables.
     pub(crate) fn rows(&self, events: Vec<RecordedEvent>, with_seed: bool) -> (Batch, Option<Batch>) {
         let (batch, seed) = self.raft.read_with_index(|state, index| {
             (Batch::of(state, index, &events), with_seed.then(|| Batch::seed(state, index)))

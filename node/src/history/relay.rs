@@ -1,6 +1,10 @@
-//! Outbox to RabbitMQ (P28). Reads what is undelivered, sends it in order per key, marks what the broker confirmed. A
-//! crash anywhere repeats messages and loses none; two relays at once repeat more. The outbox is a table, or without
-//! Postgres the event log.
+//! The *relay*: the leader's task that publishes events to RabbitMQ (rule P28 in docs/protocol.md). It reads
+//! undelivered messages from the *outbox*, sends those with the same key in order, and *marks* each as
+//! delivered once the broker has confirmed it. A crash or a second relay may repeat messages, but never loses
+//! one.
+//!
+//! The outbox is a Postgres table that the *projector* task fills or, without Postgres, the cluster's event
+//! log after a replicated *cursor*.
 
 use std::time::Duration;
 
@@ -20,22 +24,22 @@ use crate::history::outbox_table::Done;
 use crate::history::progress::{Pause, Shared};
 use crate::history::{History, cursor, envelope};
 
-/// Rows marked at once at most …
-const MARKS: usize = 500;
+/// Confirmed messages are marked once this many have accumulated.
+const MARK_BATCH: usize = 500;
 
-/// … and how long a confirm waits for others before it is marked.
+/// The longest time that a confirmed message waits to be marked.
 const MARK_LINGER: Duration = Duration::from_millis(20);
 
 /// The outbox is polled this often even without a wake-up.
-const POLL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Between two counts of what waits.
-const COUNT: Duration = Duration::from_secs(5);
+/// How often the undelivered messages are counted for the metrics.
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Between two sweeps over what was delivered long ago.
-const PRUNE: Duration = Duration::from_secs(600);
+/// How often old delivered messages are deleted.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The loop of one term.
+/// The task that runs for one term of this node as leader.
 pub(crate) struct Relay {
     history: History,
     raft: Handle,
@@ -44,22 +48,23 @@ pub(crate) struct Relay {
     shared: Shared,
 }
 
-/// Both connections and the state between them.
+/// The state of one connection to the outbox and the broker. After an error the relay starts a new attempt.
 struct Attempt {
     outbox: Outbox,
     broker: Broker,
     key_queues: KeyQueues,
     /// The newest row read so far.
     read_upto: Option<EventId>,
-    /// Whether there may be rows after it.
+    /// Whether the outbox may have rows after `read_upto`.
     more: bool,
-    /// Rows were reset: reading starts over when the per-key queues are empty.
-    rewinds: bool,
-    /// A message has gone all the way, or none waited. A connection alone proves nothing.
-    works: bool,
+    /// Whether an operator has reset rows to undelivered. Reading then starts over once the queues are empty.
+    must_rewind: bool,
+    /// Whether a message was delivered and marked, or none was waiting. Only that, and not a mere connection,
+    /// resets the back-off.
+    is_working: bool,
     confirmed: Vec<Done>,
     failed: Vec<Failed>,
-    /// When the oldest of these came.
+    /// When the oldest entry of `confirmed` and `failed` was added.
     unmarked_since: Option<Instant>,
     began: Instant,
     polled: Instant,
@@ -80,32 +85,32 @@ impl Relay {
 
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        let mut pause = Pause::default();
+        let mut backoff = Pause::default();
         loop {
-            match Box::pin(self.attempt(&mut pause)).await {
+            match Box::pin(self.attempt(&mut backoff)).await {
                 Ok(never) => match never {},
                 Err(problem) => self.shared.relay_is_held(problem),
             }
-            pause.wait().await;
+            backoff.wait().await;
         }
     }
 
-    async fn attempt(&self, pause: &mut Pause) -> Result<std::convert::Infallible, HistoryError> {
-        let (mut outbox, mut news) = self.open().await?;
-        // The backlog is worth measuring however long the broker is down.
+    async fn attempt(&self, backoff: &mut Pause) -> Result<std::convert::Infallible, HistoryError> {
+        let (mut outbox, mut new_messages) = self.open().await?;
+        // Measure the backlog before connecting, so that the metrics show it while the broker is down.
         self.shared.outbox(outbox.depth(&KeyQueues::default()).await?);
         let cluster = self.raft.read(|state| state.cluster().map(|cluster| cluster.id));
         let cluster = cluster.ok_or_else(|| HistoryError::new("there is no cluster here yet", "run init"))?;
         let broker = Broker::connect(&self.rabbitmq, cluster.to_string(), envelope::source(cluster)).await?;
 
         let mut attempt = Attempt::new(outbox, broker);
-        let end = self.follow(&mut attempt, &mut news).await;
-        if attempt.works {
-            pause.reset();
+        let end = self.follow(&mut attempt, &mut new_messages).await;
+        if attempt.is_working {
+            backoff.reset();
         }
-        // What the broker has confirmed is worth marking even now.
+        // Mark what the broker has confirmed, although the attempt has failed.
         self.mark(&mut attempt).await.ok();
-        self.say_reached(&attempt);
+        self.report_progress(&attempt);
         let Attempt { broker, .. } = attempt;
         tokio::time::timeout(MARK_LINGER, broker.close()).await.ok();
         end
@@ -131,10 +136,11 @@ impl Relay {
     async fn follow(
         &self,
         attempt: &mut Attempt,
-        news: &mut watch::Receiver<u64>,
+        new_messages: &mut watch::Receiver<u64>,
     ) -> Result<std::convert::Infallible, HistoryError> {
         loop {
-            // The outbox then belongs to the other copy, which may use a different broker.
+            // If another copy of the cluster has taken over the database, the outbox is that copy's, and it
+            // may use a different broker.
             if let Some(lost) =
                 self.shared.now().projector.filter(|problem| problem.next == cursor::TAKE_OVER)
             {
@@ -145,10 +151,10 @@ impl Relay {
             while let Some(message) = attempt.key_queues.next() {
                 attempt.broker.publish(message);
             }
-            attempt.works |= attempt.key_queues.is_empty() && attempt.confirmed.is_empty();
+            attempt.is_working |= attempt.key_queues.is_empty() && attempt.confirmed.is_empty();
             match attempt.broker.blocked_reason() {
                 Some(problem) => self.shared.relay_is_held(problem),
-                None if attempt.works => self.shared.relay_is_free(),
+                None if attempt.is_working => self.shared.relay_is_free(),
                 None => {}
             }
             self.shared.parked(attempt.key_queues.parked(attempt.began.elapsed()));
@@ -159,7 +165,7 @@ impl Relay {
                     let settled = settled.map_err(|error| broker::explain(&error, &self.rabbitmq))?;
                     self.settle(attempt, settled);
                 }
-                changed = news.changed() => match changed {
+                changed = new_messages.changed() => match changed {
                     Ok(()) => attempt.more = true,
                     Err(_) => std::future::pending().await,
                 },
@@ -174,21 +180,21 @@ impl Relay {
         if attempt.marks_are_due(now) {
             self.mark(attempt).await?;
         }
-        if now >= attempt.polled + POLL {
+        if now >= attempt.polled + POLL_INTERVAL {
             attempt.polled = now;
             attempt.more = true;
         }
-        if now >= attempt.counted + COUNT {
+        if now >= attempt.counted + COUNT_INTERVAL {
             attempt.counted = now;
             self.mark(attempt).await?;
-            attempt.rewinds |=
+            attempt.must_rewind |=
                 attempt.outbox.has_skipped_rows(attempt.read_upto, &attempt.key_queues).await?;
             self.shared.outbox(attempt.outbox.depth(&attempt.key_queues).await?);
-            self.say_reached(attempt);
+            self.report_progress(attempt);
         }
-        if now >= attempt.pruned + PRUNE {
+        if now >= attempt.pruned + PRUNE_INTERVAL {
             let more = attempt.outbox.prune().await?;
-            attempt.pruned = if more { now + POLL - PRUNE } else { now };
+            attempt.pruned = if more { now + POLL_INTERVAL - PRUNE_INTERVAL } else { now };
         }
         attempt.key_queues.wake(now - attempt.began);
         Ok(())
@@ -196,16 +202,16 @@ impl Relay {
 
     /// Fills the per-key queues from the outbox. Marks go first, so that just-confirmed messages are not read again.
     async fn read(&self, attempt: &mut Attempt) -> Result<(), HistoryError> {
-        while let Some((key, through)) = attempt.key_queues.wants_refill() {
+        while let Some((key, last_delivered)) = attempt.key_queues.wants_refill() {
             self.mark(attempt).await?;
             let Some(upto) = attempt.read_upto else { break };
-            let rows = attempt.outbox.of_key(&key, through, upto).await?;
+            let rows = attempt.outbox.of_key(&key, last_delivered, upto).await?;
             attempt.key_queues.refill(&key, rows);
         }
-        if attempt.rewinds && attempt.key_queues.is_empty() {
-            (attempt.read_upto, attempt.more, attempt.rewinds) = (None, true, false);
+        if attempt.must_rewind && attempt.key_queues.is_empty() {
+            (attempt.read_upto, attempt.more, attempt.must_rewind) = (None, true, false);
         }
-        while attempt.more && !attempt.rewinds && attempt.key_queues.has_room() {
+        while attempt.more && !attempt.must_rewind && attempt.key_queues.has_room() {
             self.mark(attempt).await?;
             let page = attempt.outbox.page(attempt.read_upto).await?;
             attempt.more = page.more;
@@ -244,16 +250,16 @@ impl Relay {
         let confirmed = std::mem::take(&mut attempt.confirmed);
         let failed = std::mem::take(&mut attempt.failed);
         attempt.outbox.mark(&confirmed, &failed).await?;
-        attempt.works |= !confirmed.is_empty();
+        attempt.is_working |= !confirmed.is_empty();
         if !confirmed.is_empty() && self.postgresql.is_configured() {
             crash_point::reached(CrashPoint::Marked);
         }
         Ok(())
     }
 
-    /// Without Postgres the replicated cursor follows what is reported here; nothing is reported until the keys that it names have been
-    /// read again.
-    fn say_reached(&self, attempt: &Attempt) {
+    /// Reports the progress that becomes the replicated cursor when there is no Postgres. It reports nothing
+    /// until reading has passed the old cursor, so that no lagging key is forgotten.
+    fn report_progress(&self, attempt: &Attempt) {
         if let (Outbox::Log { cursor, .. }, Some(upto)) = (&attempt.outbox, attempt.read_upto)
             && upto >= cursor.upto
         {
@@ -271,8 +277,8 @@ impl Attempt {
             broker,
             read_upto: None,
             more: true,
-            rewinds: false,
-            works: false,
+            must_rewind: false,
+            is_working: false,
             confirmed: Vec::new(),
             failed: Vec::new(),
             unmarked_since: None,
@@ -285,13 +291,13 @@ impl Attempt {
 
     fn marks_are_due(&self, now: Instant) -> bool {
         let Some(since) = self.unmarked_since else { return false };
-        self.broker.is_idle() || self.confirmed.len() >= MARKS || now >= since + MARK_LINGER
+        self.broker.is_idle() || self.confirmed.len() >= MARK_BATCH || now >= since + MARK_LINGER
     }
 
     /// The next time that work is due even if nothing happens.
     fn next_due(&self) -> Instant {
         let marks = self.unmarked_since.map(|since| since + MARK_LINGER);
         let wake = self.key_queues.next_wake().map(|after| self.began + after);
-        [marks, wake].into_iter().flatten().fold(self.polled + POLL, Instant::min)
+        [marks, wake].into_iter().flatten().fold(self.polled + POLL_INTERVAL, Instant::min)
     }
 }

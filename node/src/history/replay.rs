@@ -10,11 +10,12 @@ use crate::history::key_queues::Message;
 use crate::history::query::Found;
 use crate::history::{History, envelope};
 
-/// A caller is waiting for the answer.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
+/// The time limit for each confirm. It is short because a caller is waiting.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl History {
-    /// Sends them one by one, so that a queue which fills up has a prefix without holes. Returns how many were sent.
+    /// Sends the events' messages to `queue`, skipping events that a restore has undone. It sends one at a
+    /// time, so that a queue that fills up has no holes. Returns how many were sent.
     ///
     /// # Errors
     /// What is wrong with the settings, the broker or the queue.
@@ -37,7 +38,7 @@ impl History {
         for found in events {
             let (Some(event), false) = (&found.recorded, found.shown.abandoned) else { continue };
             broker.publish(Message::of(event));
-            let settled = tokio::time::timeout(CONFIRM_WITHIN, broker.settled()).await;
+            let settled = tokio::time::timeout(CONFIRM_TIMEOUT, broker.settled()).await;
             let settled =
                 settled.map_err(|_| broker.blocked_reason().unwrap_or_else(broker::no_confirms_error))?;
             for one in settled.map_err(|error| broker::explain(&error, settings))? {

@@ -1,22 +1,24 @@
-//! P27: how much of the event log may be trimmed while it is projected. The limits that apply trims by are chosen so that nothing after
-//! the committed cursor is trimmed, and a keep window before it stays in case the database turns out to be older.
+//! Computes how far the cluster's event log may be trimmed while its events are copied to Postgres (rule P27
+//! in docs/protocol.md). Nothing after the *cursor*, the last event in Postgres, may be trimmed. A *keep
+//! window* before the cursor stays too, in case Postgres loses recent transactions.
 
 use stratavore_model::command::EventRetention;
 use stratavore_model::{EventId, Millis, SegmentRecord, State};
 
-/// Nothing is trimmed, since it is not known what was projected.
+/// Limits that trim nothing, since 0 disables a limit.
 pub(crate) const NOTHING: EventRetention = EventRetention { age_ms: 0, count: 0, bytes: 0 };
 
-/// What the committed cursor says.
+/// The position of the cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Projected {
     /// The last event in Postgres.
     pub(crate) upto: EventId,
-    /// State time of that event.
+    /// The timestamp of that event.
     pub(crate) at: Millis,
 }
 
-/// The keep window: the smaller of an age and a count, never below the recovery window.
+/// The events to keep: as many as both `age_ms` and `count` allow, but at least those of the last
+/// `recovery_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeepWindow {
     pub(crate) age_ms: u64,
@@ -24,7 +26,9 @@ pub(crate) struct KeepWindow {
     pub(crate) recovery_ms: u64,
 }
 
-/// Limits for the next trim. Apply trims while any of them is exceeded, so each one alone must spare what has to stay.
+/// The limits for the next trim. The state machine trims while any limit is exceeded, so each limit alone
+/// must spare every event that has to stay.
+// RENAME: limits
 pub(crate) fn behind(state: &State, projected: Option<Projected>, keep: KeepWindow) -> EventRetention {
     let Some(projected) = projected else { return NOTHING };
     let now = state.now();
@@ -38,7 +42,8 @@ pub(crate) fn behind(state: &State, projected: Option<Projected>, keep: KeepWind
     EventRetention {
         age_ms: keep.age_ms.max(keep.recovery_ms).max(behind_ms),
         count: backlog.saturating_add(keep.count).max(recent),
-        // The count limits the bytes as well; apply's own limit is the backstop (P26).
+        // No byte limit is needed: the count bounds the size, and the state machine has a limit of its own
+        // (rule P26).
         bytes: 0,
     }
 }
@@ -73,7 +78,7 @@ mod tests {
         State::from_rows(rows.chain([clock]))
     }
 
-    /// What apply's rule leaves: the first event that stays.
+    /// The first event that the state machine would keep under `bounds`.
     fn first_kept(state: &State, bounds: EventRetention) -> EventId {
         let mut left = state.event_totals().count;
         let age = state.clock().age;
@@ -93,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn p27_nothing_behind_the_cursor_is_cut_however_old_or_many() {
+    fn p27_no_event_after_the_cursor_is_trimmed() {
         let state = state(400);
         for segment in [0, 1, 100, 399, 400] {
             let bounds = behind(&state, projected(segment), KEEP);

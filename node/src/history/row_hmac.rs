@@ -1,4 +1,6 @@
-//! Proof that a row of history is the cluster's: an HMAC under a key that Postgres never sees.
+//! Computes and verifies the HMACs of event rows in Postgres. The key never leaves the nodes, so someone with
+//! access to the database cannot forge a row. Each HMAC also covers the event's *link*, its hash in the audit
+//! chain; events older than that chain have neither.
 
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
@@ -10,7 +12,7 @@ const PURPOSE: &[u8] = b"stratavore history rows, 1";
 /// SHA-256's block size: a shorter key counts as padded with zeros.
 const BLOCK_BYTES: usize = 64;
 
-/// A stretch of history that is lost.
+/// A range of events that was lost before it reached Postgres. `before` is the first event after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Gap {
     pub(crate) before: EventId,
@@ -36,25 +38,27 @@ impl RowHmac {
 
     /// The HMAC of an event that has a link.
     pub(crate) fn event(&self, event: &RecordedEvent) -> Option<Vec<u8>> {
-        event.link.map(|link| self.sealed(&link, &event.canonical()).finalize().into_bytes().to_vec())
+        event.link.map(|link| self.mac_of(&link, &event.canonical()).finalize().into_bytes().to_vec())
     }
 
     /// The HMAC of a gap row, if the event after it has a link.
     pub(crate) fn gap(&self, gap: &Gap) -> Option<Vec<u8>> {
-        gap.link.map(|link| self.sealed(&link, &canonical_gap(gap)).finalize().into_bytes().to_vec())
+        gap.link.map(|link| self.mac_of(&link, &canonical_gap(gap)).finalize().into_bytes().to_vec())
     }
 
     /// Whether the row of an event with a link is as it was written.
+    // RENAME: verify_event
     pub(crate) fn proves(&self, event: &RecordedEvent, hmac: &[u8]) -> bool {
-        event.link.is_some_and(|link| self.sealed(&link, &event.canonical()).verify_slice(hmac).is_ok())
+        event.link.is_some_and(|link| self.mac_of(&link, &event.canonical()).verify_slice(hmac).is_ok())
     }
 
     /// The same for a gap row.
+    // RENAME: verify_gap
     pub(crate) fn proves_gap(&self, gap: &Gap, hmac: &[u8]) -> bool {
-        gap.link.is_some_and(|link| self.sealed(&link, &canonical_gap(gap)).verify_slice(hmac).is_ok())
+        gap.link.is_some_and(|link| self.mac_of(&link, &canonical_gap(gap)).verify_slice(hmac).is_ok())
     }
 
-    fn sealed(&self, link: &Link, row: &[u8]) -> Hmac<Sha256> {
+    fn mac_of(&self, link: &Link, row: &[u8]) -> Hmac<Sha256> {
         self.0.clone().chain_update(link).chain_update(row)
     }
 }

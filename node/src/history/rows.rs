@@ -1,5 +1,6 @@
-//! Computes the table rows for a batch of events. Pure: the events say which rows changed and the state says what they are now, so a row
-//! is never computed by two different rules.
+//! Computes the Postgres rows for a batch of events, without I/O. The events only say which projects and
+//! runners changed. The rows' values are copied from the replicated state, so that the state machine's rules
+//! are not implemented a second time.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +16,15 @@ use crate::history::sessions::SessionRows;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) events: Vec<RecordedEvent>,
-    /// Of the events, one each.
+    /// The HMAC of each event, in the same order.
     pub(crate) hmacs: Vec<Option<Vec<u8>>>,
     pub(crate) projects: Vec<ProjectRow>,
     pub(crate) runners: Vec<RunnerRow>,
     pub(crate) sessions: SessionRows,
-    /// Empty when there is no broker.
+    /// The events' messages for RabbitMQ. Empty if no broker is configured.
     pub(crate) messages: Vec<Message>,
-    /// The state that the rows were taken from.
+    /// With `seen_index`, the version of the state that the rows come from. The incarnation is a counter that
+    /// each restore raises.
     pub(crate) seen_incarnation: u64,
     pub(crate) seen_index: u64,
 }
@@ -74,8 +76,8 @@ impl Batch {
                 Some((id, Some(runner))) => {
                     runners.entry(id).or_insert_with(|| runner_row(state, runner));
                 }
-                // The cluster has forgotten the runner, so it has ended: the event's data has to be enough.
-                Some((id, None)) => forgotten(runners.entry(id).or_default(), id, event),
+                // The runner has ended and was deleted from the state, so build its row from the events.
+                Some((id, None)) => update_from_event(runners.entry(id).or_default(), id, event),
                 None => {}
             }
         }
@@ -89,17 +91,18 @@ impl Batch {
         }
     }
 
-    /// Adds the events themselves, with their HMACs, and their messages if those are needed. Needs no state, which is locked while it is
-    /// read.
+    /// Adds the events, their HMACs, and the messages of those after `messages_after`. This is separate from
+    /// [`Self::of`] so that it can run without the state's lock.
+    // RENAME: with_events
     pub(crate) fn with(
         self,
         events: Vec<RecordedEvent>,
-        seal: &RowHmac,
+        row_hmac: &RowHmac,
         messages_after: Option<EventId>,
     ) -> Self {
         let wanted = events.iter().filter(|event| messages_after.is_some_and(|after| event.id > after));
         let messages = wanted.map(Message::of).collect();
-        let hmacs = events.iter().map(|event| seal.event(event)).collect();
+        let hmacs = events.iter().map(|event| row_hmac.event(event)).collect();
         Self { events, hmacs, messages, ..self }
     }
 
@@ -153,8 +156,8 @@ fn runner_row(state: &State, runner: &RunnerRecord) -> RunnerRow {
     }
 }
 
-/// Folds one event of a runner that the state does not have any more.
-fn forgotten(row: &mut RunnerRow, id: RunnerId, event: &RecordedEvent) {
+/// Updates the row of a deleted runner from one of its events.
+fn update_from_event(row: &mut RunnerRow, id: RunnerId, event: &RecordedEvent) {
     row.id = id.to_string();
     row.project = event.project.as_ref().map_or_else(String::new, ToString::to_string);
     row.epoch = event.epoch.map(|epoch| epoch.to_string()).or_else(|| row.epoch.take());
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runner_that_the_state_forgot_ends_as_its_events_say() {
+    fn the_row_of_a_deleted_runner_comes_from_its_events() {
         let state = State::new();
         let id: RunnerId = "0000000000".parse().unwrap();
         let of = |index, kind| {

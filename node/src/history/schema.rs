@@ -1,4 +1,5 @@
-//! The tables in Postgres: whether the database can hold them, and their migrations.
+//! Checks that a Postgres database is suitable for the cluster's event history, and creates and migrates its
+//! tables.
 
 use std::time::{Duration, Instant};
 
@@ -22,18 +23,21 @@ const MIGRATIONS: [(i64, &str, &str); 4] = [
 /// The newest schema version that this program knows.
 pub(crate) const NEWEST: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
 
-/// The first release refuses a newer schema than this, and may lead again until the cluster is finalized.
+/// The schema version of the first release, which refuses any newer one. The schema stays at this version
+/// until an operator finalizes the upgrade, because an old node may lead again until then.
 pub(crate) const OF_FIRST_RELEASE: i64 = 3;
 
-/// The table of sqlx's migrator, which the first release used. That migrator needs its own session, so it cannot work through a pooler.
-const LEDGER: &str = "CREATE TABLE IF NOT EXISTS _sqlx_migrations (version bigint PRIMARY KEY, \
+/// The table in which sqlx's migrator, used by the first release, records migrations. This module maintains
+/// it by hand, because that migrator needs its own session and so fails behind a connection pooler.
+const CREATE_MIGRATIONS_TABLE: &str = "CREATE TABLE IF NOT EXISTS _sqlx_migrations (version bigint PRIMARY KEY, \
     description text NOT NULL, installed_on timestamptz NOT NULL DEFAULT now(), success boolean NOT NULL, \
     checksum bytea NOT NULL, execution_time bigint NOT NULL)";
 
-/// An index takes as long as its table is large. But while DDL waits for a lock, every reader waits behind it.
+/// A migration has no time limit, since indexing a large table takes long. Its wait for a lock is limited,
+/// because every reader queues behind it.
 const LIMITS: &str = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '2s'";
 
-/// Between two checks that the server still works on a migration.
+/// How often to check that the server is still running a migration.
 const PROBE_EVERY: Duration = Duration::from_secs(10);
 
 /// The migration is abandoned after this many consecutive failed checks.
@@ -89,7 +93,9 @@ fn applied(rows: &[PgRow]) -> Result<i64, Fault> {
     Ok(version)
 }
 
-/// Migrations and each new month need more rights than writing rows does.
+/// Checks that the user may create tables and owns `events`. Migrations and each new monthly partition need
+/// that.
+// RENAME: check_ddl_rights
 pub(crate) async fn may_change(database: &mut Database, settings: &Postgresql) -> Result<(), Fault> {
     let rights = database.row(statement(sql::RIGHTS)).await?;
     if let Some(owner) = rights.try_get::<Option<String>, _>(1)? {
@@ -126,7 +132,7 @@ pub(crate) async fn migrate(
 }
 
 async fn apply(tx: &mut PgConnection, wanted: i64) -> Result<(), Fault> {
-    tx.execute(LEDGER).await?;
+    tx.execute(CREATE_MIGRATIONS_TABLE).await?;
     // Another node may have had the lock first.
     let present = applied(&statement(sql::MIGRATIONS).fetch_all(&mut *tx).await?)?;
     for (version, name, text) in MIGRATIONS {
@@ -148,7 +154,8 @@ async fn apply(tx: &mut PgConnection, wanted: i64) -> Result<(), Fault> {
     Ok(())
 }
 
-/// No time limit tells a long migration from a dead server, so a second connection asks.
+/// Returns when the server process `backend` no longer holds the migration lock or cannot be reached. It
+/// checks over a second connection, because no timeout can tell a long migration from a dead server.
 async fn until_gone(settings: &Postgresql, backend: i32) {
     let mut missed = 0;
     while missed < PROBES_MISSED_MAX {

@@ -1,4 +1,8 @@
-//! Reads a page of history: from Postgres as far as it has been projected, and the rest from the event log.
+//! Answers a query about past events with one page. It reads from Postgres as far as events have been copied
+//! there, and the rest from the cluster's own event log.
+//!
+//! After a restore, Postgres may hold *abandoned* events that the restore has undone. Those whose ids were
+//! reused are in the table `displaced_events`. A *gap* row stands for lost events.
 
 use std::time::{Duration, Instant};
 
@@ -15,14 +19,16 @@ use crate::history::query::{Found, Page, Query, fitting};
 use crate::history::reader::unreadable;
 use crate::history::{History, cursor, fork, schema, sql, store, verify};
 
-/// The log is searched this long for one page, well within a caller's timeout. Then the answer says where to continue.
+/// The time limit for scanning the log for one page, well within a caller's timeout. The page then says where
+/// to continue.
 const SCAN_FOR: Duration = Duration::from_secs(3);
 
 /// Rows read beyond the limit: a gap and displaced events share their id with another row.
 const SPARE_ROWS: usize = 32;
 
 impl History {
-    /// `is_current`: this node has applied everything that was committed when the query arrived.
+    /// Reads one page. `is_current` says that this node has applied everything that was committed when the
+    /// query arrived.
     ///
     /// # Errors
     /// What is wrong with the settings, the server or the log.
@@ -69,7 +75,8 @@ impl History {
     }
 }
 
-/// A page of each table, and the last event of this history that Postgres has.
+/// Returns a page from each table of events, and the id of the last event that Postgres shares with this
+/// cluster's log.
 async fn in_postgres(
     database: &mut Database,
     raft: &Handle,
@@ -87,12 +94,14 @@ async fn in_postgres(
     let newest = raft.newest_event()?.unwrap_or_default();
     let is_ahead = |one: &Found| one.id.incarnation == newest.incarnation && one.id > newest;
     if is_current {
-        // Such a row is newer than the query, or from another copy of the cluster. The next page must not begin beyond it.
+        // A row ahead of this node's log is newer than the query, or comes from another copy of the cluster.
+        // Leave it out, and do not let the next page start beyond it.
         page.found.retain(|one| !is_ahead(one));
         page.stopped =
             page.stopped.filter(|at| query.backwards || *at <= newest || at.incarnation > newest.incarnation);
     }
-    // The cursors may be another copy's, so the log decides as far as it reaches.
+    // Another copy of the cluster may have set the abandoned marks in Postgres, so correct them from this
+    // node's log where it has the events.
     for one in page.found.iter_mut().filter(|one| one.recorded.is_some() && !is_ahead(one)) {
         if let Some(is_ours) = fork::is_ours(raft, one.id, one.link)? {
             one.shown.abandoned = !is_ours;
@@ -118,7 +127,8 @@ async fn in_table(database: &mut Database, table: &str, query: &Query) -> Result
         .bind(after.2)
         .bind(before.0)
         .bind(before.1)
-        // A gap row is shown with the first event of its entry.
+        // A gap row has ordinal -1 and belongs to the event with ordinal 0, so exclude it together with that
+        // event.
         .bind(if before.2 == 0 { -1 } else { before.2 })
         .bind(store::text(&query.project))
         .bind(&query.runner)

@@ -1,4 +1,5 @@
-//! The table `sessions`. It holds no conversation content: `transcript` names where that is in the store.
+//! Writes the Postgres table `sessions`. It holds no conversations: the column `transcript` only names their
+//! place in the nodes' session store.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::history::sql;
 /// What one transaction changes.
 #[derive(Debug, Default)]
 pub(crate) struct SessionRows {
-    /// With whether a runner owns it.
+    /// Each session to insert or update, with whether it currently has a runner.
     present: Vec<(SessionRecord, bool)>,
     deleted: Vec<String>,
 }
@@ -29,7 +30,7 @@ impl SessionRows {
         Self { deleted, ..Self::with(state, ids.into_iter().filter_map(|id| state.session(id))) }
     }
 
-    /// These.
+    /// The rows of the given sessions.
     pub(crate) fn with<'a>(state: &State, sessions: impl Iterator<Item = &'a SessionRecord>) -> Self {
         let present =
             sessions.filter(|row| !row.deleted).map(|row| (row.clone(), row.owner(state).is_some()));
@@ -38,7 +39,8 @@ impl SessionRows {
 
     pub(crate) async fn write(&self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-        // A found session has the time that its journal claims; Postgres refuses what is beyond its calendar.
+        // A session that was recovered from the store has unverified times. Clamp them, since Postgres
+        // refuses times beyond its calendar.
         let time = |at: Millis| number(at.0.min(1 << 47));
         let rows = || self.present.iter();
         if !self.present.is_empty() {

@@ -1,7 +1,14 @@
-//! Every statement of the history, in one place. A test prepares each of them against a migrated server. Only the statements that create
-//! tables are elsewhere: `migrations/`, `schema.rs` and `months.rs`.
+//! All SQL statements for the event history in Postgres, except those that create tables (`migrations/`,
+//! `schema.rs` and `months.rs`). A test prepares each of them on a migrated server.
+//!
+//! An event id is `(incarnation, log_index, ordinal)`, where each restore raises the *incarnation*. Its
+//! `link` is its hash in the audit chain. The *projector* writes the events, and keeps its position in a
+//! *cursor* row. A *seed* refills the tables from the cluster's state. After a restore, rows after the
+//! *fork*, the last event that both histories share, are *abandoned*. The *relay* publishes the `outbox`
+//! table to RabbitMQ.
 
-/// Whether the server accepts writes, and the schema that holds the tables, even if another has since come first in the search path.
+/// Returns whether the server accepts writes, and the schema that holds the tables, even if it is no longer
+/// first in the search path.
 pub(crate) const SERVER: &str = "\
 SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off',
        quote_ident(coalesce((
@@ -20,7 +27,7 @@ pub(crate) const MIGRATIONS: &str =
 pub(crate) const NOTE_MIGRATION: &str = "\
 INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time) VALUES ($1, $2, true, $3, $4)";
 
-/// Only one session at a time creates tables or cursors. The key is "stratavo" in ASCII.
+/// Takes the lock that serializes the creation of tables and cursors. Its key is "stratavo" in ASCII.
 pub(crate) const LOCK_SCHEMA: &str =
     "SELECT pg_backend_pid() FROM pg_advisory_xact_lock(8319400174550087279)";
 
@@ -37,14 +44,15 @@ pub(crate) const MONTH_TABLES: &str = "\
 SELECT relname::text, EXISTS (SELECT 1 FROM pg_inherits WHERE inhrelid = c.oid AND inhparent = 'events'::regclass)
 FROM pg_class c WHERE relkind IN ('r', 'p') AND starts_with(relname, $1)";
 
-/// The rows of the cursor, the newest incarnation first.
+/// All cursor rows, the newest incarnation first.
 pub(crate) const CURSORS: &str = "\
 SELECT cluster, incarnation, at_incarnation, at_index, at_ordinal,
        CASE WHEN state = 'abandoned' THEN coalesce(abandoned_after, 0) END, rebuild_requested, link,
        (extract(epoch FROM clock_timestamp() - updated_at) * 1000)::bigint
 FROM projection_cursor ORDER BY incarnation DESC";
 
-/// P27: compare-and-swap. Updates one row, unless another writer has moved the cursor.
+/// Moves the cursor by compare-and-swap (rule P27 in docs/protocol.md). Updates no row if another writer has
+/// moved it.
 pub(crate) const MOVE_CURSOR: &str = "\
 UPDATE projection_cursor
 SET at_incarnation = $3, at_index = $4, at_ordinal = $5, rebuild_requested = rebuild_requested AND NOT $9, link = $10,
@@ -52,14 +60,15 @@ SET at_incarnation = $3, at_index = $4, at_ordinal = $5, rebuild_requested = reb
 WHERE cluster = $1 AND incarnation = $2 AND state = 'active'
   AND at_incarnation = $6 AND at_index = $7 AND at_ordinal = $8 AND link IS NOT DISTINCT FROM $11";
 
-/// Shows a restored copy that this cluster is running. No row: the cursor was changed.
+/// Updates the cursor's timestamp, so that a restored copy of the cluster sees that this one still runs.
+/// Returns no row if another writer has changed the cursor.
 pub(crate) const TOUCH_CURSOR: &str = "\
 UPDATE projection_cursor SET updated_at = now()
 WHERE incarnation = $1 AND state = 'active' AND NOT rebuild_requested
   AND (at_incarnation, at_index, at_ordinal) = ($2, $3, $4) AND link IS NOT DISTINCT FROM $5
 RETURNING 1";
 
-/// Waits for a batch that is being written, and keeps the next one out.
+/// Locks the active cursor, which waits for a transaction that is moving it and blocks the next.
 pub(crate) const LOCK_CURSOR: &str =
     "SELECT incarnation FROM projection_cursor WHERE state = 'active' FOR UPDATE";
 
@@ -67,14 +76,15 @@ pub(crate) const INSERT_CURSOR: &str = "\
 INSERT INTO projection_cursor (cluster, incarnation, at_incarnation, at_index, at_ordinal, state, link)
 VALUES ($1, $2, $3, $4, $5, 'active', $6)";
 
-/// P27: this history abandons an earlier incarnation after an index.
+/// Marks the events of incarnation $1 after index $2 as abandoned.
 pub(crate) const ABANDON_CURSOR: &str = "\
 UPDATE projection_cursor SET state = 'abandoned', abandoned_after = $2, updated_at = now() WHERE incarnation = $1";
 
 /// Lets this transaction past the trigger that keeps `events` append-only.
 pub(crate) const ALLOW_DISPLACING: &str = "SELECT set_config('stratavore.displacing', 'on', true)";
 
-/// Frees the ids after a fork: those of incarnation $4 and later, and of the earlier ones in $5.
+/// Moves the events after the fork ($1, $2, $3) whose ids this cluster needs to `displaced_events`: those of
+/// incarnation $4 and later, and of the earlier incarnations in $5.
 pub(crate) const DISPLACE_EVENTS: &str = "\
 WITH moved AS (
     DELETE FROM events
@@ -173,7 +183,8 @@ ON CONFLICT (scope, period) DO UPDATE SET
 WHERE (token_budgets.amount, token_budgets.used, token_budgets.period_started_at)
       <> (excluded.amount, excluded.used, excluded.period_started_at)";
 
-/// Columns that a forgotten runner's row lacks keep their values.
+/// A runner that the cluster has already deleted comes with many NULLs. Those columns keep their stored
+/// values.
 pub(crate) const UPSERT_RUNNERS: &str = "\
 INSERT INTO runners (id, project, name, state, epoch, host_id, host, command, on_disconnect, restart, reason,
                      exit_code, exit_signal, exit_reason, restarts, created_by,
@@ -214,7 +225,8 @@ ON CONFLICT (id) DO UPDATE SET runner = excluded.runner, ended_at = excluded.end
 
 pub(crate) const DELETE_SESSIONS: &str = "DELETE FROM sessions WHERE id = ANY ($1::text[])";
 
-/// P27: rows that were written after a fork go back to it, so that the seed overwrites those that this history knows.
+/// Marks the rows written after the fork as abandoned, and lowers their version to the fork's. The seed then
+/// overwrites those that this cluster has.
 pub(crate) const ABANDON_PROJECTS: &str = "\
 UPDATE projects SET abandoned = true, seen_incarnation = $1, seen_index = $2 WHERE (seen_incarnation, seen_index) > ($1, $2)";
 
@@ -228,7 +240,7 @@ UPDATE runners SET abandoned = NOT EXISTS (SELECT 1 FROM current_events e WHERE 
     seen_incarnation = $1, seen_index = $2
 WHERE abandoned OR (seen_incarnation, seen_index) > ($1, $2)";
 
-/// A row for unknown events: it is placed just before the first known one.
+/// Inserts a row that stands for lost events. Its ordinal -1 sorts it just before the first event after them.
 pub(crate) const INSERT_GAP: &str = "\
 INSERT INTO events (occurred_at, incarnation, log_index, ordinal, type, actor, reason, link, hmac)
 VALUES ('epoch'::timestamptz + $1 * interval '1 millisecond', $2, $3, -1, 'history.gap', 'system', $4, $5, $6)
@@ -251,7 +263,7 @@ ORDER BY incarnation, log_index, ordinal LIMIT $5";
 pub(crate) const NEWEST_MESSAGE: &str = "\
 SELECT incarnation, log_index, ordinal FROM outbox ORDER BY incarnation DESC, log_index DESC, ordinal DESC LIMIT 1";
 
-/// The relay has finished with them; `last_error` says if a queue did not get one.
+/// Marks messages as finished. `last_error` gives the reason if some queue did not get one.
 pub(crate) const MARK_DELIVERED: &str = "\
 UPDATE outbox SET delivered = true, delivered_at = now(), parked = t.error IS NOT DISTINCT FROM 'refused', last_error = t.error
 FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::text[]) AS t(incarnation, log_index, ordinal, error)
@@ -263,7 +275,8 @@ FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::bigint[]) AS t(incarna
 WHERE outbox.incarnation = t.incarnation AND outbox.log_index = t.log_index AND outbox.ordinal = t.ordinal
   AND NOT outbox.delivered";
 
-/// Counting millions would delay the relay that has to send them: from 100,000 on, the server's estimate is used.
+/// The number of undelivered messages and the age of the oldest. From 100,000 on it uses the server's
+/// estimate, since counting would delay the relay.
 pub(crate) const OUTBOX_DEPTH: &str = "\
 SELECT CASE WHEN count(*) < 100000 THEN count(*)
             ELSE greatest(count(*), (SELECT reltuples::bigint FROM pg_class WHERE oid = to_regclass('outbox_undelivered'))) END,

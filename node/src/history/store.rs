@@ -1,4 +1,9 @@
-//! Writes to and reads from Postgres: each method is one transaction.
+//! The transactions with which the *projector* copies events and table rows to Postgres, and conversions
+//! between Rust values and columns.
+//!
+//! Each write also moves the *cursor*, the row that names the last copied event, so that every event is
+//! written exactly once (rule P27 in docs/protocol.md). A *link* is an event's hash in the audit chain, and
+//! the *incarnation* is a counter that each restore raises.
 
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, Executor, Row, SqlSafeStr, SqlStr};
@@ -18,9 +23,10 @@ use crate::history::{outbox_table, sql};
 pub(crate) enum CursorMove {
     /// From one event to a later one; `rebuilt`: this also fulfils a request to rebuild the tables.
     Forward { from: EventId, rebuilt: bool },
-    /// The first row of a new history.
+    /// Creates the first cursor in an empty database.
     First,
-    /// P27: another branch is abandoned, and a new row begins.
+    /// Takes over the database from another copy of the cluster, as after a restore, and creates a new
+    /// cursor.
     TakeOver(Fork),
 }
 
@@ -31,23 +37,23 @@ pub(crate) struct Write {
     pub(crate) cursor: CursorMove,
     /// Where the cursor is afterwards.
     pub(crate) upto: EventId,
-    /// Of that event.
+    /// The link of the event `upto`.
     pub(crate) link: Option<Link>,
     /// The link of the event where the cursor is now.
     pub(crate) from_link: Option<Link>,
     /// Rows of the whole state, for a new or rebuilt history.
     pub(crate) seed: Option<Batch>,
-    /// Events before this one are not known; with its HMAC.
+    /// A row that records lost events before this batch, and its HMAC.
     pub(crate) gap: Option<(Gap, Option<Vec<u8>>)>,
     /// Some of the events may already exist, as after a rebuild.
     pub(crate) overlaps: bool,
     pub(crate) batch: Batch,
 }
 
-/// Writes everything or nothing. False: another writer has moved the cursor, and nothing was written.
+/// Runs the transaction. Returns false, having written nothing, if another writer has moved the cursor.
 ///
 /// # Errors
-/// Server errors; whether the transaction committed is then unknown, and the cursor will tell.
+/// A server error. The transaction may have been committed; reading the cursor shows whether it was.
 pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool, sqlx::Error> {
     let mut tx = database.begin("").await?;
     if !move_cursor(&mut tx, write).await? {
@@ -80,7 +86,7 @@ pub(crate) async fn write(database: &mut Database, write: &Write) -> Result<bool
     Ok(true)
 }
 
-/// P27: first of all, by compare-and-swap.
+/// Moves or creates the cursor, and returns false if another writer was first.
 async fn move_cursor(connection: &mut PgConnection, write: &Write) -> Result<bool, sqlx::Error> {
     let upto = write.upto;
     match &write.cursor {
@@ -106,7 +112,8 @@ async fn move_cursor(connection: &mut PgConnection, write: &Write) -> Result<boo
     }
 }
 
-/// Under a lock, since an empty table has no row to compare: two clusters may begin at the same moment.
+/// Creates a cursor. This takes an advisory lock, because an empty table has no row to compare and two
+/// clusters may start at once.
 async fn insert_cursor(
     connection: &mut PgConnection,
     write: &Write,
@@ -135,7 +142,8 @@ async fn insert_cursor(
     Ok(true)
 }
 
-/// An insert statement that skips existing rows only if there may be some, since that costs half as much again for each row.
+/// Adds `ON CONFLICT DO NOTHING` to an insert only if `overlaps`, since it makes each row about 50 % slower.
+// RENAME: insert_sql
 pub(crate) fn inserting(statement: &'static str, overlaps: bool) -> SqlStr {
     if overlaps {
         AssertSqlSafe(format!("{statement} ON CONFLICT DO NOTHING")).into_sql_str()
@@ -305,23 +313,26 @@ pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, s
     database.rows(statement(sql::NEWEST)).await?.first().map(event_id).transpose()
 }
 
-/// Postgres integers have half our range; no index or time gets that high.
+/// Converts to Postgres's signed `bigint`, saturating. No real index or time is that large.
+// RENAME: to_bigint
 pub(crate) fn number(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-/// Milliseconds since the epoch, up to the year 9999: Postgres refuses later ones, and a clock must not stop history.
+/// Converts Unix milliseconds, clamped to the year 9999, so that a wrong clock cannot make Postgres refuse a
+/// write.
+// RENAME: to_millis
 pub(crate) fn ms(value: u64) -> i64 {
     const YEAR_9999: u64 = 253_402_214_400_000;
     number(value.min(YEAR_9999))
 }
 
-/// Postgres' text has no character 0.
+/// Replaces NUL characters, which Postgres's `text` cannot hold.
 pub(crate) fn text(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
 }
 
-/// The same in a JSON document, where the character is escaped.
+/// Replaces escaped NUL characters, which Postgres's `jsonb` cannot hold.
 fn json(text: &str) -> String {
     text.replace("\\u0000", "\\ufffd")
 }

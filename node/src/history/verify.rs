@@ -1,4 +1,9 @@
-//! `audit verify`: verifies the chain in this node's event log, then in the rows in Postgres.
+//! Implements `stratavore audit verify`, which checks that no event was altered or removed. Each event has a
+//! *link*, a hash of itself and the previous link, and the links form the *audit chain*. This verifies the
+//! chain in this node's event log, and then in Postgres, where each row also has an HMAC.
+//!
+//! In Postgres, a *gap* row records lost events, and a *cursor* row names the last event of each
+//! *incarnation*, the period between two restores.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -24,7 +29,7 @@ const PAGE: usize = 1_000;
 
 pub(crate) type VerifyResult = Result<v1::VerifyAuditResponse, ApiError>;
 
-/// One run.
+/// One verification, which streams its progress to the caller through `out`.
 pub(crate) struct Verification {
     pub(crate) history: History,
     pub(crate) raft: Handle,
@@ -32,7 +37,7 @@ pub(crate) struct Verification {
     pub(crate) out: mpsc::Sender<VerifyResult>,
 }
 
-/// The progress of one source.
+/// The progress in one source: the event log or Postgres.
 struct SourceProgress {
     source: &'static str,
     chain: Chain,
@@ -42,8 +47,8 @@ struct SourceProgress {
 
 /// Why verification did not reach the end.
 enum Stop {
-    /// The caller has gone.
-    Gone,
+    /// The caller has disconnected.
+    CallerGone,
     HistoryError(HistoryError),
     Postgres(sqlx::Error),
 }
@@ -73,23 +78,23 @@ impl Verification {
     /// Sends the final result for a source.
     async fn finish(&self, result: Result<SourceProgress, Stop>) -> Result<(), Stop> {
         let problem = match result {
-            Ok(course) => {
-                let broken = course.broken.as_ref().map(|found| self.named(found));
+            Ok(progress) => {
+                let broken = progress.broken.as_ref().map(|found| self.describe_break(found));
                 return self
-                    .say(Ok(v1::VerifyAuditResponse { finished: true, broken, ..course.said() }))
+                    .send(Ok(v1::VerifyAuditResponse { finished: true, broken, ..progress.to_response() }))
                     .await;
             }
-            Err(Stop::Gone) => return Err(Stop::Gone),
+            Err(Stop::CallerGone) => return Err(Stop::CallerGone),
             Err(Stop::HistoryError(problem)) => problem,
             Err(Stop::Postgres(error)) => database::explain(&error, &self.history.settings.postgresql),
         };
         let HistoryError { what, next, .. } = problem;
-        self.say(Err(ApiError::HistoryUnavailable { message: what, next })).await?;
-        Err(Stop::Gone)
+        self.send(Err(ApiError::HistoryUnavailable { message: what, next })).await?;
+        Err(Stop::CallerGone)
     }
 
-    async fn say(&self, said: VerifyResult) -> Result<(), Stop> {
-        self.out.send(said).await.map_err(|_| Stop::Gone)
+    async fn send(&self, response: VerifyResult) -> Result<(), Stop> {
+        self.out.send(response).await.map_err(|_| Stop::CallerGone)
     }
 
     /// Verifies the log against the links in its events and those in the replicated state.
@@ -97,19 +102,21 @@ impl Verification {
         loop {
             let segments = self.segments().await;
             let old = segments.iter().take_while(|segment| segment.newest.0 < self.since_ms).count();
-            let course = self.follow_log(&segments, old.min(segments.len().saturating_sub(1))).await?;
-            // Events trimmed meanwhile look like missing ones.
+            let progress = self.follow_log(&segments, old.min(segments.len().saturating_sub(1))).await?;
+            // Events that were trimmed during the check look like missing ones, so check again if the log's
+            // start has moved.
             let oldest = self.raft.read(|state| state.segments().next().map(|segment| segment.first));
-            if course.broken.is_none() || oldest == segments.first().map(|segment| segment.first) {
-                return Ok(course);
+            if progress.broken.is_none() || oldest == segments.first().map(|segment| segment.first) {
+                return Ok(progress);
             }
         }
     }
 
-    /// The segments whose events can be read: the state is ahead of what is on disk.
+    /// The log's segments. The state is updated before the events are on disk, so this waits until they can
+    /// be read.
     async fn segments(&self) -> Vec<SegmentRecord> {
         let (index, segments) = self.raft.read_at(|state| state.segments().copied().collect());
-        // The sender lives as long as the node.
+        // This fails only when the node stops.
         drop(self.raft.applied().wait_for(|applied| *applied >= index).await);
         segments
     }
@@ -118,7 +125,7 @@ impl Verification {
         let (before, segments) = segments.split_at(skipped);
         let known = segments.iter().map(|segment| (segment.last, segment.chain.map(|chain| chain.head)));
         let link = segments.first().and_then(|segment| segment.chain).map(|chain| chain.before);
-        let mut course = SourceProgress::new("event_log", Chain::after(link, known));
+        let mut progress = SourceProgress::new("event_log", Chain::after(link, known));
         let mut after = before.last().map(|segment| segment.last);
         let upto = segments.last().map(|segment| segment.last);
         while after < upto {
@@ -128,13 +135,13 @@ impl Verification {
             let Some(last) = events.last() else { break };
             after = Some(last.id);
             for event in events.iter().filter(|event| Some(event.id) <= upto) {
-                if let Err(found) = course.chain.event(event) {
-                    return Ok(SourceProgress { broken: Some(found), ..course });
+                if let Err(found) = progress.chain.event(event) {
+                    return Ok(SourceProgress { broken: Some(found), ..progress });
                 }
             }
-            self.say(Ok(course.said())).await?;
+            self.send(Ok(progress.to_response())).await?;
         }
-        Ok(course.ended())
+        Ok(progress.ended())
     }
 
     /// Verifies the rows against their HMACs, the chain, and the cursor.
@@ -145,39 +152,40 @@ impl Verification {
         else {
             return Ok(SourceProgress::new("postgres", Chain::after(None, None)));
         };
-        let (upto, seal) = (active.at, self.raft.read(RowHmac::of));
+        let (upto, row_hmac) = (active.at, self.raft.read(RowHmac::of));
         let known: BTreeMap<_, _> = cursors.iter().map(|row| (row.at, row.link)).collect();
         let known = known.into_iter().filter(|(at, _)| store::id(*at) > after && *at <= upto && at.index > 0);
         let chain = if self.since_ms == 0 { Chain::after(None, known) } else { Chain::anywhere(known) };
-        let mut course = SourceProgress::new("postgres", chain);
+        let mut progress = SourceProgress::new("postgres", chain);
         loop {
             let rows = page(&mut connection, after, upto).await?;
             let Some(last) = rows.last() else {
-                let mut course = course.ended();
-                if course.broken.is_none() {
-                    course.broken = self.displaced(&mut connection, &seal).await?;
+                let mut progress = progress.ended();
+                if progress.broken.is_none() {
+                    progress.broken = self.displaced(&mut connection, &row_hmac).await?;
                 }
-                return Ok(course);
+                return Ok(progress);
             };
             after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
             for row in &rows {
-                let row = Stored::of(row)?;
-                if course.chain.is_raised_by(row.id) {
-                    course.chain.branches(links_before(&mut connection, &cursors, row.id).await?);
+                let row = StoredRow::of(row)?;
+                if progress.chain.is_raised_by(row.id) {
+                    progress.chain.branches(links_before(&mut connection, &cursors, row.id).await?);
                 }
-                if let Err(found) = course.take(&row, &seal) {
-                    return Ok(SourceProgress { broken: Some(found), ..course });
+                if let Err(found) = progress.take(&row, &row_hmac) {
+                    return Ok(SourceProgress { broken: Some(found), ..progress });
                 }
             }
-            self.say(Ok(course.said())).await?;
+            self.send(Ok(progress.to_response())).await?;
         }
     }
 
-    /// Displaced events are listed too, so each must have its HMAC. They form no single chain.
+    /// Checks the HMACs of `displaced_events`: events that a restore has undone, but that queries still list.
+    /// They form no single chain.
     async fn displaced(
         &self,
         connection: &mut Database,
-        seal: &RowHmac,
+        row_hmac: &RowHmac,
     ) -> Result<Option<Break>, sqlx::Error> {
         if !schema::has_table(connection, "displaced_events").await? {
             return Ok(None);
@@ -190,14 +198,14 @@ impl Verification {
             let Some(last) = rows.last() else { return Ok(None) };
             after = (last.try_get(0)?, last.try_get(1)?, last.try_get(2)?);
             for row in &rows {
-                let Stored { id, content, hmac } = Stored::of(row)?;
+                let StoredRow { id, content, hmac } = StoredRow::of(row)?;
                 let hmac = hmac.unwrap_or_default();
-                let is_sealed = match content {
-                    Content::Event(event) => seal.proves(&event, &hmac),
-                    Content::Gap(gap) => seal.proves_gap(&gap, &hmac),
+                let is_authentic = match content {
+                    Content::Event(event) => row_hmac.proves(&event, &hmac),
+                    Content::Gap(gap) => row_hmac.proves_gap(&gap, &hmac),
                     Content::Other => false,
                 };
-                if !is_sealed && store::unsigned(row, 3)? >= self.since_ms {
+                if !is_authentic && store::unsigned(row, 3)? >= self.since_ms {
                     return Ok(Some(Break::Altered(id)));
                 }
             }
@@ -213,8 +221,9 @@ impl Verification {
         row.map(|row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get::<i64, _>(2)? - 1))).transpose()
     }
 
-    /// The first bad event. The event log can often still name an event that is missing in Postgres.
-    fn named(&self, found: &Break) -> v1::AuditBreak {
+    /// Describes a break for the caller. If an event is missing in Postgres, the event log can often still
+    /// name it.
+    fn describe_break(&self, found: &Break) -> v1::AuditBreak {
         let (at, what) = match *found {
             Break::Altered(at) => (at, "it is not as it was written".to_owned()),
             Break::Missing { after, before } => {
@@ -241,12 +250,12 @@ impl SourceProgress {
         Self { source, chain, gaps: Vec::new(), broken: None }
     }
 
-    /// There is no more to look at.
+    /// Finishes the check after the last event.
     fn ended(self) -> Self {
         Self { broken: self.chain.end().err(), ..self }
     }
 
-    fn said(&self) -> v1::VerifyAuditResponse {
+    fn to_response(&self) -> v1::VerifyAuditResponse {
         v1::VerifyAuditResponse {
             source: self.source.to_owned(),
             events: self.chain.events,
@@ -259,18 +268,18 @@ impl SourceProgress {
         }
     }
 
-    fn take(&mut self, row: &Stored, seal: &RowHmac) -> Result<(), Break> {
+    fn take(&mut self, row: &StoredRow, row_hmac: &RowHmac) -> Result<(), Break> {
         let hmac = row.hmac.as_deref().unwrap_or_default();
         match &row.content {
             Content::Gap(gap) => {
-                if gap.link.is_some() && !seal.proves_gap(gap, hmac) {
+                if gap.link.is_some() && !row_hmac.proves_gap(gap, hmac) {
                     return Err(Break::Altered(row.id));
                 }
                 let reason = gap.reason.clone();
                 self.gaps.push(v1::AuditGap { before: Some(id::event_id(row.id)), reason });
                 self.chain.gap(row.id, gap.link)
             }
-            Content::Event(event) if event.link.is_none() || seal.proves(event, hmac) => {
+            Content::Event(event) if event.link.is_none() || row_hmac.proves(event, hmac) => {
                 self.chain.event(event)
             }
             Content::Event(_) | Content::Other => Err(Break::Altered(row.id)),
@@ -279,7 +288,7 @@ impl SourceProgress {
 }
 
 /// A row of `events`.
-struct Stored {
+struct StoredRow {
     id: EventId,
     content: Content,
     hmac: Option<Vec<u8>>,
@@ -288,11 +297,11 @@ struct Stored {
 enum Content {
     Event(Box<RecordedEvent>),
     Gap(Gap),
-    /// Nothing that this cluster writes.
+    /// A row that this cluster cannot have written.
     Other,
 }
 
-impl Stored {
+impl StoredRow {
     fn of(row: &PgRow) -> Result<Self, sqlx::Error> {
         let (id, hmac) = (store::event_id(row)?, row.try_get(16)?);
         let is_gap = row.try_get::<i64, _>(2)? < 0;
@@ -306,7 +315,7 @@ impl Stored {
     }
 }
 
-/// None when a column holds what no event has.
+/// Parses a row of `events`. Returns `None` if a column has a value that no event can have.
 pub(crate) fn event_of(row: &PgRow, id: EventId) -> Result<Option<RecordedEvent>, sqlx::Error> {
     let text = |column: usize| row.try_get::<Option<String>, _>(column);
     let audit = match (text(12)?, text(13)?, text(14)?) {
@@ -364,8 +373,9 @@ fn between(sql: String, after: (i64, i64, i64), upto: EventId) -> database::Stat
         .bind(PAGE as i64)
 }
 
-/// The links that an incarnation's first event may follow: the newest links of each older incarnation, before this one's index and where
-/// that one is now abandoned. It follows the first of these unless later backups were restored after it.
+/// The links from which the first event of an incarnation may continue. For each older incarnation, these are
+/// the newest links before this event's index, and before the index after which that incarnation is marked as
+/// abandoned. The two differ if another backup was restored later.
 async fn links_before(
     connection: &mut Database,
     cursors: &[CursorRow],

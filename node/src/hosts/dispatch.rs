@@ -1,8 +1,9 @@
-//! Sends desired state from this node's applied state to its own agents (P16). Level-triggered: what an agent was sent is remembered per
-//! connection, and only differences are sent; every new connection begins with the full set.
+//! Tells each agent that is connected to this node which runners its host should run, based on this node's
+//! applied Raft state (rule P16 in docs/protocol.md). A new connection, or *link*, first gets the host's
+//! *full set* of runners. After that it gets only changes, and the full set again periodically.
 //!
-//! One task owns all of it, so the frames of a connection are in the order of the state indexes they were read at, and
-//! a frame at index S covers every change of its host up to S.
+//! One task does all the sending, so an agent receives frames in the order of their Raft indexes, and a frame
+//! with index N includes every change for its host up to N.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -21,23 +22,26 @@ use crate::hosts::sent_state::{Arrival, SentState, Touched};
 use crate::hosts::welcome::Periods;
 use crate::link::hub::LinkHandle;
 
-/// Arrivals and departures of agents that wait for the dispatcher, which does each in microseconds.
+/// The most connect and disconnect notices that may be queued. The dispatcher handles each in microseconds.
 const REQUEST_QUEUE: usize = 256;
 
-/// Every agent gets its full set once a period, but not all at once: thousands of them, each with an answer, would take the
-/// processor from renewals and launches.
-const RESYNC_PARTS: u32 = 32;
+/// The agents are split into this many groups, which get their periodic full set at different times. Sending
+/// to thousands at once, and handling their answers, would delay lease renewals and launches.
+const RESYNC_GROUPS: u32 = 32;
 
-/// How soon after contact returns the withheld updates are sent.
-const STALE_LOOK: Duration = Duration::from_millis(100);
+/// How often a node that is out of contact with the leader checks whether it may send updates again.
+const STALE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A link whose hello is committed.
+/// A new link whose first message, the hello, has been committed. `host_epoch` identifies the period for
+/// which the cluster has admitted the host.
 pub(crate) struct Connected {
     pub(crate) link: LinkHandle,
     pub(crate) host_epoch: Epoch,
-    /// Runners that the hello listed: the host has their start requests.
+    /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
+    /// them.
+    // RENAME: known_starts
     pub(crate) known: BTreeSet<(RunnerId, Epoch)>,
-    /// Observations of the hello that are committed now.
+    /// The runner reports in the hello that are now committed.
     pub(crate) acknowledged: Vec<ObservedKey>,
 }
 
@@ -53,7 +57,8 @@ pub(crate) struct DispatchHandle {
 }
 
 impl DispatchHandle {
-    /// Returns when the welcome is queued, so that whatever is sent next comes after it.
+    /// Registers a link. Returns once its `Welcome` message is queued, so that anything the caller sends
+    /// comes after it.
     pub(crate) async fn connected(&self, connected: Connected) {
         let (welcomed, done) = oneshot::channel();
         if self.requests.send(Request::Connected { connected, welcomed }).await.is_ok() {
@@ -75,25 +80,26 @@ pub(crate) struct Dispatch {
     requests: mpsc::Receiver<Request>,
     sent_state: SentState,
     links: BTreeMap<HostId, LinkHandle>,
-    /// P17: something was not pushed because the applied state may be stale; everything is due.
+    /// Whether updates were withheld because this node's state may be outdated (rule P17). If so, every agent
+    /// needs its full set.
     stale: bool,
-    /// Which part of the agents had its full set last.
-    part: u32,
+    /// The group of agents that most recently got its periodic full set.
+    group: u32,
 }
 
 impl Dispatch {
-    /// No agents yet.
+    /// Creates a dispatcher without links, and its handle.
     pub(crate) fn new(raft: Handle, periods: Periods) -> (Self, DispatchHandle) {
         let (sender, requests) = mpsc::channel(REQUEST_QUEUE);
         let (sent_state, links) = (SentState::default(), BTreeMap::new());
-        let dispatch = Self { raft, periods, requests, sent_state, links, stale: false, part: 0 };
+        let dispatch = Self { raft, periods, requests, sent_state, links, stale: false, group: 0 };
         (dispatch, DispatchHandle { requests: sender })
     }
 
     /// Runs until cancelled, or until raft stops.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut changes = self.raft.changes();
-        let mut resync = tokio::time::interval(self.periods.resync / RESYNC_PARTS);
+        let mut resync = tokio::time::interval(self.periods.resync / RESYNC_GROUPS);
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -101,11 +107,11 @@ impl Dispatch {
                 Some(request) = self.requests.recv() => self.request(request),
                 changed = changes.recv() => match changed {
                     Ok(first) => self.changed(first, &mut changes),
-                    Err(RecvError::Lagged(_)) => self.everything(),
+                    Err(RecvError::Lagged(_)) => self.resync_all(),
                     Err(RecvError::Closed) => return Ok(()),
                 },
-                _ = resync.tick() => self.next_part(),
-                () = tokio::time::sleep(STALE_LOOK), if self.stale => self.everything(),
+                _ = resync.tick() => self.resync_next_group(),
+                () = tokio::time::sleep(STALE_CHECK_INTERVAL), if self.stale => self.resync_all(),
             }
         }
     }
@@ -124,7 +130,7 @@ impl Dispatch {
         }
     }
 
-    /// The first frames of a connection.
+    /// Sends the first frames of a new link.
     fn welcome(&mut self, connected: Connected) {
         let Connected { link, host_epoch, known, acknowledged } = connected;
         let (host, serial) = (link.host(), link.serial());
@@ -136,19 +142,19 @@ impl Dispatch {
         self.links.insert(host, link);
     }
 
-    /// One applied batch and those that queued up after it.
+    /// Handles the applied batch `first` and all batches queued behind it.
     fn changed(&mut self, first: Arc<AppliedBatch>, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
         let mut touched = Touched::default();
-        add(&mut touched, &first);
+        add_batch(&mut touched, &first);
         loop {
             match changes.try_recv() {
-                Ok(batch) => add(&mut touched, &batch),
+                Ok(batch) => add_batch(&mut touched, &batch),
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 Err(TryRecvError::Lagged(_)) => touched.jumped = true,
             }
         }
         if touched.jumped || self.stale || !self.raft.is_fresh() {
-            self.everything();
+            self.resync_all();
         } else {
             self.delta(&touched);
         }
@@ -162,31 +168,32 @@ impl Dispatch {
         }
     }
 
-    /// Sends the full set to every agent: after a jump of the applied index, or after lagging behind.
-    fn everything(&mut self) {
+    /// Sends the full set to every agent. This is needed when individual changes are unknown, for example
+    /// after a Raft snapshot was installed.
+    fn resync_all(&mut self) {
         self.stale = true;
-        self.full_sets(|_| true);
+        self.send_full_sets(|_| true);
     }
 
-    /// The full set to the next of [`RESYNC_PARTS`] parts of the agents, whatever was sent before.
-    fn next_part(&mut self) {
-        self.part = (self.part + 1) % RESYNC_PARTS;
-        let part = u64::from(self.part);
-        self.full_sets(|link| link.serial() % u64::from(RESYNC_PARTS) == part);
+    /// Sends the periodic full set to the next group of agents.
+    fn resync_next_group(&mut self) {
+        self.group = (self.group + 1) % RESYNC_GROUPS;
+        let group = u64::from(self.group);
+        self.send_full_sets(|link| link.serial() % u64::from(RESYNC_GROUPS) == group);
     }
 
-    fn full_sets(&mut self, due: impl Fn(&LinkHandle) -> bool) {
-        // Once the state is fresh again, every agent is due.
-        let everybody = std::mem::replace(&mut self.stale, !self.raft.is_fresh());
+    fn send_full_sets(&mut self, due: impl Fn(&LinkHandle) -> bool) {
+        // If updates were withheld, every agent gets its full set as soon as the state is current again.
+        let send_to_all = std::mem::replace(&mut self.stale, !self.raft.is_fresh());
         if self.stale {
             return;
         }
-        let due = self.links.iter().filter(|(_, link)| everybody || due(link));
+        let due = self.links.iter().filter(|(_, link)| send_to_all || due(link));
         let hosts: Vec<HostId> = due.map(|(host, _)| *host).collect();
         for host in hosts {
             let sent_state = &mut self.sent_state;
             let frames = self.raft.read_with_index(|state, index| {
-                if everybody {
+                if send_to_all {
                     sent_state.full(state, index, host)
                 } else {
                     sent_state.periodic(state, index, host)
@@ -202,7 +209,7 @@ impl Dispatch {
     }
 }
 
-fn add(touched: &mut Touched, batch: &AppliedBatch) {
+fn add_batch(touched: &mut Touched, batch: &AppliedBatch) {
     touched.index = touched.index.max(batch.index);
     touched.runners.extend(batch.runners.iter().copied());
     touched.jumped |= batch.jumped;

@@ -1,5 +1,7 @@
-//! Handles unknown hosts that present a certificate of the cluster. After a recovery, such a host joined after the restored state, and
-//! keeps running its runners: it is not admitted, and the cluster is told to wait for it (P30).
+//! Handles *forgotten* hosts: hosts that joined after the backup from which the cluster was restored. Such a
+//! host has a valid certificate, but the restored state does not know it, and it may still run runners. The
+//! node refuses its connection and records it in the replicated state, so that the leader does not start
+//! those runners a second time elsewhere (rule P30 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,18 +17,20 @@ use tokio_util::sync::CancellationToken;
 use crate::convert::id;
 use crate::identity::admission::Registry;
 
-/// Between two attempts to tell the cluster.
-const RETRY: Duration = Duration::from_millis(500);
+/// The pause between two attempts to record a host.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Hosts that this node has refused and the cluster does not wait for yet.
+/// The forgotten hosts that this node has refused and not yet recorded.
 #[derive(Debug, Default)]
+// RENAME: ForgottenHosts
 pub(crate) struct Forgotten {
     refused: Mutex<BTreeMap<HostId, SpkiHash>>,
-    some: Notify,
+    added: Notify,
 }
 
 impl Forgotten {
-    /// Called from a handshake. A host that is already waited for, which retries every few seconds, costs only a memory lookup.
+    /// Queues a refused host for recording, if it is a forgotten one. Called during the TLS handshake. A host
+    /// that is already recorded retries every few seconds, and costs only a lookup in memory.
     pub(crate) fn refused(&self, raft: &Handle, host: HostId, spki: SpkiHash) {
         if !raft.read(|state| state.has_forgotten(host, &spki)) {
             return;
@@ -34,7 +38,7 @@ impl Forgotten {
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         if refused.len() < FORGOTTEN_MAX {
             refused.insert(host, spki);
-            self.some.notify_one();
+            self.added.notify_one();
         }
     }
 
@@ -53,24 +57,26 @@ pub(crate) async fn run(
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            () = tell(registry.forgotten(), &raft, node) => {}
+            () = record_refused_hosts(registry.forgotten(), &raft, node) => {}
         }
     }
 }
 
-/// Waits for a refused host and has it recorded, retrying on failure: the runners that it may have wait only a limited time for its next
-/// attempt (`leader/planning_input.rs`).
-async fn tell(forgotten: &Forgotten, raft: &Handle, node: NodeId) {
-    forgotten.some.notified().await;
+/// Waits for refused hosts and records them. It retries failures itself instead of waiting for the host's
+/// next connection, because the leader delays placement only for a short time (`FORGOTTEN_HOSTS_WAIT`).
+async fn record_refused_hosts(forgotten: &Forgotten, raft: &Handle, node: NodeId) {
+    forgotten.added.notified().await;
     for (host, spki) in forgotten.take() {
-        while raft.read(|state| state.has_forgotten(host, &spki)) && !note(raft, node, host, spki).await {
-            tokio::time::sleep(RETRY).await;
+        while raft.read(|state| state.has_forgotten(host, &spki))
+            && !record_host(raft, node, host, spki).await
+        {
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-/// Whether the cluster has decided about it.
-async fn note(raft: &Handle, node: NodeId, host: HostId, spki: SpkiHash) -> bool {
+/// Proposes the record of one host. Returns false if the proposal must be retried.
+async fn record_host(raft: &Handle, node: NodeId, host: HostId, spki: SpkiHash) -> bool {
     let command = Command::NoteForgotten(NoteForgotten { host, spki });
     let entry = Entry { actor: Actor::Node(node), request_id: None, at: id::now(), term: None, command };
     match raft.propose(entry).await {

@@ -1,4 +1,5 @@
-//! What this node's agents are sent, and which hosts are missing.
+//! Tells the agents that are connected to this node which runners to run, and records hosts that a restored
+//! cluster does not know.
 
 pub(crate) mod dispatch;
 pub(crate) mod forgotten;

@@ -1,5 +1,10 @@
-//! Tracks what one node's agents have been sent, and computes what to send next (P14, P16). No I/O: the applied state comes in, frames
-//! come out, in the order in which they have to be sent.
+//! Remembers what this node has sent to each of its agents, and computes the frames to send next
+//! (rules P14, P16 in docs/protocol.md). A host's *full set* lists every runner that it should run, stop or remove, one
+//! *line* per runner; a *delta* has only the lines that changed. A *host epoch* is the period for which the
+//! cluster has admitted a host.
+//!
+//! There is no I/O here. The caller passes in the applied Raft state, and must send the returned frames in
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +15,22 @@ use stratavore_proto::v1::{self, node_message};
 use crate::convert::agent;
 use crate::hosts::welcome::{self, Periods};
 
-/// For a host without runners, only one in this many periodic sets is sent: they repeat the first.
+/// A host without runners gets only one in this many periodic full sets, since they are all empty.
 const EMPTY_SETS_PER_SENT: u32 = 20;
 
-/// A connection whose hello is committed.
+/// A new connection whose first message, the hello, has been committed.
 #[derive(Debug)]
+// RENAME: NewConnection
 pub struct Arrival {
     pub host: HostId,
-    /// Names the connection among those of this process.
+    /// A number that is unique among the connections of this process.
     pub serial: u64,
     pub host_epoch: Epoch,
-    /// Runners that the hello listed: the host has their start requests.
+    /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
+    /// them.
+    // RENAME: known_starts
     pub known: BTreeSet<(RunnerId, Epoch)>,
-    /// Observations of the hello that are committed now.
+    /// The runner reports in the hello that are now committed.
     pub acknowledged: Vec<ObservedKey>,
 }
 
@@ -31,28 +39,31 @@ pub struct Arrival {
 struct AgentView {
     serial: u64,
     host_epoch: Epoch,
-    /// Changes up to this index are covered by what was sent.
-    covered: u64,
+    /// The agent has been sent every change up to this Raft index.
+    sent_up_to: u64,
     sent: BTreeMap<RunnerId, DesiredRunner>,
-    /// Periodic sets in a row that were empty, sent or not, since the host was last told of a runner.
+    /// How many periodic full sets, sent or skipped, were empty since the host last had a runner.
     empty_sets: u32,
 }
 
-/// What a run of applied batches touched.
+/// The runners that a sequence of applied Raft batches has changed.
 #[derive(Debug, Default)]
+// RENAME: ChangedRunners
 pub struct Touched {
-    /// Of the newest batch.
+    /// The Raft index of the newest batch.
     pub index: u64,
     pub runners: BTreeSet<RunnerId>,
-    /// The applied index jumped: everything is due.
+    /// Whether individual changes are unknown, as after installing a snapshot. Every agent then needs its
+    /// full set.
     pub jumped: bool,
 }
 
-/// The connections of one node.
+/// What has been sent on each connection of this node.
 #[derive(Debug, Default)]
 pub struct SentState {
     hosts: BTreeMap<HostId, AgentView>,
-    /// Where each runner was last sent, so that a runner that leaves a host is looked up there too.
+    /// The host to which each runner was last sent, so that its line can be dropped there when the runner
+    /// leaves that host.
     sent_to: SentTo,
 }
 
@@ -64,7 +75,7 @@ impl SentState {
         self.hosts.keys().copied()
     }
 
-    /// The first frames of a connection; `state` is at `index`.
+    /// Registers a connection and returns its first messages. `state` is the state at the Raft index `index`.
     pub fn welcome(
         &mut self,
         state: &State,
@@ -74,7 +85,7 @@ impl SentState {
     ) -> Vec<node_message::Message> {
         let Arrival { host, serial, host_epoch, known, acknowledged } = arrival;
         let needs_start = |line: &DesiredRunner| !known.contains(&(line.runner, line.epoch));
-        let (mut frames, sent) = FullSet::of(state, host, host_epoch, needs_start).at(index);
+        let (mut frames, sent) = FullSet::of(state, host, host_epoch, needs_start).into_frames(index);
         if is_superseded(state, host, host_epoch) {
             frames.clear();
         }
@@ -88,27 +99,29 @@ impl SentState {
         }
         self.forget(host);
         self.sent_to.extend(sent.keys().map(|runner| (*runner, host)));
-        self.hosts.insert(host, AgentView { serial, host_epoch, covered: index, sent, empty_sets: 0 });
+        self.hosts.insert(host, AgentView { serial, host_epoch, sent_up_to: index, sent, empty_sets: 0 });
         messages
     }
 
-    /// The connection is gone; one that replaced it stays. Returns whether it was the current one.
+    /// Forgets a closed connection, unless a newer one has replaced it. Returns whether it was the host's
+    /// current connection.
     pub fn leave(&mut self, host: HostId, serial: u64) -> bool {
-        let present = self.hosts.get(&host).is_some_and(|told| told.serial == serial);
-        if present {
+        let is_current = self.hosts.get(&host).is_some_and(|view| view.serial == serial);
+        if is_current {
             self.forget(host);
         }
-        present
+        is_current
     }
 
     fn forget(&mut self, host: HostId) {
-        if let Some(told) = self.hosts.remove(&host) {
-            forget(&mut self.sent_to, host, &told.sent);
+        if let Some(view) = self.hosts.remove(&host) {
+            forget(&mut self.sent_to, host, &view.sent);
         }
     }
 
-    /// The updates for each host about what was touched. A frame carries the index of the newest batch examined, not that of the state
-    /// it was read from: later changes come with their own batch.
+    /// Returns the delta for each host that `touched` affects. A frame carries the index of the newest batch
+    /// in `touched`, although `state` may be newer, because later changes to other runners have not been
+    /// examined yet.
     pub fn delta(&mut self, state: &State, touched: &Touched) -> Vec<(HostId, Vec<v1::Desired>)> {
         let mut lines: BTreeMap<HostId, Vec<v1::DesiredRunner>> = BTreeMap::new();
         for runner in &touched.runners {
@@ -119,9 +132,9 @@ impl SentState {
         let incarnation = state.incarnation();
         let mut frames = Vec::with_capacity(lines.len());
         for (host, lines) in lines {
-            let Some(told) = self.hosts.get_mut(&host) else { continue };
-            told.covered = told.covered.max(touched.index);
-            let index = Epoch { incarnation, index: told.covered };
+            let Some(view) = self.hosts.get_mut(&host) else { continue };
+            view.sent_up_to = view.sent_up_to.max(touched.index);
+            let index = Epoch { incarnation, index: view.sent_up_to };
             frames.push((host, welcome::chunks(lines, index, false)));
         }
         frames
@@ -139,31 +152,31 @@ impl SentState {
         if let Some(before) = before
             && desired.as_ref().is_none_or(|(host, _)| *host != before)
         {
-            // The host knows of its end, so there is nothing left to send.
+            // The runner is no longer wanted on that host, whose agent already knows that it has ended.
             self.sent_to.remove(&runner);
-            if let Some(told) = self.hosts.get_mut(&before) {
-                told.sent.remove(&runner);
+            if let Some(view) = self.hosts.get_mut(&before) {
+                view.sent.remove(&runner);
             }
         }
         let (host, line) = desired?;
-        let told = self.hosts.get_mut(&host).filter(|told| !is_superseded(state, host, told.host_epoch))?;
-        let sent = told.sent.get(&runner);
-        if sent == Some(&line) || line.epoch.index > index.max(told.covered) {
+        let view = self.hosts.get_mut(&host).filter(|view| !is_superseded(state, host, view.host_epoch))?;
+        let sent = view.sent.get(&runner);
+        if sent == Some(&line) || line.epoch.index > index.max(view.sent_up_to) {
             return None;
         }
         let new_epoch = sent.is_none_or(|sent| sent.epoch != line.epoch);
-        let message = welcome::line(state, &line, told.host_epoch, new_epoch);
+        let message = welcome::line(state, &line, view.host_epoch, new_epoch);
         self.sent_to.insert(runner, host);
-        told.sent.insert(runner, line);
-        told.empty_sets = 0;
+        view.sent.insert(runner, line);
+        view.empty_sets = 0;
         Some((host, message))
     }
 
-    /// As [`Self::full`], when only time has passed.
+    /// As [`Self::full`], for the periodic resend. Skips most sets of a host without runners.
     pub fn periodic(&mut self, state: &State, index: u64, host: HostId) -> Vec<v1::Desired> {
-        if let Some(told) = self.hosts.get_mut(&host).filter(|_| state.host_load(host).runners == 0) {
-            let is_due = told.empty_sets.is_multiple_of(EMPTY_SETS_PER_SENT);
-            told.empty_sets = told.empty_sets.wrapping_add(1);
+        if let Some(view) = self.hosts.get_mut(&host).filter(|_| state.host_load(host).runners == 0) {
+            let is_due = view.empty_sets.is_multiple_of(EMPTY_SETS_PER_SENT);
+            view.empty_sets = view.empty_sets.wrapping_add(1);
             if !is_due {
                 return Vec::new();
             }
@@ -173,24 +186,25 @@ impl SentState {
 
     /// The full set of one host; `state` is at `index`.
     pub fn full(&mut self, state: &State, index: u64, host: HostId) -> Vec<v1::Desired> {
-        let told = self.hosts.get_mut(&host).filter(|told| !is_superseded(state, host, told.host_epoch));
-        let Some(told) = told else { return Vec::new() };
+        let view = self.hosts.get_mut(&host).filter(|view| !is_superseded(state, host, view.host_epoch));
+        let Some(view) = view else { return Vec::new() };
         let needs_start =
-            |line: &DesiredRunner| told.sent.get(&line.runner).is_none_or(|sent| sent.epoch != line.epoch);
-        let (frames, sent) = FullSet::of(state, host, told.host_epoch, needs_start).at(index);
-        told.covered = index;
-        forget(&mut self.sent_to, host, &told.sent);
+            |line: &DesiredRunner| view.sent.get(&line.runner).is_none_or(|sent| sent.epoch != line.epoch);
+        let (frames, sent) = FullSet::of(state, host, view.host_epoch, needs_start).into_frames(index);
+        view.sent_up_to = index;
+        forget(&mut self.sent_to, host, &view.sent);
         self.sent_to.extend(sent.keys().map(|runner| (*runner, host)));
         if !sent.is_empty() {
-            told.empty_sets = 0;
+            view.empty_sets = 0;
         }
-        told.sent = sent;
+        view.sent = sent;
         frames
     }
 }
 
-/// P8: whether the host has had a later host epoch than that of a connection. Commands go only to the later one: it may be a clone of
-/// the machine, which is told to remove the runners that run on the original.
+/// Whether the host was admitted again after the connection with `host_epoch` was made (rule P8). Only the
+/// later connection gets instructions. It may belong to a clone of the machine, and the order to remove the
+/// runners that the clone lacks must not reach the original.
 fn is_superseded(state: &State, host: HostId, host_epoch: Epoch) -> bool {
     state.host(host).and_then(|host| host.host_epoch.or(host.fenced)) > Some(host_epoch)
 }
@@ -224,8 +238,8 @@ impl FullSet {
         Self { incarnation: state.incarnation(), lines, desired }
     }
 
-    /// Converts to at least one frame, and to the record of what was sent.
-    fn at(self, index: u64) -> (Vec<v1::Desired>, BTreeMap<RunnerId, DesiredRunner>) {
+    /// Returns the frames, at least one, for the Raft index `index`, and the lines to remember as sent.
+    fn into_frames(self, index: u64) -> (Vec<v1::Desired>, BTreeMap<RunnerId, DesiredRunner>) {
         let index = Epoch { incarnation: self.incarnation, index };
         let sent = self.desired.into_iter().map(|line| (line.runner, line)).collect();
         (welcome::chunks(self.lines, index, true), sent)

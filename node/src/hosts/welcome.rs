@@ -1,5 +1,6 @@
-//! The frames in which desired state is sent. A set that does not fit one frame is split (`more`); it includes a start request only for
-//! epochs that the host cannot know yet.
+//! Builds the messages that a node sends to an agent: the `Welcome` that opens a connection, and the
+//! `Desired` frames. These list the runners that the host should run, stop or remove, one *line* per runner.
+//! A list that is too large for one frame is split over several.
 
 use std::time::Duration;
 
@@ -15,12 +16,12 @@ use crate::convert::{id, runner};
 /// Limit on all lines of one frame; the envelope and the lengths fit into the rest.
 const LINES_BYTES_MAX: usize = frame::FRAME_BYTES_MAX - 64 * 1024;
 
-/// How often agents and nodes talk when nothing happens.
+/// The intervals of the periodic messages between agents and nodes.
 #[derive(Debug, Clone, Copy)]
 pub struct Periods {
-    /// Every agent gets the full set again, whatever was sent before, and sends its own.
+    /// How often node and agent send each other their full list of runners.
     pub resync: Duration,
-    /// The load report is for people and planning, not for liveness.
+    /// How often an agent reports its host's load. The report does not count as a sign of life.
     pub load_report: Duration,
 }
 
@@ -28,7 +29,8 @@ fn millis(period: Duration) -> u64 {
     u64::try_from(period.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// One line of a set.
+/// Builds the line for one runner. `with_start` adds the start request, which is needed only if the agent
+/// does not have it yet.
 pub(crate) fn line(
     state: &State,
     wanted: &DesiredRunner,
@@ -49,7 +51,9 @@ pub(crate) fn line(
                 .runner(wanted.runner)
                 .filter(|_| with_start)
                 .map(|record| runner::start(record, state, host_epoch, grace));
-            // After a recovery a host may claim any runner of the lost history: it learns its lease, not its secrets.
+            // After a restore, the cluster cannot verify a host's claim to run a runner from before the
+            // restore. So the host gets the runner's lease settings, but not its command, environment or
+            // session, which may hold secrets.
             if let Some(start) =
                 line.start.as_mut().filter(|_| wanted.epoch.incarnation < state.incarnation())
             {
@@ -66,7 +70,7 @@ pub(crate) fn line(
     line
 }
 
-/// Cuts `lines` into frames of one index; all but the last say that more follow.
+/// Splits `lines` into frames that all carry `index`. Every frame but the last has `more` set.
 pub(crate) fn chunks(lines: Vec<v1::DesiredRunner>, index: Epoch, full: bool) -> Vec<v1::Desired> {
     let empty = || v1::Desired { index: Some(id::epoch(index)), full, runners: Vec::new(), more: false };
     let mut frames = vec![empty()];
@@ -87,7 +91,8 @@ pub(crate) fn chunks(lines: Vec<v1::DesiredRunner>, index: Epoch, full: bool) ->
     frames
 }
 
-/// The first message of a new connection, without the set.
+/// Builds the `Welcome`, leaving `desired` for the caller to fill. `host_epoch` identifies the period for
+/// which the cluster has admitted the host.
 pub(crate) fn message(state: &State, host: HostId, host_epoch: Epoch, periods: Periods) -> v1::Welcome {
     let cluster = state.cluster();
     let lease = cluster.map(|cluster| cluster.lease).unwrap_or_default();
@@ -121,8 +126,9 @@ pub(crate) fn nodes(state: &State) -> Vec<v1::NodeAddress> {
     state.nodes().filter(|node| !node.removed).map(address).collect()
 }
 
-/// The nodes in the order in which `host` prefers them: a rendezvous hash spreads hosts evenly, gives each a second
-/// choice of its own, and moves no others when a node comes or goes.
+/// The nodes in the order in which `host` should try to connect to them. Rendezvous hashing spreads hosts
+/// evenly over the nodes, also when one node fails, and adding or removing a node moves only that node's
+/// hosts.
 pub(crate) fn gateways(state: &State, host: HostId) -> Vec<v1::NodeAddress> {
     let mut nodes = nodes(state);
     nodes.sort_by_cached_key(|node| std::cmp::Reverse(weight(host, node.id)));
@@ -133,7 +139,8 @@ fn weight(host: HostId, node: u64) -> [u8; 32] {
     Sha256::new().chain_update(host.as_str()).chain_update(node.to_be_bytes()).finalize().into()
 }
 
-/// Every registered key of every node, those reserved for restores too: agents accept no others (P18).
+/// All registered node keys, including those stored in backups for use after a restore. Agents accept no
+/// other keys (rule P18 in docs/protocol.md).
 pub(crate) fn trusted(state: &State) -> Vec<v1::TrustedNode> {
     let keys = state.node_keys().filter(|key| !key.removed);
     keys.filter_map(|key| match key.identity {

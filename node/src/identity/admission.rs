@@ -1,5 +1,9 @@
-//! Admission by the registry, which is the authority: it is checked in every handshake, and open connections are closed when it no
-//! longer admits them (P18).
+//! Decides which peers may connect to this node. A valid certificate is not enough: the peer's public key
+//! must be in the *registry*, the keys recorded in the replicated state (rule P18 in docs/protocol.md). Every
+//! TLS handshake checks the registry, and a background task closes the open connections whose key has since
+//! been removed.
+//!
+//! A key is identified by `spki`, the SHA-256 hash of its SubjectPublicKeyInfo.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,14 +25,16 @@ use crate::hosts::forgotten::Forgotten;
 use crate::identity::first_nodes::Trust;
 use crate::listen::bounds::CONNECTIONS_MAX;
 
-/// Removal is checked at most this often under load, which stays well within the two seconds that P18 allows.
+/// The shortest time between two checks of the open connections. It is well within the two seconds in which a
+/// removed peer must be disconnected.
 const SWEEP_PAUSE: Duration = Duration::from_millis(200);
 
-/// People may remove or demote themselves, and should hear that it has worked.
-const LAST_ANSWER: Duration = Duration::from_millis(500);
+/// A user's connection is closed after this delay, so that users who remove or demote themselves still get
+/// the response.
+const USER_CLOSE_DELAY: Duration = Duration::from_millis(500);
 
-/// Agents and API clients of one node together.
-const PLACES_MAX: usize = CONNECTIONS_MAX + crate::link::LINKS_MAX;
+/// The most connections of agents and API clients together.
+const OPEN_CONNECTIONS_MAX: usize = CONNECTIONS_MAX + crate::link::LINKS_MAX;
 
 /// Who is at the other end: an identity and the key that proved it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,16 +53,17 @@ impl Peer {
 
 /// The replicated registry, as handshakes query it. It exists before raft does, because raft dials through it.
 pub(crate) struct Registry {
-    /// Taken out again at the end, so that a late handshake cannot keep the databases open.
+    /// Cleared at shutdown, so that a late handshake cannot keep the databases open.
     raft: Mutex<Option<Handle>>,
     trust: Trust,
-    /// Keys of nodes that registered nodes have attested.
+    /// Node keys that other registered nodes have reported to this one.
     introduced: Mutex<BTreeMap<NodeId, Vec<u8>>>,
     forgotten: Forgotten,
 }
 
 impl Registry {
-    /// Knows only the nodes in `trust` until [`Registry::attach`].
+    /// Creates a registry that, until [`Registry::attach`], has only `trust`: the node keys that this node
+    /// received when it joined.
     pub(crate) fn new(trust: Trust) -> Self {
         let (raft, introduced) = (Mutex::new(None), Mutex::default());
         Self { raft, trust, introduced, forgotten: Forgotten::default() }
@@ -76,13 +83,13 @@ impl Registry {
         self.raft.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Where the applied state has the raft port of `node`.
+    /// The Raft address of `node` in the applied state.
     pub(crate) fn raft_address(&self, node: NodeId) -> Option<String> {
         let address = |state: &State| state.node(node).map(|node| node.addresses.raft.clone());
         self.raft().and_then(|raft| raft.read(address))
     }
 
-    fn verdict(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
+    fn key_status(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
         let Some(raft) = self.raft() else { return KeyStatus::Unknown };
         match raft.read(|state| query::admission(state, spki, actor)) {
             query::Admission::Admitted => KeyStatus::Admit,
@@ -91,13 +98,14 @@ impl Registry {
         }
     }
 
-    /// Hosts that were refused and are to be waited for (P30).
+    /// The refused hosts that joined after the backup from which this cluster was restored (rule P30).
     pub(crate) const fn forgotten(&self) -> &Forgotten {
         &self.forgotten
     }
 
-    /// A registered node reports the other nodes. It is trusted for nodes that the applied state does not know yet, but will once it is
-    /// up to date.
+    /// Stores the node keys that a registered node has reported. They admit nodes that this node's lagging
+    /// state does not contain yet.
+    // RENAME: add_reported_keys
     pub(crate) fn introduce(&self, nodes: Vec<v1::TrustedNode>) {
         let keys = nodes.into_iter().map(|node| (NodeId(node.id), node.spki_sha256.to_vec()));
         self.introduced.lock().unwrap_or_else(PoisonError::into_inner).extend(keys);
@@ -110,41 +118,47 @@ impl Registry {
         self.trust.holds(node.0, spki) || introduced.get(&node).is_some_and(|known| known == spki)
     }
 
-    /// Whether a node may use raft with this one. More permissive than the registry in two ways. A node that this one cannot know yet,
-    /// because this one lags, must be able to bring it up to date if a registered node attests it. And a removed node is admitted until
-    /// it has left the configuration, or its last acknowledgements would be missing.
+    /// Decides whether a node may exchange Raft messages with this one. This is more permissive than the
+    /// registry in two ways. A node that this node's lagging state does not know yet is admitted if a
+    /// registered node has reported its key, so that it can bring this node up to date. And a removed node is
+    /// admitted until it has left the Raft membership, because that change needs its acknowledgements.
+    // RENAME: node_key_status
     pub(crate) fn judge_node(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
         let Actor::Node(node) = actor else { return KeyStatus::Unknown };
-        let Some(raft) = self.raft() else { return self.judge_by_trust(*node, spki) };
-        let (known, next, all_vouch) = raft.read(|state| {
+        let Some(raft) = self.raft() else { return self.status_without_state(*node, spki) };
+        let (known, next, all_report_keys) = raft.read(|state| {
             let next = state.cluster().map(|cluster| cluster.next_node);
             (query::admission(state, spki, actor), next, state.is_at(REVISED_SINCE))
         });
         match known {
-            _ if next.is_none() => self.judge_by_trust(*node, spki),
+            _ if next.is_none() => self.status_without_state(*node, spki),
             query::Admission::Admitted => KeyStatus::Admit,
             query::Admission::Removed if is_member(&raft, *node) => KeyStatus::Admit,
             query::Admission::Removed => KeyStatus::Revoked,
             query::Admission::Unknown if self.is_vouched_for(*node, spki) => KeyStatus::Admit,
-            // Nodes of the first release attest no one. Ids increase, so this node was registered after what is applied here; or it
-            // holds the CA's key, as every removed node does.
-            query::Admission::Unknown if !all_vouch && next.is_some_and(|next| *node >= next) => {
+            // Nodes of the first release report no keys, so until the upgrade is finalized, accept any node
+            // id that this state has not assigned yet. The peer either joined after the state applied here,
+            // or has the CA's key, as a removed node does.
+            query::Admission::Unknown if !all_report_keys && next.is_some_and(|next| *node >= next) => {
                 KeyStatus::Admit
             }
             query::Admission::Unknown => KeyStatus::Unknown,
         }
     }
 
-    fn judge_by_trust(&self, node: NodeId, spki: &[u8; 32]) -> KeyStatus {
+    /// Decides for a node that has no replicated state yet. It admits the keys received at joining, and nodes
+    /// that joined later.
+    fn status_without_state(&self, node: NodeId, spki: &[u8; 32]) -> KeyStatus {
         let newer = node.0 > self.trust.highest();
         if newer || self.trust.holds(node.0, spki) { KeyStatus::Admit } else { KeyStatus::Unknown }
     }
 
-    /// For open connections: nodes are checked as on the raft port, since both of their ports end together.
-    fn judge_open(&self, peer: &Peer) -> KeyStatus {
+    /// Decides whether an open connection may stay. A node's API connections follow the rule for its Raft
+    /// connections, so that both close together.
+    fn open_connection_status(&self, peer: &Peer) -> KeyStatus {
         match peer.actor {
             Actor::Node(_) => self.judge_node(&peer.actor, &peer.spki),
-            _ => self.verdict(&peer.actor, &peer.spki),
+            _ => self.key_status(&peer.actor, &peer.spki),
         }
     }
 }
@@ -166,31 +180,32 @@ impl Admission for NodeRegistry {
 impl Admission for Registry {
     fn admit(&self, identity: &Identity, spki: &SpkiHash) -> KeyStatus {
         let Some(actor) = convert::identity::actor(identity) else { return KeyStatus::Unknown };
-        let verdict = self.verdict(&actor, &spki.0);
-        if let (KeyStatus::Unknown, Actor::Host(host), Some(raft)) = (verdict, &actor, self.raft()) {
+        let status = self.key_status(&actor, &spki.0);
+        if let (KeyStatus::Unknown, Actor::Host(host), Some(raft)) = (status, &actor, self.raft()) {
             self.forgotten.refused(&raft, *host, spki.0);
         }
-        verdict
+        status
     }
 }
 
 /// Every open connection of this node.
 #[derive(Debug, Clone)]
 pub(crate) struct Connections {
-    open: Arc<Mutex<BTreeMap<u64, Open>>>,
+    open: Arc<Mutex<BTreeMap<u64, OpenConnection>>>,
     next: Arc<AtomicU64>,
     stop: CancellationToken,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenConnection {
     /// `None` on the join port.
     peer: Option<Peer>,
     token: CancellationToken,
 }
 
-/// One connection's entry; taken out on drop.
+/// The registration of one open connection. Dropping it unregisters the connection.
 #[derive(Debug)]
+// RENAME: ConnectionGuard
 pub(crate) struct ConnectionPlace {
     connections: Connections,
     key: u64,
@@ -216,15 +231,16 @@ impl Connections {
         Self { open: Arc::default(), next: Arc::default(), stop }
     }
 
-    /// A slot for one more connection, or `None` when the node is full.
+    /// Registers a connection, or returns `None` if the node has too many.
+    // RENAME: register
     pub(crate) fn enter(&self, peer: Option<&Peer>) -> Option<ConnectionPlace> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if open.len() >= PLACES_MAX {
+        if open.len() >= OPEN_CONNECTIONS_MAX {
             return None;
         }
         let key = self.next.fetch_add(1, Ordering::Relaxed);
         let token = self.stop.child_token();
-        open.insert(key, Open { peer: peer.cloned(), token: token.clone() });
+        open.insert(key, OpenConnection { peer: peer.cloned(), token: token.clone() });
         Some(ConnectionPlace { connections: self.clone(), key, token })
     }
 
@@ -240,21 +256,21 @@ impl Connections {
         for connection in open.values() {
             let Some(peer) = &connection.peer else { continue };
             if connection.token.is_cancelled()
-                || (registry.judge_open(peer) == KeyStatus::Admit && !is_demoted(&peer.actor))
+                || (registry.open_connection_status(peer) == KeyStatus::Admit && !is_demoted(&peer.actor))
             {
                 continue;
             }
             tracing::info!(peer = %peer.actor, "its key or roles have changed; its connection is closed");
             let token = connection.token.clone();
             if matches!(peer.actor, Actor::User(_)) {
-                tokio::spawn(tokio::time::sleep(LAST_ANSWER).map(move |()| token.cancel()));
+                tokio::spawn(tokio::time::sleep(USER_CLOSE_DELAY).map(move |()| token.cancel()));
             } else {
                 token.cancel();
             }
         }
     }
 
-    /// Sweeps after every change of the applied state, until cancelled.
+    /// Checks the open connections after every change of the applied state, until cancelled.
     pub(crate) async fn run(
         self,
         raft: Handle,
@@ -289,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p21_whom_the_join_named_is_let_in_before_the_state_knows_them() {
+    fn p21_reported_node_keys_are_trusted_before_the_state_has_them() {
         let named = v1::TrustedNode { id: 3, spki_sha256: vec![7; 32].into() };
         let registry = Registry::new(Trust::of_join(&[named]));
         assert!(registry.is_vouched_for(NodeId(3), &[7; 32]));

@@ -1,5 +1,6 @@
-//! `trust.json`: the nodes whose keys were registered when this node joined. It decides who may speak to a node that has
-//! no replicated state yet; as soon as it has some, the registry in it decides.
+//! Reads and writes `trust.json`, which lists the node keys that were registered when this node joined. A new
+//! node uses the list to admit its peers until it has received the replicated state, which has the current
+//! keys.
 
 use std::path::Path;
 
@@ -18,7 +19,7 @@ struct TrustedKey {
     spki_sha256: String,
 }
 
-/// What the join answered. Empty for the node that founded the cluster.
+/// The node keys from the join response. Empty on the node that founded the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Trust {
@@ -26,7 +27,7 @@ pub(crate) struct Trust {
 }
 
 impl Trust {
-    /// From the answer to a join; keys of another length cannot be any node's.
+    /// Builds the list from the join response.
     pub(crate) fn of_join(trusted: &[v1::TrustedNode]) -> Self {
         let key = |node: &v1::TrustedNode| TrustedKey {
             node: node.id,
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_survives_the_disk_and_knows_only_its_keys() {
+    fn a_saved_list_loads_again_and_holds_only_its_own_keys() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Trust::load(dir.path()).unwrap(), Trust::default());
         let joined = [v1::TrustedNode { id: 3, spki_sha256: vec![7; 32].into() }];

@@ -1,6 +1,7 @@
-//! The join port: one unary call. Everything about the token is decided in apply; here the request is only bounded,
-//! and the certificate is issued for the key that apply has registered. The same key asking again gets an equivalent
-//! answer, so a lost acknowledgement costs nothing.
+//! Implements the join port's only call, in which a new node, host or user trades a join token for a
+//! certificate. The state machine checks the token and registers the caller's key; this module checks the
+//! request's form and issues the certificate. A repeated request with the same key gets an equivalent answer,
+//! so a caller can retry after a lost response.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -21,10 +22,10 @@ use crate::hosts::welcome;
 use crate::link::certificate::{IssueError, Issuer, server_names};
 use crate::listen::stream::ConnectionInfo;
 
-/// A join is small: a CSR, a few labels.
+/// A request holds only a certificate signing request and a few labels.
 pub(crate) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// One join: an entry, and a signature.
+/// A join needs only one Raft commit and one signature.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The whole life of a connection to the join port: a handshake, one call, its answer.
@@ -35,7 +36,8 @@ pub(crate) struct Join {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
     pub(crate) issuer: Issuer,
-    /// P24: what this node would answer from may be wrong.
+    /// A quarantined node, whose state differs from the majority's, refuses joins (rule P24 in
+    /// docs/protocol.md).
     pub(crate) quarantine: Quarantine,
 }
 
@@ -80,14 +82,15 @@ impl Join {
         }
     }
 
-    /// P21. A key that retries already has its own record, which is consistent with itself.
+    /// Checks that a joining node and the existing nodes could reach each other's addresses (rule P21). A
+    /// retry passes too, although the node's addresses are then already recorded.
     fn check_reachable(&self, command: &Command, from: Option<IpAddr>) -> Result<(), Rejected> {
         let Command::RedeemToken(redeem) = command else { return Ok(()) };
         let Joiner::Node { addresses, .. } = &redeem.joiner else { return Ok(()) };
         self.raft.read(|state| reachable::check(state, addresses, from))
     }
 
-    /// The joiner sends the cluster (or its beginning) that its token names.
+    /// Checks that the token is for this cluster. `named` is the cluster id in the token, or a prefix of it.
     fn check_cluster(&self, named: &str) -> Result<(), Rejected> {
         let own =
             self.raft.read(|state| state.cluster().map(|cluster| cluster.id.to_string())).unwrap_or_default();
@@ -102,7 +105,8 @@ impl Join {
         .field("cluster_id"))
     }
 
-    /// Checked before the token is spent: a program that cannot name the CA it trusts would be shown the first CA, and trust no node.
+    /// Refuses programs of the first release once the CA has been replaced. They cannot ask for a particular
+    /// CA, so they would be shown the first one and trust no node. This runs before the token is used up.
     fn check_program(&self, request: &JoinRequest) -> Result<(), Rejected> {
         if request.names_ca || !self.raft.read(has_changed_ca) {
             return Ok(());
@@ -139,7 +143,7 @@ impl Join {
 }
 
 impl Join {
-    /// Nodes are servers: their certificate says where they are.
+    /// The host names to put into the certificate. Only nodes are servers and have any.
     fn names(&self, identity: &Actor) -> Vec<String> {
         let Actor::Node(id) = identity else { return Vec::new() };
         let grpc = self.raft.read(|state| state.node(*id).map(|node| node.addresses.grpc.clone()));

@@ -1,6 +1,9 @@
-//! Renews this node's own certificates: the replicated CAs certify the same key again when two thirds of the lifetime are over or the CA
-//! has changed, and the certificates are stored and handed to the listeners. New connections use them; open ones continue. No other node
-//! is needed, so nodes that were all down for longer than a certificate's lifetime come back with new ones.
+//! Renews this node's own certificates when two thirds of their lifetime have passed or the cluster's CA has
+//! changed. The node signs its existing key with the CAs in the replicated state, stores the certificates,
+//! and passes them to its listeners for new connections.
+//!
+//! This needs no other node, so a cluster that was down for longer than a certificate's lifetime can still
+//! start.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -22,8 +25,9 @@ use crate::link::certificate::{Issuer, server_names};
 use crate::program::data_dir::NodeFile;
 use crate::program::exit::Failure;
 
-/// Certificate lifetimes are measured in days, but a machine's clock may be corrected by years just after it starts.
-const LOOK: Duration = Duration::from_secs(10);
+/// Certificates last for days, but the check is frequent because a machine's clock may be corrected by years
+/// just after boot.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The TLS configurations of all ports, each behind a watch.
 #[derive(Clone)]
@@ -104,7 +108,7 @@ impl TlsPorts {
     }
 }
 
-/// Keeps the certificates fresh.
+/// The task that renews the certificates.
 pub(crate) struct OwnCertificate {
     node: NodeId,
     advertised: String,
@@ -118,7 +122,7 @@ impl OwnCertificate {
     pub(crate) fn begin(node: &NodeFile, data_dir: &Path, raft: Handle, ports: TlsPorts) -> Self {
         let (advertised, pki) = (node.advertise.clone(), data_dir.join("pki"));
         let own = Self { node: NodeId(node.node_id), advertised, pki, raft, ports };
-        own.look();
+        own.renew_if_due();
         own
     }
 
@@ -127,35 +131,37 @@ impl OwnCertificate {
         let mut applied = self.raft.applied();
         loop {
             tokio::select! {
-                () = tokio::time::sleep(LOOK) => {}
-                goes_on = changes::next(&mut applied, &stop) => if !goes_on { return Ok(()) },
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
+                is_running = changes::next(&mut applied, &stop) => if !is_running { return Ok(()) },
             }
-            self.look();
+            self.renew_if_due();
         }
     }
 
-    fn look(&self) {
-        let present = self.ports.own.borrow().clone();
+    fn renew_if_due(&self) {
+        let current = self.ports.own.borrow().clone();
         let now_s = self.raft.stamped(id::now()).0 / 1000;
-        // A certificate issued by a clock that was ahead is useless to nodes and agents of the first release.
+        // Also renew a certificate that is not valid yet, issued while the clock was ahead. Nodes and agents
+        // of the first release refuse it.
         let due = |validity: Validity| validity.renewal_due(now_s) || now_s < validity.not_before_unix_s;
-        if self.raft.read(|state| has_every_ca(state, &present)) && !present.validity().is_ok_and(due) {
+        if self.raft.read(|state| has_every_ca(state, &current)) && !current.validity().is_ok_and(due) {
             return;
         }
-        match self.renew(&present) {
+        match self.renew(&current) {
             Ok(true) => tracing::info!("this node's certificates were renewed"),
-            // This node has no state yet, or was removed: the other nodes will tell it.
+            // This node has no state yet, or it was removed, which other code detects.
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "this node's certificates were not renewed"),
         }
     }
 
-    /// False when the state that is applied here does not hold this node's key.
-    fn renew(&self, present: &Credentials) -> Result<bool, Failure> {
+    /// Issues, stores and installs new certificates. Returns false if the applied state does not have this
+    /// node's key.
+    fn renew(&self, current: &Credentials) -> Result<bool, Failure> {
         let failed = |error: &(dyn std::error::Error + 'static)| Failure::generic("cannot renew", error);
         let names = server_names(&self.advertised);
         let issuer = Issuer::new(self.raft.clone());
-        let issued = issuer.issue_to_self(self.node, present.key(), &names).map_err(|e| failed(&e))?;
+        let issued = issuer.issue_to_self(self.node, current.key(), &names).map_err(|e| failed(&e))?;
         let Some(renewed) = issued else { return Ok(false) };
         renewed.save(&self.pki, "node").map_err(|e| failed(&e))?;
         self.ports.replace(&Arc::new(renewed)).map_err(|e| failed(&e))?;

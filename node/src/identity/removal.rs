@@ -1,6 +1,9 @@
-//! Detects that this node was removed from its cluster: from its own configuration, or from other nodes refusing its key. A refusal is
-//! not always trusted: a member that was only cut off and continued alone (`recover --lost-quorum`) has removed all others, in its own
-//! incarnation (P1). So as long as this node has a quorum, it stays.
+//! Detects that this node was removed from its cluster, either from its own Raft membership or because other
+//! nodes refuse its key as revoked.
+//!
+//! Such a refusal can be wrong. A node that was cut off and then forced to continue alone (`recover
+//! --lost-quorum`) has removed all the others in its own copy of the state (rule P1 in docs/protocol.md). So
+//! this node keeps running for as long as it is part of a quorum.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,43 +14,47 @@ use tokio::sync::watch;
 
 /// How long a node without a quorum waits for one after being told that it was removed: longer than the other members need to restart,
 /// all at once.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const QUORUM_WAIT: Duration = Duration::from_secs(15);
 
-/// Pause between two checks while a node reports the removal.
-const LOOK: Duration = Duration::from_millis(250);
+/// The interval between checks while some node reports the removal.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How this node learnt that it is out.
+/// Why this node considers itself removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RemovalSource {
-    /// For good.
+    /// The removal is certain. The text gives the evidence.
     Removed(String),
-    /// These nodes report the removal, there is no quorum, and the other members are unresponsive: they may have continued without this
-    /// node, and it may hold the only copy of the cluster's earlier state.
+    /// These nodes report the removal, this node has no quorum, and the remaining members do not respond. The
+    /// cluster may have been recovered without this node, which may then hold the only copy of the earlier
+    /// state.
     LeftBehind(BTreeSet<NodeId>),
 }
 
 /// The nodes that say that this node's key was removed.
 #[derive(Debug, Clone)]
 pub(crate) struct Removal {
-    told: watch::Sender<BTreeSet<NodeId>>,
+    reporters: watch::Sender<BTreeSet<NodeId>>,
 }
 
 impl Removal {
     pub(crate) fn new() -> Self {
-        Self { told: watch::Sender::new(BTreeSet::new()) }
+        Self { reporters: watch::Sender::new(BTreeSet::new()) }
     }
 
-    /// `node` has authenticated as a node, and reports the removal.
+    /// Records that `node`, which has authenticated, refused this node's key as revoked.
+    // RENAME: record_report
     pub(crate) fn told_by(&self, node: NodeId) {
-        self.told.send_if_modified(|told| told.insert(node));
+        self.reporters.send_if_modified(|reporters| reporters.insert(node));
     }
 
     /// Whether any node has reported the removal.
+    // RENAME: is_reported
     pub(crate) fn is_told(&self) -> bool {
-        !self.told.borrow().is_empty()
+        !self.reporters.borrow().is_empty()
     }
 
-    /// Resolves when this node is out.
+    /// Waits until this node must stop because it was removed.
+    // RENAME: wait_until_removed
     pub(crate) async fn happened(&self, raft: Handle) -> RemovalSource {
         let mut left = raft.removed();
         let left = async {
@@ -57,43 +64,50 @@ impl Removal {
             }
         };
         tokio::select! {
-            out = self.proven(&raft) => out,
+            out = self.confirmed_by_peers(&raft) => out,
             () = left => RemovalSource::Removed("it is no longer in the raft membership".to_owned()),
         }
     }
 
-    async fn proven(&self, raft: &Handle) -> RemovalSource {
-        let mut told = self.told.subscribe();
+    async fn confirmed_by_peers(&self, raft: &Handle) -> RemovalSource {
+        let mut reporters = self.reporters.subscribe();
         let mut ignored = BTreeSet::new();
         let (mut with_quorum_since, mut alone_since) = (None, None);
         loop {
-            // The sender is part of `self`.
-            let by =
-                told.wait_for(|told| !told.is_empty()).await.map(|told| told.clone()).unwrap_or_default();
+            // This cannot fail, because `self` owns the sender.
+            let reported_by = reporters
+                .wait_for(|reporters| !reporters.is_empty())
+                .await
+                .map(|reporters| reporters.clone())
+                .unwrap_or_default();
             if raft.is_fresh() {
                 alone_since = None;
-                // A node that is on its way out still hears the leader for a moment.
-                if with_quorum_since.get_or_insert_with(Instant::now).elapsed() >= TIMEOUT {
+                // A node that is really being removed still hears from the leader for a moment, so dismiss
+                // the reports only after a lasting quorum.
+                if with_quorum_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_WAIT {
                     with_quorum_since = None;
-                    self.told.send_replace(BTreeSet::new());
-                    by.into_iter().filter(|node| ignored.insert(*node)).for_each(refuted);
+                    self.reporters.send_replace(BTreeSet::new());
+                    reported_by
+                        .into_iter()
+                        .filter(|node| ignored.insert(*node))
+                        .for_each(warn_of_false_report);
                 }
             } else {
                 with_quorum_since = None;
                 let voters = raft.membership().voters().collect();
-                if no_quorum_is_left(&voters, &by) {
-                    return RemovalSource::Removed(format!("{} say so", names(&by)));
+                if no_quorum_is_left(&voters, &reported_by) {
+                    return RemovalSource::Removed(format!("{} say so", names(&reported_by)));
                 }
-                if alone_since.get_or_insert_with(Instant::now).elapsed() >= TIMEOUT {
-                    return RemovalSource::LeftBehind(by);
+                if alone_since.get_or_insert_with(Instant::now).elapsed() >= QUORUM_WAIT {
+                    return RemovalSource::LeftBehind(reported_by);
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 }
 
-fn refuted(node: NodeId) {
+fn warn_of_false_report(node: NodeId) {
     tracing::warn!(
         %node,
         "that node reports this one as removed, but this one has a quorum and keeps running: the other was recovered \
@@ -102,11 +116,12 @@ fn refuted(node: NodeId) {
 }
 
 /// Whether the members that do not report the removal, including this node, are too few for a quorum.
-pub(crate) fn no_quorum_is_left(voters: &BTreeSet<NodeId>, told: &BTreeSet<NodeId>) -> bool {
-    voters.difference(told).count() <= voters.len() / 2
+pub(crate) fn no_quorum_is_left(voters: &BTreeSet<NodeId>, reporters: &BTreeSet<NodeId>) -> bool {
+    voters.difference(reporters).count() <= voters.len() / 2
 }
 
-/// `node 3`, or `nodes 1, 2`.
+/// Formats node ids as `node 3` or `nodes 1, 2`.
+// RENAME: format_nodes
 pub(crate) fn names(nodes: &BTreeSet<NodeId>) -> String {
     let list: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     format!("node{} {}", if list.len() == 1 { "" } else { "s" }, list.join(", "))
@@ -127,7 +142,7 @@ mod tests {
         assert!(!no_quorum_is_left(&set(&[1, 2, 3, 4, 5]), &set(&[1, 2])));
         assert!(no_quorum_is_left(&set(&[1, 2, 3, 4, 5]), &set(&[1, 2, 3])));
         assert!(no_quorum_is_left(&set(&[1, 2]), &set(&[1])), "one of two is no quorum");
-        assert!(!no_quorum_is_left(&set(&[1, 2, 3]), &set(&[2, 7, 8])), "who had no vote has none here");
+        assert!(!no_quorum_is_left(&set(&[1, 2, 3]), &set(&[2, 7, 8])), "reports of non-voters do not count");
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! `removed-keys`: an append-only file of every key whose removal this node has seen, one per line (P30). A backup knows nothing of
-//! removals after it; this file does, and is passed to `restore`.
+//! Maintains `removed-keys`, an append-only file in the data directory with one line for every key that was
+//! removed from the cluster. A backup does not know of later removals, so the operator passes this file to
+//! `stratavored restore` to keep those keys out (rule P30 in docs/protocol.md).
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -19,13 +20,13 @@ use crate::server::tasks::{TaskKind, Tasks};
 /// Its name in the data directory.
 pub(crate) const FILE: &str = "removed-keys";
 
-/// A line has on the order of a hundred bytes; no cluster has this many hosts.
+/// The most bytes that are read. A line has about a hundred, so no real file comes near this.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// One removed key and whose it was.
+/// The hash of a removed public key, and its former owner.
 pub(crate) type RemovedKey = (SpkiHash, Actor);
 
-/// Starts to follow the applied state.
+/// Starts the task that appends each newly removed key to the file.
 ///
 /// # Errors
 /// The existing file cannot be read.
@@ -43,7 +44,7 @@ struct RemovedKeys {
 }
 
 impl RemovedKeys {
-    /// Continues the file in `data_dir`. Lines that cannot be read count as not written.
+    /// Opens the file in `data_dir`. A key whose line is damaged is written again.
     fn open(raft: Handle, data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(FILE);
         let text = match std::fs::read_to_string(&path) {
@@ -73,7 +74,8 @@ impl RemovedKeys {
                     Err(error) => tracing::warn!(%error, "a removed key could not be recorded; retrying"),
                 }
             }
-            // The residual risk: keys removed in between, just before all disks are lost.
+            // The task pauses here, so a key that is removed just before the cluster is lost may be missing
+            // from the file.
             if !changes::next(&mut applied, &stop).await {
                 return Ok(());
             }
@@ -81,7 +83,7 @@ impl RemovedKeys {
     }
 }
 
-/// The keys of such a file, each once.
+/// Reads the distinct keys from a `removed-keys` file. An incomplete last line is ignored.
 ///
 /// # Errors
 /// The file cannot be read, or a complete line is not in our format: a wrong file must not pass for an empty list.
@@ -114,10 +116,12 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
     Ok(keys)
 }
 
-/// Writes a new file with what `restore` was given, so that the next restore has it too.
+/// Creates the file in a restored data directory with the keys that `restore` was given, so that the next
+/// restore has them too.
 ///
 /// # Errors
 /// The file system refused.
+// RENAME: create
 pub(crate) fn begin(data_dir: &Path, keys: &[RemovedKey]) -> io::Result<()> {
     append(&data_dir.join(FILE), &render(keys))
 }

@@ -1,4 +1,5 @@
-//! Begins the new periods of budgets, and keeps the table of spending bounded.
+//! The leader's loop for budgets, which limit spending per day, week or month. It starts a budget's next
+//! period when the current one ends, and deletes old spending records so that their table stays bounded.
 
 use std::time::Duration;
 
@@ -9,20 +10,20 @@ use tokio_util::sync::CancellationToken;
 use crate::leader::Term;
 use crate::spending::calendar;
 
-const LOOK: Duration = Duration::from_secs(2);
-/// A trim reads the whole table.
-const LOOKS_PER_TRIM: u32 = 150;
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Deciding whether to trim reads the whole table, so only one check in this many does it.
+const CHECKS_PER_TRIM: u32 = 150;
 const TRIM: TrimSpending = TrimSpending { charges_kept: 250_000 };
 
 /// Runs until the term ends.
 pub(super) async fn run(term: Term, stop: CancellationToken) {
-    for look in (0..LOOKS_PER_TRIM).cycle() {
-        if stop.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_none() {
+    for check in (0..CHECKS_PER_TRIM).cycle() {
+        if stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_none() {
             return;
         }
         let now = term.now();
         let due: Vec<_> = term.raft.read(|state| {
-            let trim = (look == 0 && TRIM.is_due(state)).then_some(Command::TrimSpending(TRIM));
+            let trim = (check == 0 && TRIM.is_due(state)).then_some(Command::TrimSpending(TRIM));
             calendar::renewals(state, now.max(state.now()))
                 .into_iter()
                 .map(Command::RenewBudgets)

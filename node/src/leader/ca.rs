@@ -1,5 +1,6 @@
-//! P18: a removed node keeps the key of the cluster's CA, and could issue any certificate. So the CA is rotated as soon as nothing more
-//! is sent to that node.
+//! The leader's loop that replaces the cluster's CA after a node was removed. The removed node still has the
+//! CA's private key and could issue any certificate (rule P18 in docs/protocol.md). The leader waits until
+//! that node has left the Raft membership, because otherwise Raft would replicate the new key to it.
 
 use std::time::Duration;
 
@@ -10,34 +11,36 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// Longer than a removed node keeps its open connections, over which it could ask for the state.
-const LOOK: Duration = Duration::from_secs(1);
+/// The CA is replaced when two checks in a row find that due. The interval is longer than a removed node
+/// keeps its open connections, over which it could ask for the state.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The removal that requires a new CA, once all `members` are registered.
-fn due(state: &State, mut members: impl Iterator<Item = NodeId>) -> Option<u64> {
+/// Returns `ca_lost_at`, which identifies the removal that exposed the CA's key, if a new CA is needed and
+/// none of the Raft `members` is a removed node.
+fn pending_rotation(state: &State, mut members: impl Iterator<Item = NodeId>) -> Option<u64> {
     let lost_at = state.cluster()?.ca_lost_at;
     let is_registered = |node: NodeId| state.node(node).is_some_and(|node| !node.removed);
     (lost_at != 0 && members.all(is_registered)).then_some(lost_at)
 }
 
-/// The loop of one term.
+/// Runs until this node's term as leader ends.
 pub(crate) async fn run(term: Term, stop: CancellationToken) {
-    let mut before = None;
+    let mut previous = None;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         let members = term.raft.membership().members;
-        let now = term.raft.read(|state| due(state, members.iter().map(|member| member.node)));
-        if let Some(lost_at) = now.filter(|_| now == before) {
-            change(&term, lost_at).await;
+        let now = term.raft.read(|state| pending_rotation(state, members.iter().map(|member| member.node)));
+        if let Some(lost_at) = now.filter(|_| now == previous) {
+            rotate_ca(&term, lost_at).await;
         }
-        before = now;
+        previous = now;
     }
 }
 
-async fn change(term: &Term, lost_at: u64) {
+async fn rotate_ca(term: &Term, lost_at: u64) {
     let Some(cluster) = term.raft.read(|state| state.cluster().map(|cluster| cluster.id)) else { return };
     let ca = match Ca::generate(cluster.as_str(), term.now().0 / 1000) {
         Ok(ca) => ca,
@@ -102,14 +105,14 @@ mod tests {
         State::from_rows(std::iter::once(cluster).chain((1..=3).map(node)))
     }
 
-    fn due_with(ca_lost_at: u64, removed: &[u64], members: &[u64]) -> Option<u64> {
-        due(&state(ca_lost_at, removed), members.iter().copied().map(NodeId))
+    fn pending_rotation_with(ca_lost_at: u64, removed: &[u64], members: &[u64]) -> Option<u64> {
+        pending_rotation(&state(ca_lost_at, removed), members.iter().copied().map(NodeId))
     }
 
     #[test]
     fn p18_the_ca_changes_when_no_removed_node_is_a_member() {
-        assert_eq!(due_with(0, &[], &[1, 2, 3]), None, "nobody was removed");
-        assert_eq!(due_with(7, &[3], &[1, 2, 3]), None, "it would be sent the new key");
-        assert_eq!(due_with(7, &[3], &[1, 2]), Some(7));
+        assert_eq!(pending_rotation_with(0, &[], &[1, 2, 3]), None, "nobody was removed");
+        assert_eq!(pending_rotation_with(7, &[3], &[1, 2, 3]), None, "it would be sent the new key");
+        assert_eq!(pending_rotation_with(7, &[3], &[1, 2]), Some(7));
     }
 }

@@ -1,17 +1,20 @@
-//! How seldom a host without runners may renew (P5). Its lease is as long as any other; it only uses more of it.
+//! Computes how often a host without runners must renew its lease, the time for which the leader counts it as
+//! alive (rule P5 in docs/protocol.md). In a large cluster such idle hosts renew less often, which lowers the
+//! leader's load. Their leases are as long as those of other hosts.
 
 use stratavore_model::{HostId, LeaseNumbers, State};
 
-/// The time until the next renewal, as stated in a grant to `host`; 0 = the usual period. `per_second`: how many renewals the leader
-/// would like to get if all hosts were idle; 0 = as few as the lease allows.
+/// The time that `host` should wait before its next renewal, or 0 for the normal period. `per_second` is the
+/// rate of renewals that the leader aims for if all hosts are idle; 0 means as few as the lease allows.
 pub(super) fn renew_ms(state: &State, host: HostId, per_second: u32) -> u32 {
     let Some(cluster) = state.cluster().filter(|_| state.host_load(host).runners == 0) else { return 0 };
     u32::try_from(period_ms(&cluster.lease, state.hosts_present() as u64, per_second)).unwrap_or(0)
 }
 
-/// The period grows with the cluster, since infrequent renewals have a price: the host learns later that its gateway is dead.
+/// The period is only as long as the cluster's size requires, because a host that renews seldom notices later
+/// that its node has died.
 fn period_ms(lease: &LeaseNumbers, hosts: u64, per_second: u32) -> u64 {
-    // P17: time for two renewals that stay unanswered, and for the move to another node.
+    // Leave enough of the lease for two unanswered renewals and for connecting to another node (rule P17).
     let reserve = (lease.ttl_ms / 3).max(lease.renew_ms * 5 / 2);
     let wanted = (hosts * 1000).checked_div(per_second.into()).unwrap_or(u64::MAX);
     let period = wanted.min(lease.ttl_ms.saturating_sub(reserve));

@@ -1,5 +1,10 @@
-//! Decides the leader's reply to a renewal (P3, P5, P7), and what its clocks read from the applied state. No I/O and no clock, so that
-//! the simulation runs the same code.
+//! Decides how the leader answers a host's request to renew its lease, and gives the lease timers in
+//! `lease.rs` their view of the replicated state. There is no I/O and no clock here, so the simulation runs
+//! the same code.
+//!
+//! A *grant* extends the lease. A *fence* is the leader's committed declaration that runners of a silent host
+//! are dead; it *covers* the runners that it names. A *host epoch* lasts from a host's admission to its next
+//! fence, and only the current one can be renewed (rule P3 in docs/protocol.md).
 
 use stratavore_model::command::HostReachable;
 use stratavore_model::query::{self, Coverable, GrantTerms};
@@ -10,26 +15,31 @@ use crate::convert::id;
 use crate::leader::idle;
 use crate::leader::lease::{HostView, Leases, Moment, Renewal, RenewalAnswer, World};
 
-/// What the agent is told.
+/// The answer that is sent to the agent.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RenewalReply {
     Grant(v1::Grant),
     Refused(v1::Refused),
 }
 
-/// What follows from one renewal.
+/// The answer to one renewal, and the commands that the leader must propose because of it.
 #[derive(Debug, Default)]
 pub struct RenewalDecision {
-    /// To be proposed before the answer goes out: the host was shown as unreachable.
+    /// Marks an unreachable host as reachable again. Must be proposed before the answer is sent.
     pub reachable: Option<Command>,
-    /// None: the leader may neither grant nor refuse (P7).
+    /// `None` while the outcome of a proposed fence is unknown: the leader may then neither grant nor refuse
+    /// (rule P7).
+    // RENAME: answer
     pub word: Option<RenewalReply>,
-    /// To be proposed after the answer.
+    /// A command to propose after the answer is sent.
+    // RENAME: follow_up
     pub due: Option<Command>,
 }
 
-/// Decides a renewal on the state as of index `at`, applied after a quorum round that began after the renewal arrived (P5).
-/// `idle_per_second`: the setting `daemon.idle_renewals_per_second`.
+/// Decides a renewal. `state` is the applied state at index `at`. The caller must read it after a majority
+/// has confirmed, since the renewal arrived, that this node still leads (rule P5). `idle_per_second` is the
+/// setting `daemon.idle_renewals_per_second`.
+// RENAME: decide_renewal
 pub fn judge(
     leases: &mut Leases,
     state: &State,
@@ -39,7 +49,7 @@ pub fn judge(
     received: Moment,
     idle_per_second: u32,
 ) -> RenewalDecision {
-    let Some(named) = renewal.host_epoch.map(id::epoch_of) else {
+    let Some(claimed_epoch) = renewal.host_epoch.map(id::epoch_of) else {
         return RenewalDecision {
             word: Some(RenewalReply::Refused(fenced(state, host))),
             ..RenewalDecision::default()
@@ -47,12 +57,12 @@ pub fn judge(
     };
     let (terms, unreachable) = terms_of(state, host, &renewal);
     let bounded_phase = renewal.bounded_phase;
-    let judged = Renewal { host, host_epoch: named, bounded_phase, at, received, terms };
-    let (answer, due) = leases.on_renewal(&judged);
+    let request = Renewal { host, host_epoch: claimed_epoch, bounded_phase, at, received, terms };
+    let (answer, due) = leases.on_renewal(&request);
     match answer {
         RenewalAnswer::Grant { unbounded, phase, widen_ms } => RenewalDecision {
             reachable: unreachable
-                .then_some(Command::HostReachable(HostReachable { host, host_epoch: named })),
+                .then_some(Command::HostReachable(HostReachable { host, host_epoch: claimed_epoch })),
             word: Some(RenewalReply::Grant(v1::Grant {
                 renewal: Some(renewal),
                 unbounded,
@@ -72,11 +82,12 @@ pub fn judge(
     }
 }
 
-/// What the applied state says about the renewal's host epoch, and whether the host is shown as unreachable.
+/// Returns what the host may be granted, and whether it is marked unreachable. The terms are `None` unless
+/// the renewal names the host's current host epoch and boot.
 fn terms_of(state: &State, host: HostId, renewal: &v1::Renewal) -> (Option<GrantTerms>, bool) {
     let Some(record) = state.host(host) else { return (None, false) };
-    let named = renewal.host_epoch.map(id::epoch_of);
-    if named.is_none() || named != record.host_epoch || renewal.boot_id != record.boot_id {
+    let claimed_epoch = renewal.host_epoch.map(id::epoch_of);
+    if claimed_epoch.is_none() || claimed_epoch != record.host_epoch || renewal.boot_id != record.boot_id {
         return (None, false);
     }
     match record.state {
@@ -86,21 +97,24 @@ fn terms_of(state: &State, host: HostId, renewal: &v1::Renewal) -> (Option<Grant
     }
 }
 
-/// P3: what the agent must show dead before its host gets a new epoch.
+/// Builds the refusal for a host whose host epoch has ended. It lists the runners that the agent must kill
+/// before the host is admitted again (rule P3).
+// RENAME: fenced_refusal
 pub(crate) fn fenced(state: &State, host: HostId) -> v1::Refused {
     let covered = state.host(host).map(|record| record.covered.clone()).unwrap_or_default();
-    let line = |(runner, epoch): (stratavore_model::RunnerId, Epoch)| v1::RunnerEpoch {
+    let to_message = |(runner, epoch): (stratavore_model::RunnerId, Epoch)| v1::RunnerEpoch {
         runner: runner.to_string(),
         epoch: Some(id::epoch(epoch)),
     };
     v1::Refused {
         code: "fenced".to_owned(),
         message: "the host epoch has ended: end what a fence covers, then connect again".to_owned(),
-        covered: covered.into_iter().map(line).collect(),
+        covered: covered.into_iter().map(to_message).collect(),
     }
 }
 
-/// One view for the host, and one more for each earlier boot beyond the first that a runner waits for (P8).
+/// Returns the host's views for the lease timers. A view has room for one earlier boot whose runners may
+/// still be alive, so each further such boot gets an extra view (rule P8).
 fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + use<> {
     let boots = query::earlier_boots(state, host);
     let view = HostView {
@@ -112,7 +126,7 @@ fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + u
         unlisted: host.unlisted,
         ttl_ms: host.lease.ttl_ms,
     };
-    let further = boots.into_iter().skip(1).map(move |old| HostView {
+    let extra_views = boots.into_iter().skip(1).map(move |old| HostView {
         live: None,
         ready: false,
         fenced: None,
@@ -120,7 +134,7 @@ fn views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView> + u
         unlisted: false,
         ..view
     });
-    std::iter::once(view).chain(further)
+    std::iter::once(view).chain(extra_views)
 }
 
 impl World for State {

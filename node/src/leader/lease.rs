@@ -1,16 +1,19 @@
-//! The leader's lease timers: they measure how long each host has been silent. This module does no I/O and reads no clock: it is told
-//! what happens and when, and returns what to answer and what to propose. Time is counted from any fixed moment and never goes back.
-//! Rule numbers (P5, P7, P8, P13, P30) refer to docs/protocol.md.
+//! The leader's lease timers: they measure how long each host has been silent. This module does no I/O and
+//! reads no clock: it is told what happens and when, and returns what to answer and what to propose. Time is
+//! counted from any fixed moment and never goes back. Rule numbers such as P7 refer to docs/protocol.md.
 //!
-//! A timer (a "clock" in the code) belongs to one host epoch: the period from a host's admission to its next fence. It runs from the
-//! later of the last renewal received in this Raft term and the term's own first commit. All timers are discarded when the term ends.
+//! A timer belongs to one host epoch: the period from a host's admission to its next fence. It runs from the
+//! later of the last renewal received in this Raft term and the term's own first commit. All timers are
+//! discarded when the term ends.
 //!
 //! A *hold* is how long a `stop` runner may keep running without contact. A *fence* is the leader's committed declaration that runners
 //! of a silent host are dead; it *covers* the runners that it names.
 //!
-//! An *extended grant* gives runners more time than usual: no deadline on a cluster's only host, or longer holds during maintenance.
-//! When that ends, the leader sends *bounding grants*, which bring the deadlines back to normal. One unbroken series of bounding grants
-//! is a *phase*; the host confirms the normal deadlines by repeating the phase's number in a renewal (P13).
+//! An *extended grant* gives runners more time than usual: no deadline on a cluster's only host, or longer
+//! holds during maintenance. A grant is the leader's positive answer to a lease renewal, and a runner's
+//! *shim*, its supervising process, enforces the deadline. When the extension ends, the leader sends
+//! *bounding grants*, which bring the deadlines back to normal. One unbroken series of bounding grants is a
+//! *phase*; the host confirms the normal deadlines by repeating the phase's number in a renewal (rule P13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +26,8 @@ use stratavore_model::{COVERED_MAX, Command, Covered, Epoch, HostId, waited_enou
 /// Time since a fixed moment; see the module.
 pub type Moment = Duration;
 
-/// P13: a leader whose loop was paused for longer than a lease divided by this must not conclude anything from missed renewals.
+/// A leader whose loop was paused for longer than a lease divided by this must not conclude anything from
+/// missed renewals (rule P13).
 const STALL_DIVISOR: u32 = 2;
 
 /// What the applied state says about one host.
@@ -34,11 +38,14 @@ pub struct HostView {
     pub live: Option<Epoch>,
     /// Whether the host is shown as reachable. After 1.01 leases of silence it is marked unreachable.
     pub ready: bool,
-    /// P7: the host epoch that was ended by a fence or by the host's removal. Later fences, for the remaining runners, name it too.
+    /// The host epoch that was ended by a fence or by the host's removal (rule P7). Later fences, for the
+    /// remaining runners, name it too.
     pub fenced: Option<Epoch>,
-    /// P8: the host epoch of the host's previous boot, while the leader still has to wait for the holds of that boot's runners.
+    /// The host epoch of the host's previous boot, while the leader still has to wait for the holds of that
+    /// boot's runners (rule P8).
     pub rebooted: Option<Epoch>,
-    /// P30: whether the host has yet to send its full list of runners after a restore or a forced recovery.
+    /// Whether the host has yet to send its full list of runners after a restore or a forced recovery
+    /// (rule P30).
     pub unlisted: bool,
     /// The length of the host's lease.
     pub ttl_ms: u64,
@@ -51,35 +58,38 @@ impl HostView {
 }
 
 /// The applied state, as this logic reads it. Queries that cost a scan are made for unresponsive hosts only.
+// RENAME: LeaseState
 pub trait World {
     /// Every host that still needs tracking.
     fn hosts(&self) -> Vec<HostView>;
-    /// P7: the host's runners that a fence may declare dead, each with its hold.
+    /// The host's runners that a fence may declare dead, each with its hold (rule P7).
     fn coverable(&self, host: HostId) -> Vec<Coverable>;
-    /// P8: the host's runners from earlier boots, which count as dead once the reboot is confirmed.
+    /// The host's runners from earlier boots, which count as dead once the reboot is confirmed (rule P8).
     fn reboot_waiting(&self, host: HostId) -> Vec<Coverable>;
-    /// P8: those of [`World::reboot_waiting`] that ran under the boot to which the given host epoch belonged.
+    /// Those of [`Self::reboot_waiting`] that ran under the boot to which the given host epoch belonged
+    /// (rule P8).
     fn waiting_for_boot(&self, host: HostId, _old: Epoch) -> Vec<Coverable> {
         self.reboot_waiting(host)
     }
-    /// P30: the longest hold that the cluster allows any runner.
+    /// The longest hold that the cluster allows any runner (rule P30).
     fn hold_max_ms(&self) -> u64;
 }
 
-/// A host's request to renew its lease, with what the state says about the host. The state is read after a majority has confirmed,
-/// since the request arrived, that this node still leads (P5).
+/// A host's request to renew its lease, with what the state says about the host. The state is read after a
+/// majority has confirmed, since the request arrived, that this node still leads (rule P5).
 #[derive(Debug, Clone, Copy)]
 pub struct Renewal {
     pub host: HostId,
     pub host_epoch: Epoch,
-    /// P13: the number of the phase whose bounding grant the host has carried out: every shim that needs a deadline has had one since
-    /// then. 0 if the host confirms no phase.
+    /// The number of the phase whose bounding grant the host has carried out: every shim that needs a
+    /// deadline has had one since then (rule P13). 0 if the host confirms no phase.
     pub bounded_phase: u64,
     /// The applied log index at which `terms` were read.
     pub at: u64,
     /// When the leader received it.
     pub received: Moment,
-    /// What the host may be granted. `None` if it has no host epoch, or the renewal is not from its current host epoch and boot (P3).
+    /// What the host may be granted. `None` if it has no host epoch, or the renewal is not from its current
+    /// host epoch and boot (rule P3).
     pub terms: Option<GrantTerms>,
 }
 
@@ -94,9 +104,11 @@ pub enum RenewalAnswer {
         /// By how much maintenance extends the lease and every hold; 0 outside maintenance.
         widen_ms: u64,
     },
-    /// The host epoch has ended (P3).
+    /// The host epoch has ended (rule P3).
     Fenced,
-    /// No answer. A fence has been proposed and its outcome is unknown, so the leader may neither grant nor refuse (P7).
+    /// No answer. A fence has been proposed and its outcome is unknown, so the leader may neither grant nor
+    /// refuse (rule P7).
+    // RENAME: NoAnswer
     Silence,
 }
 
@@ -108,15 +120,16 @@ pub struct Leases {
     /// When [`Leases::on_tick`] last ran.
     last_tick: Moment,
     /// For each host epoch, the moment from which its silence is counted.
-    clocks: BTreeMap<(HostId, Epoch), Moment>,
+    timers: BTreeMap<(HostId, Epoch), Moment>,
     /// Fences proposed in this term whose outcome is unknown.
     in_flight: BTreeSet<(HostId, Epoch)>,
-    /// P13: the current phase number of each host epoch that is getting bounding grants. The number is the applied log index at which
-    /// this leader began the phase. An entry is always applied between two phases of a host, so no two of them have the same number,
-    /// even if the leader changed.
+    /// The current phase number of each host epoch that is getting bounding grants (rule P13). The number is
+    /// the applied log index at which this leader began the phase. An entry is always applied between two
+    /// phases of a host, so no two of them have the same number, even if the leader changed.
     bounding: BTreeMap<(HostId, Epoch), u64>,
-    /// P30: when the leader last proposed `ForgoList` for each host, that is, to stop waiting for the host's list of runners.
-    forgo_proposed_at: BTreeMap<HostId, Moment>,
+    /// When the leader last proposed `ForgoList` for each host, that is, to stop waiting for the host's list
+    /// of runners (rule P30).
+    list_wait_end_proposed_at: BTreeMap<HostId, Moment>,
 }
 
 impl Leases {
@@ -125,16 +138,17 @@ impl Leases {
         Self {
             began,
             last_tick: began,
-            clocks: BTreeMap::new(),
+            timers: BTreeMap::new(),
             in_flight: BTreeSet::new(),
             bounding: BTreeMap::new(),
-            forgo_proposed_at: BTreeMap::new(),
+            list_wait_end_proposed_at: BTreeMap::new(),
         }
     }
 
     /// Since when the host epoch has been silent.
+    // RENAME: silent_since
     pub fn since(&self, host: HostId, host_epoch: Epoch) -> Option<Moment> {
-        self.clocks.get(&(host, host_epoch)).copied()
+        self.timers.get(&(host, host_epoch)).copied()
     }
 
     /// Decides one renewal; also returns what has to be proposed because of it.
@@ -146,8 +160,8 @@ impl Leases {
         if self.in_flight.contains(&key) {
             return (RenewalAnswer::Silence, None);
         }
-        let clock = self.clocks.entry(key).or_insert(self.began);
-        *clock = (*clock).max(renewal.received);
+        let timer = self.timers.entry(key).or_insert(self.began);
+        *timer = (*timer).max(renewal.received);
         let phase = self.phase(key, terms.lower, renewal.at);
         // Only a confirmation of the current phase counts: since an earlier phase, an extended grant may have raised the deadlines.
         let due = (phase != 0 && renewal.bounded_phase == phase).then(|| {
@@ -173,51 +187,52 @@ impl Leases {
 
     /// Checks every timer and returns the commands to propose. Runners are not looked up for hosts that renew in time: there may be
     /// 20,000 such hosts, and this runs twenty times per lease.
-    pub fn on_tick(&mut self, now: Moment, world: &impl World) -> Vec<Command> {
-        let hosts = world.hosts();
+    pub fn on_tick(&mut self, now: Moment, state: &impl World) -> Vec<Command> {
+        let hosts = state.hosts();
         let shortest_ms = hosts.iter().map(|view| view.ttl_ms).min().unwrap_or(u64::MAX);
         let gap = now.saturating_sub(self.last_tick);
         self.last_tick = now;
-        self.sync_clocks(now, &hosts);
+        self.sync_timers(now, &hosts);
         if was_stalled(gap, shortest_ms) {
             self.restart(now, gap, &hosts);
         }
-        let is_late = |since: Moment| waited_enough(shortest_ms, millis(now.saturating_sub(since)));
-        let late: BTreeSet<HostId> =
-            self.clocks.iter().filter(|(_, since)| is_late(**since)).map(|((host, _), _)| *host).collect();
+        let is_overdue = |since: Moment| waited_enough(shortest_ms, millis(now.saturating_sub(since)));
+        let overdue: BTreeSet<HostId> =
+            self.timers.iter().filter(|(_, since)| is_overdue(**since)).map(|((host, _), _)| *host).collect();
         let mut due = Vec::new();
-        for view in hosts.iter().filter(|view| view.unlisted || late.contains(&view.host)) {
-            self.check_host(now, view, world, &mut due);
+        for view in hosts.iter().filter(|view| view.unlisted || overdue.contains(&view.host)) {
+            self.check_host(now, view, state, &mut due);
         }
         due
     }
 
     /// Starts a timer for each new host epoch in `hosts`, and forgets the host epochs that are no longer there.
-    fn sync_clocks(&mut self, now: Moment, hosts: &[HostView]) {
-        let mut named: Vec<(HostId, Epoch)> =
+    fn sync_timers(&mut self, now: Moment, hosts: &[HostView]) {
+        let mut current: Vec<(HostId, Epoch)> =
             hosts.iter().flat_map(|view| view.epochs().map(|epoch| (view.host, epoch))).collect();
-        named.sort();
-        named.dedup();
-        if !self.clocks.keys().eq(&named) {
-            self.clocks =
-                named.iter().map(|key| (*key, self.clocks.get(key).copied().unwrap_or(now))).collect();
+        current.sort();
+        current.dedup();
+        if !self.timers.keys().eq(&current) {
+            self.timers =
+                current.iter().map(|key| (*key, self.timers.get(key).copied().unwrap_or(now))).collect();
         }
-        self.in_flight.retain(|key| named.binary_search(key).is_ok());
-        self.bounding.retain(|key, _| named.binary_search(key).is_ok());
+        self.in_flight.retain(|key| current.binary_search(key).is_ok());
+        self.bounding.retain(|key, _| current.binary_search(key).is_ok());
     }
 
-    /// After this leader was stalled for `gap`, restarts the timers of the hosts whose renewals it may have missed (P13).
+    /// After this leader was stalled for `gap`, restarts the timers of the hosts whose renewals it may have
+    /// missed (rule P13).
     fn restart(&mut self, now: Moment, gap: Duration, hosts: &[HostView]) {
         tracing::warn!(gap_ms = gap.as_millis(), "this leader was stalled; its lease timers restart");
         for view in hosts.iter().filter(|view| was_stalled(gap, view.ttl_ms)) {
-            self.clocks.extend(view.epochs().map(|epoch| ((view.host, epoch), now)));
+            self.timers.extend(view.epochs().map(|epoch| ((view.host, epoch), now)));
         }
         self.began = self.began.max(now);
     }
 
-    /// Adds to `due` the commands that one host's silence calls for: mark it unreachable, fence its runners (P7), confirm its reboot
-    /// (P8), or stop waiting for its list of runners (P30).
-    fn check_host(&mut self, now: Moment, view: &HostView, world: &impl World, due: &mut Vec<Command>) {
+    /// Adds to `due` the commands that one host's silence calls for: mark it unreachable, fence its runners
+    /// (rule P7), confirm its reboot (rule P8), or stop waiting for its list of runners (rule P30).
+    fn check_host(&mut self, now: Moment, view: &HostView, state: &impl World, due: &mut Vec<Command>) {
         let host = view.host;
         if let Some(host_epoch) = view.live.or(view.fenced) {
             let waited_ms = self.waited(now, host, host_epoch);
@@ -226,7 +241,7 @@ impl Leases {
                 due.push(Command::HostUnreachable(HostUnreachable { host, host_epoch }));
             }
             let runners =
-                if silent { with_expired_hold(world.coverable(host), waited_ms) } else { Vec::new() };
+                if silent { with_expired_hold(state.coverable(host), waited_ms) } else { Vec::new() };
             if !runners.is_empty() {
                 // From here on the host gets no reply until the outcome is known.
                 self.in_flight.insert((host, host_epoch));
@@ -236,7 +251,7 @@ impl Leases {
         if let Some(host_epoch) = view.rebooted {
             let waited_ms = self.waited(now, host, host_epoch);
             let silent = waited_enough(view.ttl_ms, waited_ms);
-            let waiting = if silent { world.waiting_for_boot(host, host_epoch) } else { Vec::new() };
+            let waiting = if silent { state.waiting_for_boot(host, host_epoch) } else { Vec::new() };
             let runners = with_expired_hold(waiting, waited_ms);
             if !runners.is_empty() {
                 due.push(Command::ConfirmReboot(ConfirmReboot { host, host_epoch, waited_ms, runners }));
@@ -244,20 +259,24 @@ impl Leases {
         }
         let waited_ms = millis(now.saturating_sub(self.began));
         if view.unlisted
-            && waited_enough(world.hold_max_ms(), waited_ms)
-            && self.forgo_is_due(host, now, world)
+            && waited_enough(state.hold_max_ms(), waited_ms)
+            && self.should_end_list_wait(host, now, state)
         {
             due.push(Command::ForgoList(ForgoList { host, waited_ms }));
         }
     }
 
-    /// Whether to propose `ForgoList` for the host now; if so, records the time. The command is refused while the host may have a
-    /// `keep` runner (P30). An operator may resolve that later, so it is proposed again, at most once per longest hold.
-    fn forgo_is_due(&mut self, host: HostId, now: Moment, world: &impl World) -> bool {
-        let pause = Duration::from_millis(world.hold_max_ms());
-        let due = self.forgo_proposed_at.get(&host).is_none_or(|asked| now.saturating_sub(*asked) >= pause);
+    /// Whether to propose `ForgoList` for the host now; if so, records the time. The command is refused while
+    /// the host may have a `keep` runner (rule P30). An operator may resolve that later, so it is proposed
+    /// again, at most once per longest hold.
+    fn should_end_list_wait(&mut self, host: HostId, now: Moment, state: &impl World) -> bool {
+        let pause = Duration::from_millis(state.hold_max_ms());
+        let due = self
+            .list_wait_end_proposed_at
+            .get(&host)
+            .is_none_or(|proposed_at| now.saturating_sub(*proposed_at) >= pause);
         if due {
-            self.forgo_proposed_at.insert(host, now);
+            self.list_wait_end_proposed_at.insert(host, now);
         }
         due
     }
@@ -267,8 +286,9 @@ impl Leases {
         self.since(host, host_epoch).map_or(0, |since| millis(now.saturating_sub(since)))
     }
 
-    /// Records the outcome of a proposal. `applied` is true if its entry, or a later one of this term, is known to be applied. False
-    /// does not mean that it failed: the entry may still be committed, so a host with a proposed fence still gets no answer (P7).
+    /// Records the outcome of a proposal. `applied` is true if its entry, or a later one of this term, is
+    /// known to be applied. False does not mean that it failed: the entry may still be committed, so a host
+    /// with a proposed fence still gets no answer (rule P7).
     pub fn on_proposed(&mut self, command: &Command, applied: bool) {
         if let (Command::FenceHost(fence), true) = (command, applied) {
             self.in_flight.remove(&(fence.host, fence.host_epoch));
@@ -276,7 +296,8 @@ impl Leases {
     }
 }
 
-/// Whether `gap`, the time between two ticks, counts as a stall of the leader for a lease of `ttl_ms` (P13).
+/// Whether `gap`, the time between two ticks, counts as a stall of the leader for a lease of `ttl_ms`
+/// (rule P13).
 fn was_stalled(gap: Duration, ttl_ms: u64) -> bool {
     gap > Duration::from_millis(ttl_ms) / STALL_DIVISOR
 }

@@ -1,5 +1,10 @@
-//! The shell around [`Leases`]: one task on the leader owns renewals and fences (P5, P7). A renewal is granted after a
-//! quorum round that began after it arrived; one round serves all that arrived meanwhile.
+//! The leader's task that answers hosts' lease renewals and acts when leases expire. [`Leases`] makes the
+//! decisions; this module supplies the time and the Raft calls.
+//!
+//! The leader grants a renewal only after a *quorum round*, in which a majority confirms that it still leads.
+//! The round must begin after the renewal arrived, and one round serves a whole batch (rule P5 in
+//! docs/protocol.md). When a host stays silent, the leader proposes a *fence*, which declares its runners
+//! dead (rule P7). Silence is timed per *host epoch*, the period from a host's admission to its next fence.
 
 use std::sync::{Arc, Mutex as StdMutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -15,25 +20,26 @@ use crate::leader::lease::{Leases, Moment};
 use crate::pace::Pace;
 use crate::peer::reply_to::ReplyTo;
 
-/// Renewals that wait for one quorum round: those of every agent of a node, twice over.
-const QUEUE: usize = 2 * crate::link::LINKS_MAX;
+/// The most renewals that may wait for a quorum round: two for each agent that a node can serve.
+const QUEUE_CAPACITY: usize = 2 * crate::link::LINKS_MAX;
 
-/// Renewals served by one round.
+/// The most renewals that one round serves.
 const BATCH_MAX: usize = 4096;
 
-/// Pause between the beginnings of two rounds. A round costs three nodes the same for one renewal as for thousands, so a busy cluster's
-/// renewals are batched; one that arrives after an idle period is answered immediately. A waiting renewal loses nothing: its lease
-/// counts from when the agent sent it, and this is a twentieth of a period.
+/// The shortest time between the starts of two rounds. A round costs the same for one renewal as for
+/// thousands, so a busy leader batches them; after an idle period it answers at once. The delay is harmless:
+/// a lease counts from when the agent sent the renewal, and this is a twentieth of the renewal period.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
-/// Runners named by the commands of one entry: with their ids a quarter of its bound (P23).
+/// The size limit of one Raft entry, counted in runners named by its commands. That many ids take a quarter
+/// of the byte limit of an entry (rule P23).
 const ENTRY_WEIGHT_MAX: usize = COVERED_MAX;
 
 /// The overhead of one command, expressed as a number of runners.
 const COMMAND_WEIGHT: usize = 16;
 
-/// Checks of the clocks per lease: an expiry is noticed at most a twentieth of a lease late.
-const LOOKS_PER_LEASE: u32 = 20;
+/// How often the timers are checked per lease, so an expiry is noticed at most a twentieth of a lease late.
+const CHECKS_PER_LEASE: u32 = 20;
 
 /// A renewal at the leader, awaiting its answer.
 pub(crate) struct Request {
@@ -43,8 +49,9 @@ pub(crate) struct Request {
     pub(crate) reply: ReplyTo,
 }
 
-/// The table of one term, and what its moments count from. Locked within a read of the state, never around one.
-struct Clocks {
+/// The lease timers of one Raft term, and the instant from which they count. To avoid deadlock, lock `leases`
+/// inside a read of the Raft state, and never read the state while holding the lock.
+struct TermTimers {
     origin: Instant,
     leases: StdMutex<Leases>,
 }
@@ -53,60 +60,64 @@ fn locked<T>(mutex: &StdMutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The liveness state, for display, and the queue that the liveness loop takes from.
+/// The handle through which the rest of the node queues renewals and reads how long a host has been silent.
 #[derive(Clone)]
 pub(crate) struct Renewals {
-    /// They die with the term (P7).
-    clocks: Arc<StdMutex<Weak<Clocks>>>,
+    /// A weak reference, because the timers must be dropped when the term ends (rule P7).
+    timers: Arc<StdMutex<Weak<TermTimers>>>,
     requests: Arc<Mutex<mpsc::Receiver<Request>>>,
     sender: mpsc::Sender<Request>,
 }
 
 impl Renewals {
     pub(crate) fn new() -> Self {
-        let (sender, requests) = mpsc::channel(QUEUE);
-        Self { clocks: Arc::default(), requests: Arc::new(Mutex::new(requests)), sender }
+        let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
+        Self { timers: Arc::default(), requests: Arc::new(Mutex::new(requests)), sender }
     }
 
     /// Queues a renewal for this node to decide, if it leads. A full queue drops it: the agent sends the next one in two seconds.
+    // RENAME: submit
     pub(crate) fn judge(&self, request: Request) {
         self.sender.try_send(request).ok();
     }
 
-    /// How long ago the clock of a host epoch began; `None` when this node does not lead or does not know it.
+    /// How long the host epoch has been silent. `None` if this node does not lead or has no timer for it.
+    // RENAME: silence
     pub(crate) fn age(&self, host: HostId, host_epoch: Epoch) -> Option<Duration> {
-        let clocks = locked(&self.clocks).upgrade()?;
-        let since = locked(&clocks.leases).since(host, host_epoch)?;
-        Some(clocks.origin.elapsed().saturating_sub(since))
+        let timers = locked(&self.timers).upgrade()?;
+        let since = locked(&timers.leases).since(host, host_epoch)?;
+        Some(timers.origin.elapsed().saturating_sub(since))
     }
 }
 
-/// The loop of one term.
+/// The task that runs for one term of this node as leader.
 pub(crate) struct Liveness {
     term: Term,
     renewals: Renewals,
     lease: Duration,
-    clocks: Arc<Clocks>,
+    timers: Arc<TermTimers>,
     idle_per_second: u32,
 }
 
 impl Liveness {
     pub(crate) fn new(term: Term, renewals: Renewals, idle_per_second: u32) -> Self {
-        let lease = Duration::from_millis(term.raft.read(|state| numbers(state).ttl_ms));
-        let clocks = Arc::new(Clocks { origin: Instant::now(), leases: Leases::new(Moment::ZERO).into() });
-        *locked(&renewals.clocks) = Arc::downgrade(&clocks);
-        Self { term, renewals, lease, clocks, idle_per_second }
+        let lease = Duration::from_millis(term.raft.read(|state| lease_settings(state).ttl_ms));
+        let timers =
+            Arc::new(TermTimers { origin: Instant::now(), leases: Leases::new(Moment::ZERO).into() });
+        *locked(&renewals.timers) = Arc::downgrade(&timers);
+        Self { term, renewals, lease, timers, idle_per_second }
     }
 
     fn now(&self) -> Moment {
-        self.clocks.origin.elapsed()
+        self.timers.origin.elapsed()
     }
 
     fn leases(&self) -> MutexGuard<'_, Leases> {
-        locked(&self.clocks.leases)
+        locked(&self.timers.leases)
     }
 
-    /// Runs until the term ends. Renewals that still await an answer are dropped then: no grant may outlive the term (P7).
+    /// Runs until the term ends. Renewals that still await an answer are dropped then: no grant may outlive
+    /// the term (rule P7).
     pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
@@ -117,12 +128,13 @@ impl Liveness {
     async fn serve(&self) {
         let requests = self.renewals.requests.clone();
         let mut requests = requests.lock().await;
-        // P7: the clocks of this term begin with its own first commit, which a confirmed lead implies.
-        self.quorum().await;
+        // The timers must not start before the term's first entry is committed (rule P7). A successful quorum
+        // round implies that it is.
+        self.wait_for_quorum().await;
         *self.leases() = Leases::new(self.now());
-        let pause = self.lease / LOOKS_PER_LEASE;
+        let pause = self.lease / CHECKS_PER_LEASE;
         let mut batch = Vec::new();
-        let mut looked = Instant::now();
+        let mut last_check = Instant::now();
         let mut pace = Pace::new(ROUND_PAUSE);
         loop {
             tokio::select! {
@@ -132,60 +144,62 @@ impl Liveness {
                     }
                     self.answer(&mut batch).await;
                 }
-                () = tokio::time::sleep(pause.saturating_sub(looked.elapsed())) => {}
+                () = tokio::time::sleep(pause.saturating_sub(last_check.elapsed())) => {}
             }
-            if looked.elapsed() >= pause {
-                self.look().await;
-                looked = Instant::now();
+            if last_check.elapsed() >= pause {
+                self.check_timers().await;
+                last_check = Instant::now();
             }
         }
     }
 
-    /// A quorum round of this leader that begins now (P5). Without a quorum, all received renewals wait for one: if dropped, they would
-    /// count as silence of their hosts (P13).
-    async fn quorum(&self) {
+    /// Repeats quorum rounds until one succeeds. Renewals stay queued meanwhile: dropping them would make
+    /// their hosts look silent (rule P13).
+    async fn wait_for_quorum(&self) {
         while let Err(error) = self.term.raft.confirm_lead().await {
             tracing::debug!(%error, "no quorum confirms this leader");
             tokio::time::sleep(ROUND_PAUSE).await;
         }
     }
 
-    /// Answers a batch after one quorum round that began when all of it had arrived (P5).
+    /// Runs a quorum round, which thus begins after every renewal in `batch` arrived, and then answers them
+    /// (rule P5).
     async fn answer(&self, batch: &mut Vec<Request>) {
-        self.quorum().await;
-        let (mut returned, mut judged, mut later) = (Vec::new(), Vec::new(), Vec::new());
+        self.wait_for_quorum().await;
+        let (mut now_reachable, mut replies_to_send, mut follow_ups) = (Vec::new(), Vec::new(), Vec::new());
         for Request { host, renewal, received, reply } in batch.drain(..) {
-            let received = received.saturating_duration_since(self.clocks.origin);
+            let received = received.saturating_duration_since(self.timers.origin);
             let RenewalDecision { reachable, word, due } = self.term.raft.read_with_index(|state, at| {
                 judge(&mut self.leases(), state, at, host, renewal, received, self.idle_per_second)
             });
-            returned.extend(reachable);
-            later.extend(due);
-            judged.push((reply, word));
+            now_reachable.extend(reachable);
+            follow_ups.extend(due);
+            replies_to_send.push((reply, word));
         }
-        self.propose(returned).await;
-        for (reply, word) in judged {
+        self.propose(now_reachable).await;
+        for (reply, word) in replies_to_send {
             match word {
                 Some(RenewalReply::Grant(grant)) => reply.grant(grant),
                 Some(RenewalReply::Refused(refused)) => reply.refuse(refused),
                 None => {}
             }
         }
-        self.propose(later).await;
+        self.propose(follow_ups).await;
     }
 
-    async fn look(&self) {
+    async fn check_timers(&self) {
         let now = self.now();
         let due = self.term.raft.read(|state| self.leases().on_tick(now, state));
         self.propose(due).await;
     }
 
-    /// Proposes many commands per entry: one at a time, thousands of hosts that become unresponsive or return would keep this loop from
-    /// all renewals for longer than a lease, and so cause more of the same.
+    /// Proposes the commands, many per Raft entry. If thousands of hosts went silent or returned at once,
+    /// proposing one by one would delay all renewals for longer than a lease, and more hosts would look
+    /// silent.
     async fn propose(&self, mut due: Vec<Command>) {
-        due.iter().for_each(announce);
+        due.iter().for_each(log_command);
         while !due.is_empty() {
-            let rest = due.split_off(first_entry(&due));
+            let rest = due.split_off(commands_in_next_entry(&due));
             self.propose_entry(std::mem::replace(&mut due, rest)).await;
         }
     }
@@ -199,7 +213,7 @@ impl Liveness {
                     commands.iter().zip(&replies).filter_map(|(of, reply)| Some((of, reply.rejected()?)));
                 refused.for_each(|(of, why)| tracing::info!(command = of.name(), %why, "refused by apply"));
             }
-            // P7: unknown, not no.
+            // An error means that the outcome is unknown: the entry may still be committed (rule P7).
             Err(error) => {
                 tracing::info!(commands = commands.len(), %error, "the proposal may not have been committed");
             }
@@ -207,7 +221,7 @@ impl Liveness {
     }
 }
 
-fn announce(due: &Command) {
+fn log_command(due: &Command) {
     match due {
         Command::HostReachable(at) => tracing::info!(host = %at.host, "host renews again"),
         Command::HostUnreachable(at) => {
@@ -221,8 +235,8 @@ fn announce(due: &Command) {
     }
 }
 
-/// How many of `due` the next entry takes: at least one.
-fn first_entry(due: &[Command]) -> usize {
+/// How many commands from the start of `due` fit into one entry; at least one.
+fn commands_in_next_entry(due: &[Command]) -> usize {
     let mut weight = 0;
     let fits = due.iter().take_while(|command| {
         weight += COMMAND_WEIGHT + runners_named(command);
@@ -239,7 +253,7 @@ fn runners_named(command: &Command) -> usize {
     }
 }
 
-fn numbers(state: &State) -> LeaseNumbers {
+fn lease_settings(state: &State) -> LeaseNumbers {
     state.cluster().map(|cluster| cluster.lease).unwrap_or_default()
 }
 
@@ -258,8 +272,8 @@ mod tests {
         let covered = Covered { runner: "0000000001".parse().unwrap(), epoch: host_epoch };
         let runners = vec![covered; COVERED_MAX];
         let large = Command::FenceHost(FenceHost { host, host_epoch, waited_ms: 1, runners });
-        assert_eq!(first_entry(&vec![small.clone(); 1000]), 256);
-        assert_eq!(first_entry(&[large.clone(), small.clone()]), 1);
-        assert_eq!(first_entry(&[small.clone(), small, large]), 2);
+        assert_eq!(commands_in_next_entry(&vec![small.clone(); 1000]), 256);
+        assert_eq!(commands_in_next_entry(&[large.clone(), small.clone()]), 1);
+        assert_eq!(commands_in_next_entry(&[small.clone(), small, large]), 2);
     }
 }

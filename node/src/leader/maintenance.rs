@@ -1,5 +1,7 @@
-//! P13: ends the maintenance that a node set before a planned stop, once there is a quorum that stays. Maintenance that a person set is
-//! left alone; apply ensures that.
+//! The leader's loop that ends automatic maintenance. During maintenance, runners may stay out of contact
+//! with the nodes for longer than usual. A node turns it on before a planned stop, and the leader turns it
+//! off once a quorum of nodes is present and not about to stop (rule P13 in docs/protocol.md). The state
+//! machine ensures that this never ends maintenance that a person turned on.
 
 use std::time::Duration;
 
@@ -9,24 +11,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// During maintenance a dead host is replaced late, so it should end soon after the nodes are back.
-const LOOK: Duration = Duration::from_secs(1);
+/// Short, because the runners of a dead host are replaced later than usual while maintenance lasts.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether automatic maintenance is active.
 fn is_automatic(state: &State) -> bool {
-    let present = state.cluster().and_then(|cluster| cluster.maintenance);
-    present.is_some_and(|present| present.automatic && state.now() < present.until)
+    let window = state.cluster().and_then(|cluster| cluster.maintenance);
+    window.is_some_and(|window| window.automatic && state.now() < window.until)
 }
 
-/// The loop of one term.
+/// Runs until this node's term as leader ends.
 pub(crate) async fn run(term: Term, stop: CancellationToken) {
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
-        // Checked in this order: a node that sets maintenance from now on is either seen as leaving, or its entry comes after this one
-        // and it checks that maintenance stays on.
+        // The order of these checks matters. A node that turns maintenance on after the first check is either
+        // seen as stopping by the second, or commits its entry after ours and then verifies that maintenance
+        // stays on.
         if !term.raft.read(is_automatic) || !term.raft.presence().await.keeps_quorum() {
             continue;
         }

@@ -1,5 +1,6 @@
-//! Membership (P21): makes the raft configuration follow the registered nodes. Level-triggered, one change at a time: check, take the
-//! first step that is due, check again.
+//! The leader's loop that makes the Raft membership match the nodes that are registered in the replicated
+//! state (rule P21 in docs/protocol.md). It compares the two, makes the first change that is needed, and
+//! compares again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,21 +11,23 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// P21: voters go 1 -> 3 -> 5; more would slow every write, and one site need not survive more than two failures.
+/// A cluster has 1, 3 or 5 voters. More would slow every write, and a cluster at one site need not survive
+/// more than two failures.
 const VOTERS_MAX: usize = 5;
 
-/// While a learner catches up or a change failed, nothing is applied that would wake the loop.
-const TICK: Duration = Duration::from_millis(200);
+/// The polling interval while a learner catches up or a change must be retried, since no applied entry wakes
+/// the loop then.
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Fallback in addition to the wake-ups, when nothing is left to do.
-const REST: Duration = Duration::from_secs(5);
+/// The polling interval when there is nothing to do, in case a wake-up is missed.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What one look sees.
+/// The current Raft membership and the registered nodes, from which the next change is computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
     pub me: NodeId,
     pub members: Vec<MemberInfo>,
-    /// A change is in progress.
+    /// Whether Raft is in joint consensus, that is, in the middle of a change.
     pub joint: bool,
     /// Nodes that should be in the cluster, and their addresses.
     pub registered: Vec<(NodeId, String)>,
@@ -35,7 +38,7 @@ pub struct Members {
 /// The next change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// As a learner, or a learner's new address.
+    /// Add the node as a learner.
     Learner {
         node: NodeId,
         address: String,
@@ -46,7 +49,7 @@ pub enum MembershipChange {
     },
     Voters(BTreeSet<NodeId>),
     Drop(NodeId),
-    /// This node was removed: another one has to lead before it can go.
+    /// This node was removed, and must transfer leadership before it can leave.
     HandOver,
 }
 
@@ -59,7 +62,7 @@ impl Members {
         self.members.iter().filter(|member| member.voter).map(|member| member.node).collect()
     }
 
-    /// The first change that is due.
+    /// The first change that is needed, if any.
     #[must_use]
     pub fn next(&self) -> Option<MembershipChange> {
         if self.joint {
@@ -69,43 +72,48 @@ impl Members {
         if leaving && self.voters().iter().any(|voter| self.address_of(*voter).is_some()) {
             return Some(MembershipChange::HandOver);
         }
-        self.newcomer().or_else(|| self.moved()).or_else(|| self.vote()).or_else(|| self.gone())
+        self.add_missing_node()
+            .or_else(|| self.update_address())
+            .or_else(|| self.change_voters())
+            .or_else(|| self.drop_removed_learner())
     }
 
-    fn newcomer(&self) -> Option<MembershipChange> {
+    fn add_missing_node(&self) -> Option<MembershipChange> {
         let missing = |(node, _): &&(NodeId, String)| !self.members.iter().any(|member| member.node == *node);
         let (node, address) = self.registered.iter().find(missing)?.clone();
         Some(MembershipChange::Learner { node, address })
     }
 
-    fn moved(&self) -> Option<MembershipChange> {
+    fn update_address(&self) -> Option<MembershipChange> {
         self.members.iter().find_map(|member| {
             let address = self.address_of(member.node).filter(|address| **address != member.raft_address)?;
             Some(MembershipChange::Address { node: member.node, address: address.clone() })
         })
     }
 
-    /// The voters that there should be: an odd number, this node first, then those that vote now, then learners that
-    /// have caught up. A vote is only taken from a node that leaves, or to keep the number odd.
-    fn vote(&self) -> Option<MembershipChange> {
+    /// Computes the desired voters: an odd number, preferring this node, then the current voters, then
+    /// learners that have caught up. A voter is demoted only if its node was removed, or to keep the number
+    /// odd.
+    fn change_voters(&self) -> Option<MembershipChange> {
         let voters = self.voters();
         let staying = voters.iter().filter(|voter| self.address_of(**voter).is_some()).copied();
         let learners =
             self.caught_up.iter().filter(|node| !voters.contains(node) && self.address_of(**node).is_some());
-        let mut able: Vec<NodeId> = staying.chain(learners.copied()).collect();
-        able.sort_by_key(|node| *node != self.me);
+        let mut candidates: Vec<NodeId> = staying.chain(learners.copied()).collect();
+        candidates.sort_by_key(|node| *node != self.me);
         // The sort is stable: current voters come before the learners.
-        let room = able.len().min(VOTERS_MAX);
-        able.truncate(if room.is_multiple_of(2) { room.saturating_sub(1) } else { room });
-        let target: BTreeSet<NodeId> = able.into_iter().collect();
-        let loses = voters.iter().any(|voter| self.address_of(*voter).is_none());
-        let due = !target.is_empty() && target != voters && (loses || target.len() > voters.len());
+        let count = candidates.len().min(VOTERS_MAX);
+        candidates.truncate(if count.is_multiple_of(2) { count.saturating_sub(1) } else { count });
+        let target: BTreeSet<NodeId> = candidates.into_iter().collect();
+        let has_removed_voter = voters.iter().any(|voter| self.address_of(*voter).is_none());
+        let due =
+            !target.is_empty() && target != voters && (has_removed_voter || target.len() > voters.len());
         due.then_some(MembershipChange::Voters(target))
     }
 
-    fn gone(&self) -> Option<MembershipChange> {
-        let gone = |member: &&MemberInfo| !member.voter && self.address_of(member.node).is_none();
-        self.members.iter().find(gone).map(|member| MembershipChange::Drop(member.node))
+    fn drop_removed_learner(&self) -> Option<MembershipChange> {
+        let is_removed = |member: &&MemberInfo| !member.voter && self.address_of(member.node).is_none();
+        self.members.iter().find(is_removed).map(|member| MembershipChange::Drop(member.node))
     }
 }
 
@@ -114,7 +122,7 @@ fn registered(state: &State) -> Vec<(NodeId, String)> {
     present.map(|node| (node.id, node.addresses.raft.clone())).collect()
 }
 
-/// The loop of one term.
+/// The task that runs for one term of this node as leader.
 pub(crate) struct Membership {
     term: Term,
     me: NodeId,
@@ -147,16 +155,16 @@ impl Membership {
         let raft = &self.term.raft;
         let view = raft.membership();
         let caught_up = |member: &&MemberInfo| !member.voter && raft.is_caught_up(member.node);
-        let seen = Members {
+        let snapshot = Members {
             me: self.me,
             joint: view.joint,
             registered: raft.read(registered),
             caught_up: view.members.iter().filter(caught_up).map(|member| member.node).collect(),
             members: view.members.clone(),
         };
-        let Some(step) = seen.next() else {
-            let waiting = seen.joint || seen.members.iter().any(|member| !member.voter);
-            return if waiting { TICK } else { REST };
+        let Some(step) = snapshot.next() else {
+            let waiting = snapshot.joint || snapshot.members.iter().any(|member| !member.voter);
+            return if waiting { BUSY_INTERVAL } else { IDLE_INTERVAL };
         };
         tracing::info!(?step, "membership changes");
         let done = match step {
@@ -173,7 +181,7 @@ impl Membership {
         if let Err(error) = done {
             tracing::info!(%error, "the membership change failed; retrying");
         }
-        TICK
+        BUSY_INTERVAL
     }
 }
 
@@ -181,7 +189,7 @@ impl Membership {
 mod tests {
     use super::*;
 
-    fn seen(voters: &[u64], learners: &[u64], registered: &[u64], caught_up: &[u64]) -> Members {
+    fn snapshot(voters: &[u64], learners: &[u64], registered: &[u64], caught_up: &[u64]) -> Members {
         let address = |id: u64| format!("10.0.0.{id}:50053");
         let member = |voter| {
             move |id: &u64| MemberInfo {
@@ -205,7 +213,7 @@ mod tests {
 
     #[test]
     fn p21_a_registered_node_becomes_a_learner_first() {
-        let step = seen(&[1], &[], &[1, 2], &[]).next();
+        let step = snapshot(&[1], &[], &[1, 2], &[]).next();
         assert_eq!(
             step,
             Some(MembershipChange::Learner { node: NodeId(2), address: "10.0.0.2:50053".into() })
@@ -214,48 +222,48 @@ mod tests {
 
     #[test]
     fn p21_a_second_node_alone_stays_a_learner() {
-        assert_eq!(seen(&[1], &[2], &[1, 2], &[2]).next(), None);
+        assert_eq!(snapshot(&[1], &[2], &[1, 2], &[2]).next(), None);
     }
 
     #[test]
     fn p21_learners_are_promoted_in_pairs_when_both_have_caught_up() {
-        assert_eq!(seen(&[1], &[2, 3], &[1, 2, 3], &[2]).next(), None);
-        assert_eq!(seen(&[1], &[2, 3], &[1, 2, 3], &[2, 3]).next(), voters(&[1, 2, 3]));
-        assert_eq!(seen(&[1, 2, 3], &[4], &[1, 2, 3, 4], &[4]).next(), None);
-        let five = seen(&[1, 2, 3], &[4, 5], &[1, 2, 3, 4, 5], &[4, 5]);
+        assert_eq!(snapshot(&[1], &[2, 3], &[1, 2, 3], &[2]).next(), None);
+        assert_eq!(snapshot(&[1], &[2, 3], &[1, 2, 3], &[2, 3]).next(), voters(&[1, 2, 3]));
+        assert_eq!(snapshot(&[1, 2, 3], &[4], &[1, 2, 3, 4], &[4]).next(), None);
+        let five = snapshot(&[1, 2, 3], &[4, 5], &[1, 2, 3, 4, 5], &[4, 5]);
         assert_eq!(five.next(), voters(&[1, 2, 3, 4, 5]));
-        let seven = seen(&[1, 2, 3, 4, 5], &[6, 7], &[1, 2, 3, 4, 5, 6, 7], &[6, 7]);
+        let seven = snapshot(&[1, 2, 3, 4, 5], &[6, 7], &[1, 2, 3, 4, 5, 6, 7], &[6, 7]);
         assert_eq!(seven.next(), None);
     }
 
     #[test]
     fn p21_a_removed_voter_is_exchanged_for_a_learner_by_one_change() {
-        assert_eq!(seen(&[1, 2, 3], &[4], &[1, 2, 4], &[4]).next(), voters(&[1, 2, 4]));
+        assert_eq!(snapshot(&[1, 2, 3], &[4], &[1, 2, 4], &[4]).next(), voters(&[1, 2, 4]));
     }
 
     #[test]
     fn p21_without_a_learner_the_number_of_voters_stays_odd() {
-        assert_eq!(seen(&[1, 2, 3], &[], &[1, 2], &[]).next(), voters(&[1]));
-        assert_eq!(seen(&[1, 2, 3, 4, 5], &[], &[1, 2, 3, 4], &[]).next(), voters(&[1, 2, 3]));
+        assert_eq!(snapshot(&[1, 2, 3], &[], &[1, 2], &[]).next(), voters(&[1]));
+        assert_eq!(snapshot(&[1, 2, 3, 4, 5], &[], &[1, 2, 3, 4], &[]).next(), voters(&[1, 2, 3]));
     }
 
     #[test]
     fn p21_one_change_at_a_time() {
-        let joint = Members { joint: true, ..seen(&[1], &[], &[1, 2], &[]) };
+        let joint = Members { joint: true, ..snapshot(&[1], &[], &[1, 2], &[]) };
         assert_eq!(joint.next(), None);
     }
 
     #[test]
     fn a_removed_learner_is_dropped_and_a_removed_leader_hands_over_first() {
-        assert_eq!(seen(&[1], &[2], &[1], &[2]).next(), Some(MembershipChange::Drop(NodeId(2))));
-        assert_eq!(seen(&[1, 2, 3], &[], &[2, 3], &[]).next(), Some(MembershipChange::HandOver));
+        assert_eq!(snapshot(&[1], &[2], &[1], &[2]).next(), Some(MembershipChange::Drop(NodeId(2))));
+        assert_eq!(snapshot(&[1, 2, 3], &[], &[2, 3], &[]).next(), Some(MembershipChange::HandOver));
     }
 
     #[test]
-    fn a_node_that_moved_is_followed() {
-        let mut seen = seen(&[1, 2, 3], &[], &[1, 2, 3], &[]);
-        seen.registered[1].1 = "10.0.9.9:7".into();
-        let step = seen.next();
+    fn the_address_of_a_moved_node_is_updated() {
+        let mut snapshot = snapshot(&[1, 2, 3], &[], &[1, 2, 3], &[]);
+        snapshot.registered[1].1 = "10.0.9.9:7".into();
+        let step = snapshot.next();
         assert_eq!(step, Some(MembershipChange::Address { node: NodeId(2), address: "10.0.9.9:7".into() }));
     }
 }

@@ -1,5 +1,9 @@
-//! What only a leader does: place runners, decide whether hosts are alive, keep state bounded and the voters right. A group of loops
-//! starts when this node begins to lead a term and ends with it; each proposal carries the term (P7).
+//! The work that only the Raft leader does: it places runners on hosts, decides whether hosts are alive,
+//! trims the state and manages the Raft membership, among other things.
+//!
+//! Each job is a loop. The loops start when this node becomes leader and stop when its term ends. Each of
+//! their proposals names the term, so that a deposed leader's decisions are refused (rule P7 in
+//! docs/protocol.md).
 
 mod budgets;
 mod ca;
@@ -37,7 +41,7 @@ use crate::notify::{self, Notifier};
 use crate::project_file::ProjectFiles;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// Loops end at their next await; none of them waits for anything but raft.
+/// How long the loops get to stop. They stop at their next await, and wait only for Raft.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
 /// A term that this node leads, as its loops see it.
@@ -48,7 +52,7 @@ pub(crate) struct Term {
 }
 
 impl Term {
-    /// Proposes for this term only: apply refuses the entry in any other (P7).
+    /// Proposes a command that the state machine refuses if it is committed in another term (rule P7).
     ///
     /// # Errors
     /// As [`Handle::propose`].
@@ -56,12 +60,13 @@ impl Term {
         self.propose_at(self.now(), command).await
     }
 
-    /// The time that entries of this term are stamped with (P4).
+    /// The timestamp that an entry proposed now would get (rule P4).
     pub(crate) fn now(&self) -> Millis {
         self.raft.stamped(id::now())
     }
 
-    /// Proposes all of them in one entry, in order, each decided separately; returns apply's reply to each.
+    /// Proposes the commands as one entry. They are applied in order, and each succeeds or fails separately.
+    /// Returns one reply per command.
     ///
     /// # Errors
     /// As [`Handle::propose`], for all of them.
@@ -76,7 +81,8 @@ impl Term {
         }
     }
 
-    /// As [`Self::propose`], for what was decided at state time `at`, which is not before [`Self::now`].
+    /// As [`Self::propose`], with the timestamp `at` for which the command was decided. `at` must not be
+    /// earlier than [`Self::now`].
     ///
     /// # Errors
     /// As [`Self::propose`].
@@ -86,7 +92,7 @@ impl Term {
     }
 }
 
-/// Watches leadership and owns the group of the term.
+/// Starts and stops the leader's loops as this node gains and loses leadership.
 pub(crate) struct Leader {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
@@ -109,33 +115,34 @@ impl Leader {
         let mut group: Option<(u64, Tasks)> = None;
         loop {
             let now = *leadership.borrow_and_update();
-            // P24: a node whose state may be wrong decides nothing, even while it briefly leads.
-            let sound = quarantined.borrow_and_update().is_none();
-            let mine = (now.me && sound).then_some(now.term);
-            if group.as_ref().map(|(term, _)| *term) != mine {
+            // A quarantined node, whose state differs from the majority's, must make no decisions even if it
+            // briefly leads (rule P24).
+            let is_healthy = quarantined.borrow_and_update().is_none();
+            let led_term = (now.me && is_healthy).then_some(now.term);
+            if group.as_ref().map(|(term, _)| *term) != led_term {
                 if let Some((term, tasks)) = group.take() {
                     tracing::info!(term, "no longer leading, its loops stop");
-                    self.end(&tasks).await;
+                    self.stop_loops(&tasks).await;
                 }
-                if let Some(term) = mine {
+                if let Some(term) = led_term {
                     tracing::info!(term, "leading");
-                    group = Some((term, self.begin(term)));
+                    group = Some((term, self.start_loops(term)));
                 }
             }
             tokio::select! {
                 () = stop.cancelled() => break,
                 changed = leadership.changed() => if changed.is_err() { break },
-                // The sender is part of `self`.
+                // This cannot fail, because `self` owns the sender.
                 Ok(()) = quarantined.changed() => {}
             }
         }
         if let Some((_, tasks)) = group.take() {
-            self.end(&tasks).await;
+            self.stop_loops(&tasks).await;
         }
         Ok(())
     }
 
-    fn begin(&self, number: u64) -> Tasks {
+    fn start_loops(&self, number: u64) -> Tasks {
         let tasks = self.tasks.group();
         let stop = tasks.token().clone();
         let term = Term { raft: self.raft.clone(), number };
@@ -176,7 +183,7 @@ impl Leader {
         tasks
     }
 
-    async fn end(&self, tasks: &Tasks) {
+    async fn stop_loops(&self, tasks: &Tasks) {
         if !tasks.stop(STOP_GRACE).await {
             tracing::warn!("a leader loop did not end in time");
         }

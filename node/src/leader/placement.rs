@@ -1,5 +1,7 @@
-//! Placement: whenever something was applied and runners are queued, plan and propose. No tick is on the path; a slow one serves as a
-//! fallback. While a proposal is in flight launches pile up and are planned together.
+//! The leader's loop that assigns queued runners to hosts. Whenever an entry is applied and runners are
+//! queued, it asks the scheduler for a plan and proposes it. It is driven by state changes, with a slow timer
+//! only as a fallback. Runners that are queued while a proposal is in flight are planned together in the next
+//! round.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,38 +18,39 @@ use crate::leader::Term;
 use crate::leader::planning_input::{PlanningInput, StateClock, planning_input};
 
 /// Fallback in case a wake-up is ever missed.
-const TICK: Duration = Duration::from_secs(5);
+const FALLBACK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A plan that places no runner is not repeated before this many times its own duration: a long queue that fits nowhere takes at most a
-/// tenth of a core.
-const REST_FACTOR: u32 = 10;
+/// After a plan that places nothing, the loop pauses this many times as long as the plan took. A long queue
+/// that fits nowhere thus uses about a tenth of a core.
+const DELAY_FACTOR: u32 = 10;
 
-/// The longest rest after a short plan, and that after a proposal that failed.
-const REST_MAX: Duration = Duration::from_millis(100);
+/// The upper limit of that pause, unless the plan itself took longer. Also the pause after a failed proposal.
+const DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// When to plan again.
-enum Next {
+enum NextRound {
     AtOnce,
-    /// When something was applied, but not before `rest` is over.
+    /// After `delay`, as soon as any entry is applied.
     OnChange {
-        rest: Duration,
+        delay: Duration,
     },
-    /// When something was applied that may have freed capacity or queued a runner, but not before `rest` is over.
-    OnRelief {
-        rest: Duration,
-        /// What was applied since before the plan.
+    /// After `delay`, as soon as an entry is applied that may have freed capacity or queued a runner.
+    OnUsefulChange {
+        delay: Duration,
+        /// The changes applied since just before the plan was made.
         changes: broadcast::Receiver<Arc<AppliedBatch>>,
-        /// The tick, or sooner the next start of a runner that backs off.
-        latest: Duration,
+        /// The longest wait: the fallback interval, or less if a runner's back-off ends sooner.
+        timeout: Duration,
     },
 }
 
-impl Next {
+impl NextRound {
     /// As soon as something is applied.
-    const NOW: Self = Self::OnChange { rest: Duration::ZERO };
+    const ON_NEXT_CHANGE: Self = Self::OnChange { delay: Duration::ZERO };
 }
 
-/// A plan, how long it took, the time until a queued runner has waited long enough, and the state time that all of this refers to.
+/// A plan and how long it took to compute. `due` is the time until a queued runner's back-off ends, and `at`
+/// is the cluster time for which the plan was made.
 struct Planned {
     plan: Plan,
     took: Duration,
@@ -55,7 +58,7 @@ struct Planned {
     at: Millis,
 }
 
-/// What placement did, for the metrics.
+/// Counters of placement, for the metrics.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PlacementCounters {
     inner: Arc<Counters>,
@@ -98,11 +101,11 @@ impl PlacementCounters {
     /// Counts the outcomes of placements.
     pub(crate) fn assigned(&self, reply: &Reply) {
         if let Reply::Assigned { placed, refused } = reply {
-            self.settled(placed.len(), refused);
+            self.count_outcomes(placed.len(), refused);
         }
     }
 
-    fn settled(&self, placed: usize, refused: &[RefusedPlacement]) {
+    fn count_outcomes(&self, placed: usize, refused: &[RefusedPlacement]) {
         self.inner.placed.fetch_add(placed as u64, Ordering::Relaxed);
         self.inner.refused.fetch_add(refused.len() as u64, Ordering::Relaxed);
         for refusal in refused {
@@ -112,7 +115,7 @@ impl PlacementCounters {
     }
 }
 
-/// The loop of one term.
+/// The task that runs for one term of this node as leader.
 pub(crate) struct Placement {
     term: Term,
     counters: PlacementCounters,
@@ -133,14 +136,14 @@ impl Placement {
             applied.mark_unchanged();
             let work = async {
                 match self.round().await {
-                    Next::AtOnce => {}
-                    Next::OnChange { rest } => {
-                        pause(rest).await;
-                        tokio::time::timeout(TICK, applied.changed()).await.ok();
+                    NextRound::AtOnce => {}
+                    NextRound::OnChange { delay } => {
+                        pause(delay).await;
+                        tokio::time::timeout(FALLBACK_INTERVAL, applied.changed()).await.ok();
                     }
-                    Next::OnRelief { rest, mut changes, latest } => {
-                        pause(rest).await;
-                        tokio::time::timeout(latest, self.relief(&mut changes)).await.ok();
+                    NextRound::OnUsefulChange { delay, mut changes, timeout } => {
+                        pause(delay).await;
+                        tokio::time::timeout(timeout, self.wait_for_useful_change(&mut changes)).await.ok();
                     }
                 }
             };
@@ -151,26 +154,31 @@ impl Placement {
         }
     }
 
-    /// One plan and its proposal.
-    async fn round(&mut self) -> Next {
+    /// Makes one plan and proposes it.
+    async fn round(&mut self) -> NextRound {
         let changes = self.term.raft.changes();
-        let Some(Planned { plan, took, due, at }) = self.plan() else { return Next::NOW };
+        let Some(Planned { plan, took, due, at }) = self.plan() else { return NextRound::ON_NEXT_CHANGE };
         if plan.assign.is_empty() {
-            // Nothing is applied during a plan, so rest long enough that even the longest queue leaves apply half of the time.
-            let rest = (took * REST_FACTOR).min(REST_MAX).max(took);
-            return Next::OnRelief { rest, changes, latest: due.unwrap_or(TICK).min(TICK) };
+            // Planning blocks the state machine. Pause at least as long as the plan took, so that entries can
+            // be applied half of the time.
+            let delay = (took * DELAY_FACTOR).min(DELAY_MAX).max(took);
+            return NextRound::OnUsefulChange {
+                delay,
+                changes,
+                timeout: due.unwrap_or(FALLBACK_INTERVAL).min(FALLBACK_INTERVAL),
+            };
         }
         let mut entries = plan.entries().peekable();
         while let Some(entry) = entries.next() {
             match self.propose(entry, at, plan.more || entries.peek().is_some()).await {
-                Next::AtOnce => {}
+                NextRound::AtOnce => {}
                 other => return other,
             }
         }
-        Next::AtOnce
+        NextRound::AtOnce
     }
 
-    async fn propose(&self, entry: &[(RunnerId, HostId)], at: Millis, more: bool) -> Next {
+    async fn propose(&self, entry: &[(RunnerId, HostId)], at: Millis, more: bool) -> NextRound {
         let placements = entry.iter().map(|&(runner, host)| Placed { runner, host }).collect();
         match self
             .term
@@ -179,24 +187,25 @@ impl Placement {
             .map(|applied| applied.reply)
         {
             Ok(Reply::Assigned { placed, refused }) => {
-                self.counters.settled(placed.len(), &refused);
-                // Refusals alone mean that the state has moved on; the next change brings the next round.
-                if more && !placed.is_empty() { Next::AtOnce } else { Next::NOW }
+                self.counters.count_outcomes(placed.len(), &refused);
+                // If every placement was refused, the state has changed since the plan. Wait for the next
+                // change.
+                if more && !placed.is_empty() { NextRound::AtOnce } else { NextRound::ON_NEXT_CHANGE }
             }
             Ok(other) => {
                 tracing::warn!(reply = ?other, "placement was not taken");
-                Next::OnChange { rest: REST_MAX }
+                NextRound::OnChange { delay: DELAY_MAX }
             }
             Err(error) => {
                 tracing::info!(%error, "placement was not committed");
-                Next::OnChange { rest: REST_MAX }
+                NextRound::OnChange { delay: DELAY_MAX }
             }
         }
     }
 
     /// Waits for a change that may let a plan succeed where the last one did not: most changes are a runner's progress on its host,
     /// which helps no waiting runner.
-    async fn relief(&self, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
+    async fn wait_for_useful_change(&self, changes: &mut broadcast::Receiver<Arc<AppliedBatch>>) {
         // If the receiver lagged or the channel closed, the changes are unknown.
         while let Ok(batch) = changes.recv().await {
             if self.term.raft.read(|state| may_help(state, &batch)) {
@@ -205,7 +214,7 @@ impl Placement {
         }
     }
 
-    /// A plan; `None` when nothing is queued.
+    /// Makes a plan, or returns `None` if no runner is queued.
     fn plan(&mut self) -> Option<Planned> {
         let (started, wall, moment) = (Instant::now(), self.term.now(), self.origin.elapsed());
         let clock = &mut self.clock;
@@ -217,22 +226,24 @@ impl Placement {
     }
 }
 
-/// The timer counts in milliseconds and rounds up: even a zero sleep would add a tick to a launch.
-async fn pause(rest: Duration) {
-    if !rest.is_zero() {
-        tokio::time::sleep(rest).await;
+/// Sleeps, unless `delay` is zero. Tokio's timer rounds up, so even a zero sleep would add a millisecond to a
+/// launch.
+async fn pause(delay: Duration) {
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
     }
 }
 
-/// Whether a runner was queued, a quota or a shared resource was set, or a host has changed or lost a runner (which may be forgotten by
-/// now).
+/// Whether `batch` could make a queued runner placeable: it queued a runner, set a quota or a shared
+/// resource, changed a host, or took a runner off its host. Such a runner may already have been deleted from
+/// the state.
 fn may_help(state: &State, batch: &AppliedBatch) -> bool {
-    let leaves_or_waits = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupies().is_none());
+    let is_off_host = |id: &RunnerId| state.runner(*id).is_none_or(|runner| runner.occupies().is_none());
     let limit_is_set = batch
         .events
         .iter()
         .any(|event| matches!(event.kind, EventKind::QuotaSet | EventKind::ClusterResourcesSet));
-    batch.jumped || limit_is_set || !batch.hosts.is_empty() || batch.runners.iter().any(leaves_or_waits)
+    batch.jumped || limit_is_set || !batch.hosts.is_empty() || batch.runners.iter().any(is_off_host)
 }
 
 #[cfg(test)]
@@ -240,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_and_jumps_may_help_and_nothing_does_not() {
+    fn only_relevant_changes_trigger_a_new_plan() {
         let state = State::new();
         let host = "0000000001".parse::<HostId>().unwrap();
         let batch = AppliedBatch { hosts: vec![host], ..AppliedBatch::default() };

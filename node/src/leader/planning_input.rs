@@ -1,4 +1,5 @@
-//! The sans-I/O logic of placement: the state time that it plans at, and the plan.
+//! Computes a placement plan for the queued runners, and the cluster time for which it is made. There is no
+//! I/O and no clock here, so the leader's placement loop and the simulation run the same code.
 
 use std::time::Duration;
 
@@ -7,8 +8,9 @@ use stratavore_scheduler::{ENTRIES_MAX, Plan, View, plan_entries};
 
 use crate::leader::lease::Moment;
 
-/// State time between entries: this node's clock or, if that is behind (P4), the newest entry's time plus the time elapsed since.
-/// Otherwise back-offs would last until a clock that was set back has caught up.
+/// Estimates the cluster time between Raft entries. It is this node's wall clock or, if that is behind, the
+/// newest entry's timestamp plus the time elapsed since (rule P4 in docs/protocol.md). Otherwise a clock that
+/// was set back would prolong every back-off until it had caught up.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StateClock {
     newest: Millis,
@@ -16,7 +18,8 @@ pub struct StateClock {
 }
 
 impl StateClock {
-    /// The current state time, given the newest entry's stamp `newest`, this node's clock `wall`, and `moment`.
+    /// Returns the cluster time, given the newest entry's timestamp, this node's wall clock, and the
+    /// monotonic time `moment`.
     pub fn read(&mut self, newest: Millis, wall: Millis, moment: Moment) -> Millis {
         if newest != self.newest {
             *self = Self { newest, since: moment };
@@ -26,26 +29,29 @@ impl StateClock {
     }
 }
 
-/// P30: for this long after a term begins, hosts that a recovery has forgotten may turn up, and runners from before the recovery wait.
-/// An agent that is looking for its nodes is never silent for longer.
+/// A restored cluster does not know the hosts that joined after its backup, and these may still run its
+/// runners. For this long after a term begins, runners from before the restore are not placed, so that such
+/// hosts can connect (rule P30). An agent retries its nodes at least this often.
 pub const FORGOTTEN_HOSTS_WAIT: Moment = Duration::from_secs(15);
 
 /// The result of one check of the queue.
 #[derive(Debug)]
+// RENAME: QueuePlan
 pub struct PlanningInput {
     pub plan: Plan,
-    /// Time until the next queued runner has finished its back-off, or its wait for hosts that may turn up.
+    /// The time until a queued runner's back-off ends, or the wait for unknown hosts does.
     pub due: Option<Duration>,
-    /// The state time that all of this refers to.
+    /// The cluster time for which the plan was made.
     pub at: Millis,
 }
 
-/// For how long yet.
-fn expects_hosts(state: &State, moment: Moment) -> Option<Duration> {
+/// How much of [`FORGOTTEN_HOSTS_WAIT`] remains, if this cluster has to wait at all.
+fn remaining_host_wait(state: &State, moment: Moment) -> Option<Duration> {
     FORGOTTEN_HOSTS_WAIT.checked_sub(moment).filter(|rest| !rest.is_zero() && state.may_have_forgotten())
 }
 
-/// A plan; `None` when nothing is queued. `moment`: since the beginning of the term.
+/// Makes a plan, or returns `None` if no runner is queued. `moment` is the time since the term began.
+// RENAME: plan_queue
 pub fn planning_input(
     clock: &mut StateClock,
     state: &State,
@@ -53,11 +59,11 @@ pub fn planning_input(
     moment: Moment,
 ) -> Option<PlanningInput> {
     let at = clock.read(state.now(), wall, moment);
-    let backs_off = state.backing_off(at).next().map(|(until, _)| Duration::from_millis(until.since(at)));
-    let expects = expects_hosts(state, moment);
-    let due = backs_off.into_iter().chain(expects).min();
+    let back_off = state.backing_off(at).next().map(|(until, _)| Duration::from_millis(until.since(at)));
+    let host_wait = remaining_host_wait(state, moment);
+    let due = back_off.into_iter().chain(host_wait).min();
     (state.queue().len() > 0).then(|| PlanningInput {
-        plan: plan_entries(&View::of(state).expecting_hosts(expects.is_some()), at, ENTRIES_MAX),
+        plan: plan_entries(&View::of(state).expecting_hosts(host_wait.is_some()), at, ENTRIES_MAX),
         due,
         at,
     })
@@ -98,9 +104,9 @@ mod tests {
             }))])
         };
         let second = Duration::from_secs(1);
-        assert_eq!(expects_hosts(&state(0), second), None);
-        assert_eq!(expects_hosts(&state(9), second), Some(FORGOTTEN_HOSTS_WAIT - second));
-        assert_eq!(expects_hosts(&state(9), FORGOTTEN_HOSTS_WAIT), None);
+        assert_eq!(remaining_host_wait(&state(0), second), None);
+        assert_eq!(remaining_host_wait(&state(9), second), Some(FORGOTTEN_HOSTS_WAIT - second));
+        assert_eq!(remaining_host_wait(&state(9), FORGOTTEN_HOSTS_WAIT), None);
     }
 
     #[test]

@@ -1,4 +1,6 @@
-//! Parks sessions for runners that fit nowhere. Placement gives those runners the capacity once it is free.
+//! The leader's loop for preemption. When a queued runner fits on no host, the loop *parks* sessions of lower
+//! priority, which stops their runners until there is capacity again. The placement loop then gives the freed
+//! capacity to the queued runner.
 
 use std::time::{Duration, Instant};
 
@@ -8,21 +10,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::Term;
 
-/// Sessions become victims as time passes, so waiting for state changes would not be enough.
-const LOOK: Duration = Duration::from_millis(500);
-/// A check reads every session and every placed runner; on a large farm it takes at most a twentieth of a core.
-const REST_FACTOR: u32 = 20;
+/// The loop polls, because a session can become preemptible merely through the passing of time.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A check reads every session and every placed runner. The loop pauses this many times as long as a check
+/// took, so that it uses at most a twentieth of a core.
+const DELAY_FACTOR: u32 = 20;
 
-/// The loop of one term.
+/// Runs until this node's term as leader ends.
 pub(super) async fn run(term: Term, stop: CancellationToken) {
-    let mut rest = LOOK;
-    while stop.run_until_cancelled(tokio::time::sleep(rest)).await.is_some() {
+    let mut delay = CHECK_INTERVAL;
+    while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
         let (began, now) = (Instant::now(), term.now());
         let due = term.raft.read(|state| match state.queue().len() {
             0 => Vec::new(),
             _ => preempt::preemptions(&View::of(state), now.max(state.now())),
         });
-        rest = LOOK.max(began.elapsed() * REST_FACTOR);
+        delay = CHECK_INTERVAL.max(began.elapsed() * DELAY_FACTOR);
         if !due.is_empty()
             && let Err(error) = term.propose_all(due.into_iter().map(Command::Preempt).collect()).await
         {

@@ -1,5 +1,6 @@
-//! Applies the `quotas` section of the configuration when it differs from the one last applied. So a change by `quotas set` survives
-//! elections, and a leader without the section removes nothing.
+//! Copies the `quotas` section of the leader's configuration into the replicated state, but only if the
+//! section differs from the one that was copied last. A change made with `stratavore quotas set` therefore
+//! survives elections. A leader without the section changes nothing.
 
 use std::time::Duration;
 
@@ -13,32 +14,32 @@ use crate::config::Quotas;
 use crate::leader::Term;
 use crate::spending::calendar;
 
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the cluster has the quotas, or the term ends.
 pub(super) async fn run(term: Term, quotas: Quotas, stop: CancellationToken) {
     let work = async {
-        while quotas.command().configured.is_some() && !take_over(&term, &quotas).await {
-            tokio::time::sleep(AGAIN).await;
+        while quotas.command().configured.is_some() && !apply_configured(&term, &quotas).await {
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
     stop.run_until_cancelled(work).await;
 }
 
-/// Whether it is done.
-async fn take_over(term: &Term, quotas: &Quotas) -> bool {
-    // Otherwise a stale state would make the last leader's work look undone.
+/// Proposes the configured quotas if necessary. Returns false if the caller should retry.
+async fn apply_configured(term: &Term, quotas: &Quotas) -> bool {
+    // Catch up first. In an outdated state, quotas that the previous leader applied would look unapplied.
     if term.raft.linearize().await.is_err() {
         return false;
     }
     let (set, now) = (quotas.command(), term.now());
-    let (taken, budget) = term.raft.read(|state| {
+    let (last_applied, budget) = term.raft.read(|state| {
         let cluster = state.cluster().filter(|_| state.is_at(REVISED_SINCE));
         let budget = quotas.amount(Quota::TokensPerDay).and_then(|tokens| budget(state, tokens, now));
         (cluster.map(|cluster| cluster.configured_quotas.clone()), budget)
     });
-    if taken.is_none() || taken == set.configured {
-        return taken.is_some();
+    if last_applied.is_none() || last_applied == set.configured {
+        return last_applied.is_some();
     }
     let commands = budget.into_iter().chain([Command::SetResourceQuotas(set)]).collect();
     let Ok(replies) = term.propose_all(commands).await else { return false };
@@ -48,7 +49,8 @@ async fn take_over(term: &Term, quotas: &Quotas) -> bool {
     replies.last().is_some_and(|reply| reply.rejected().is_none())
 }
 
-/// The command that sets the global daily budget to this many tokens; 0 = none.
+/// Builds the command that sets the cluster's daily budget to `amount` tokens, or removes it if `amount` is
+/// 0.
 fn budget(state: &State, amount: u64, now: Millis) -> Option<Command> {
     let (scope, period, unit) = (GLOBAL.to_owned(), Period::Daily, Unit::Tokens);
     let all = || spending::budgets(state, Some(GLOBAL));

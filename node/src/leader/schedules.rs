@@ -1,4 +1,5 @@
-//! Fires schedules, and stops runners whose time is over.
+//! The leader's loop for work at set times. It *fires* each schedule that is due, which launches the
+//! schedule's runners, and it stops runners that have exceeded their time limit.
 
 use std::time::Duration;
 
@@ -12,17 +13,17 @@ use crate::cron;
 use crate::leader::Term;
 use crate::project_file::{ProjectFiles, is_on_hosts};
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The loop of one term.
+/// Runs until this node's term as leader ends.
 pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken) {
     let work = async {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let now = term.now();
             let fresh_id = || id::random().ok().map(RunnerId::from_random);
             let due = term.raft.read(|state| due(state, now, fresh_id));
-            let read = due.into_iter().map(|command| Box::pin(with_file(&files, command)));
+            let read = due.into_iter().map(|command| Box::pin(with_project_file(&files, command)));
             for command in futures::future::join_all(read).await {
                 if let Err(error) = term.propose(command).await {
                     tracing::info!(%error, "what is due was not committed, and is proposed again");
@@ -34,7 +35,7 @@ pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken
     stop.run_until_cancelled(work).await;
 }
 
-/// The commands that the leader proposes at one check.
+/// Returns the commands that are due at `now`.
 pub fn due(state: &State, now: Millis, mut fresh_id: impl FnMut() -> Option<RunnerId>) -> Vec<Command> {
     let overdue = state.overdue(now.max(state.now())).next().map(|_| Command::StopOverdue(StopOverdue {}));
     overdue
@@ -43,8 +44,10 @@ pub fn due(state: &State, now: Millis, mut fresh_id: impl FnMut() -> Option<Runn
         .collect()
 }
 
-/// Each launch reads the project's file. No person is there to fix a broken one, so the last known limits apply.
-async fn with_file(files: &ProjectFiles, mut command: Command) -> Command {
+/// Adds the project's current settings file to a `FireSchedule` command, as a manual launch would read it.
+/// Nobody is present to fix a broken file, so the schedule then uses the file as it was when the schedule was
+/// created.
+async fn with_project_file(files: &ProjectFiles, mut command: Command) -> Command {
     if let Command::FireSchedule(fire) = &mut command
         && let Some(row) = files
             .raft
@@ -60,7 +63,8 @@ async fn with_file(files: &ProjectFiles, mut command: Command) -> Command {
     command
 }
 
-/// The next occurrence is computed from now: all occurrences missed in an outage fire once.
+/// Builds the command that fires `schedule`, if it is due. The next occurrence is computed from `now`, so a
+/// schedule that missed several in an outage fires only once.
 fn fire(
     schedule: &ScheduleRecord,
     now: Millis,

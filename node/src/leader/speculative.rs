@@ -1,6 +1,8 @@
-//! Places the runners of a launch in the same append and sync as the launch itself, so that a request needs one commit to reach its
-//! start instead of two. The placement speculates on the state right after the launch; apply checks every predicate again, and refused
-//! placements are left to the placement loop.
+//! Proposes a launch and the placement of its runners in one Raft append, so that the runners start after one
+//! disk sync instead of two.
+//!
+//! The placement is speculative: it is planned before the launch is applied. The state machine checks every
+//! placement again, and the leader's normal placement loop handles the runners whose placement it refuses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,21 +16,22 @@ use tokio::sync::Semaphore;
 use crate::leader::placement::PlacementCounters;
 use crate::propose::{may_pass, until_committed};
 
-/// Maximum speculative placements in flight: a second would not know the first one's hosts. Launches that arrive meanwhile are planned
-/// by the loop, many at a time, which suits a busy cluster.
-const GUESSES_MAX: usize = 1;
+/// Only one speculative placement may be in flight, because a second would not know which hosts the first has
+/// chosen. The placement loop plans the launches that arrive meanwhile in batches, which suits a busy
+/// cluster.
+const IN_FLIGHT_MAX: usize = 1;
 
 /// Proposes launches together with their placements.
 #[derive(Clone)]
 pub(crate) struct SpeculativePlacer {
     raft: Handle,
     counters: PlacementCounters,
-    turn: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl SpeculativePlacer {
     pub(crate) fn new(raft: Handle, counters: PlacementCounters) -> Self {
-        Self { raft, counters, turn: Arc::new(Semaphore::new(GUESSES_MAX)) }
+        Self { raft, counters, permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
     }
 
     /// Proposes the entry until its outcome is known; a launch goes with its placements, if they can be predicted. Only for entries that
@@ -37,20 +40,21 @@ impl SpeculativePlacer {
     /// # Errors
     /// As [`until_committed`].
     pub(crate) async fn propose(&self, entry: Entry, max_wait: Duration) -> Result<Applied, ProposeError> {
-        if let Some(outcome) = self.guess(&entry).await {
+        if let Some(outcome) = self.try_speculative(&entry).await {
             match outcome {
                 Err(error) if may_pass(&error) => {}
-                settled => return settled,
+                final_outcome => return final_outcome,
             }
         }
         until_committed(&self.raft, entry, max_wait).await
     }
 
-    /// One attempt with the placements right after the launch; `None` = there is nothing to predict.
-    async fn guess(&self, entry: &Entry) -> Option<Result<Applied, ProposeError>> {
+    /// Makes one attempt to propose a launch together with its placements. Returns `None`, having proposed
+    /// nothing, if the entry is no launch or cannot be placed speculatively now.
+    async fn try_speculative(&self, entry: &Entry) -> Option<Result<Applied, ProposeError>> {
         let Command::Launch(launch) = &entry.command else { return None };
-        let _turn = self.turn.try_acquire().ok()?;
-        // P4: both entries are evaluated at the time that they will carry.
+        let _permit = self.permits.try_acquire().ok()?;
+        // Plan with the timestamp that both entries will carry (rule P4 in docs/protocol.md).
         let entry = &Entry { at: self.raft.stamped(entry.at), ..entry.clone() };
         let assign = self.assign(launch, entry)?;
         let pair = self.raft.propose_speculative(entry.clone(), assign).await;
@@ -62,7 +66,8 @@ impl SpeculativePlacer {
         }))
     }
 
-    /// The entry that follows the launch: valid only in this node's own term (P7).
+    /// Builds the placement entry that follows the launch. It is valid only in this node's current term as
+    /// leader (rule P7).
     fn assign(&self, launch: &Launch, entry: &Entry) -> Option<Entry> {
         let leadership = *self.raft.leadership().borrow();
         let placements =
@@ -76,10 +81,11 @@ impl SpeculativePlacer {
     }
 }
 
-/// Where its runners would go; empty when some of them would have to wait, or the launch will be refused.
+/// Predicts a host for each runner of the launch. The result is empty if any runner would have to wait, or if
+/// the launch will be refused.
 pub fn placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> {
     let Some(project) = state.project(&launch.project) else { return Vec::new() };
-    let places = project.max_runners.saturating_sub(state.admitted(&launch.project)) as usize;
+    let free_quota = project.max_runners.saturating_sub(state.admitted(&launch.project)) as usize;
     let pinned = match launch.spec.host.as_str() {
         "" => None,
         host => match query::resolve_host(state, host) {
@@ -87,11 +93,11 @@ pub fn placements(state: &State, launch: &Launch, at: Millis) -> Vec<Placement> 
             Err(_) => return Vec::new(),
         },
     };
-    // The planner knows where the files of a session are.
-    if places < launch.ids.len() || launch.spec.session.as_ref().is_some_and(|session| session.resumes) {
+    // A resumed session is left to the placement loop, which knows which host has its files.
+    if free_quota < launch.ids.len() || launch.spec.session.as_ref().is_some_and(|session| session.resumes) {
         return Vec::new();
     }
-    // Only apply completes them.
+    // Placement constraints are incomplete until the state machine has applied the launch.
     if launch.spec.constraints.is_some() {
         return Vec::new();
     }

@@ -1,5 +1,7 @@
-//! The leader's time-driven work: trimming, within limits (P25, P26), and recording what may be trimmed. Proposes only when there is
-//! something to record or trim, so that an idle cluster writes nothing.
+//! The leader's loop that trims the replicated state: it deletes old events, ended runners and request ids
+//! (rules P25, P26 in docs/protocol.md). The loop also records how far events have been exported to Postgres
+//! and RabbitMQ, which decides which events may be deleted. It proposes nothing unless there is work, so an
+//! idle cluster writes nothing.
 
 use std::time::Instant;
 
@@ -12,7 +14,7 @@ use crate::history::progress_notes::ProgressNotes;
 use crate::leader::Term;
 use crate::leader::trimming::Trimming;
 
-/// The loop of one term.
+/// The task that runs for one term of this node as leader.
 pub(crate) struct Timers {
     term: Term,
     history: History,
@@ -29,7 +31,8 @@ impl Timers {
 
     /// Runs until the term ends.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        // Immediately: until the state knows a limit, unexported events may use all the space there is.
+        // Record the export limit at once. Until the state has it, events that are not yet exported can grow
+        // without bound.
         tokio::select! {
             () = stop.cancelled() => return,
             () = self.notes.look(&self.history, &self.term, false) => {}

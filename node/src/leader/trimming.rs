@@ -1,4 +1,6 @@
-//! Decides when to trim (P26), without I/O and without a clock.
+//! Decides when the leader trims the replicated state, that is, deletes old events, ended runners and request
+//! ids (rule P26 in docs/protocol.md). There is no I/O and no clock here, so the simulation runs the same
+//! code.
 
 use std::time::Duration;
 
@@ -7,41 +9,46 @@ use stratavore_model::command::Trim;
 
 use crate::leader::lease::Moment;
 
-/// Without pressure, trimming by age happens this often.
-const BY_AGE: Duration = Duration::from_secs(3600);
+/// The interval between trims in a cluster with little activity.
+const TRIM_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// This many entries bring enough events, ended runners and request ids to be worth a trim.
-const BY_ENTRIES: u64 = 20_000;
+/// A trim is also due after this many Raft entries.
+const ENTRIES_PER_TRIM: u64 = 20_000;
 
-/// The trims of one leader.
+/// Remembers the latest trim of one leader.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Trimming {
-    /// When it trimmed last, and at which applied index.
+    /// The time and the Raft index of the latest trim.
     last: Option<(Moment, u64)>,
 }
 
 impl Trimming {
     /// How often the limits are checked.
+    // RENAME: CHECK_INTERVAL
     pub const LOOK: Duration = Duration::from_secs(2);
 
-    /// Whether a trim is due: `applied` entries have led to `state`. True until everything is within its limits, since one entry removes
-    /// a bounded number of rows, and permanently false in an idle cluster.
+    /// Whether a trim is due, given `state` at the Raft index `applied`. One trim deletes a bounded number of
+    /// rows, so this stays true until every table is within its limit. In an idle cluster it then stays
+    /// false.
     #[must_use]
     pub fn is_due(&self, now: Moment, applied: u64, state: &State) -> bool {
         let Some((when, at)) = self.last else { return true };
-        let come = applied.saturating_sub(at);
-        let much = come >= BY_ENTRIES || (come > 0 && now.saturating_sub(when) >= BY_AGE);
-        much || Trim::is_due(state)
+        let new_entries = applied.saturating_sub(at);
+        let is_routine_due =
+            new_entries >= ENTRIES_PER_TRIM || (new_entries > 0 && now.saturating_sub(when) >= TRIM_INTERVAL);
+        is_routine_due || Trim::is_due(state)
     }
 
-    /// Time since the last trim, which limits deletion by age (P4).
+    /// The time since the last trim. The state machine uses it to limit deletion by age, so that a jump of
+    /// the wall clock cannot expire everything (rule P4).
     #[must_use]
     pub fn elapsed_ms(&self, now: Moment) -> u64 {
         let elapsed = self.last.map_or(Duration::ZERO, |(when, _)| now.saturating_sub(when));
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The trim that was decided at `now` was committed at `index`.
+    /// Records that the trim decided at `now` was committed at `index`.
+    // RENAME: record_trim
     pub const fn done(&mut self, now: Moment, index: u64) {
         self.last = Some((now, index));
     }
@@ -52,15 +59,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_trims_first_then_by_load_or_by_the_hour_and_never_without_news() {
+    fn a_trim_is_due_at_first_and_then_after_many_entries_or_an_hour_with_entries() {
         let (state, hour) = (State::new(), Duration::from_secs(3600));
         let mut trimming = Trimming::default();
         assert!(trimming.is_due(hour, 7, &state));
         assert_eq!(trimming.elapsed_ms(hour), 0);
         trimming.done(hour, 8);
-        assert!(!trimming.is_due(90 * hour, 8, &state), "nothing has come since");
-        assert!(!trimming.is_due(hour, 8 + BY_ENTRIES - 1, &state));
-        assert!(trimming.is_due(hour, 8 + BY_ENTRIES, &state));
+        assert!(!trimming.is_due(90 * hour, 8, &state), "no entry since the last trim");
+        assert!(!trimming.is_due(hour, 8 + ENTRIES_PER_TRIM - 1, &state));
+        assert!(trimming.is_due(hour, 8 + ENTRIES_PER_TRIM, &state));
         assert!(trimming.is_due(2 * hour, 9, &state));
         assert_eq!(trimming.elapsed_ms(2 * hour), 3_600_000);
     }

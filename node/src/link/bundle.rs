@@ -1,5 +1,9 @@
-//! Sends trust bundles to agents, which accept only the nodes of their last bundle (P18). Whenever a node joins, moves or leaves, this
-//! node's agents are told, as long as its applied state is known to be fresh (P17).
+//! Sends trust bundles to the agents that are connected to this node. A trust bundle lists the addresses and
+//! keys of the cluster's nodes, and an agent accepts only the nodes in its latest bundle (rule P18 in
+//! docs/protocol.md).
+//!
+//! This node sends a new bundle whenever a node joins, moves or leaves. It holds the bundle back while it is
+//! out of contact with the leader, because its own state may then be outdated (rule P17).
 
 use std::convert::Infallible;
 
@@ -12,7 +16,8 @@ use crate::changes;
 use crate::hosts::welcome;
 use crate::link::hub::Hub;
 
-/// A bundle's content: the nodes' addresses, and every key, including those that backups hold.
+/// The addresses of the nodes and all registered node keys, including the keys stored in backups for use
+/// after a restore.
 type Bundle = (Vec<(NodeId, NodeAddresses)>, Vec<v1::TrustedNode>);
 
 fn bundle(state: &State) -> Bundle {
@@ -20,28 +25,28 @@ fn bundle(state: &State) -> Bundle {
     (present.map(|node| (node.id, node.addresses.clone())).collect(), welcome::trusted(state))
 }
 
-/// Watches the nodes.
+/// The task that sends a new bundle when the set of nodes changes.
 pub(crate) struct TrustUpdates {
     pub(crate) raft: Handle,
     pub(crate) hub: Hub,
 }
 
 impl TrustUpdates {
-    /// Runs until cancelled. A link that begins meanwhile gets the bundle in its welcome, and every later one.
+    /// Runs until cancelled. An agent that connects later gets the current bundle in its `Welcome` message.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut applied = self.raft.applied();
-        let mut told = self.raft.read(bundle);
+        let mut last_sent = self.raft.read(bundle);
         while changes::next(&mut applied, &stop).await {
-            let now = self.raft.read(bundle);
-            if now != told && self.raft.is_fresh() {
-                self.tell();
-                told = now;
+            let current = self.raft.read(bundle);
+            if current != last_sent && self.raft.is_fresh() {
+                self.send_to_agents();
+                last_sent = current;
             }
         }
         Ok(())
     }
 
-    fn tell(&self) {
+    fn send_to_agents(&self) {
         let trusted = self.raft.read(welcome::trusted);
         for link in self.hub.all() {
             let nodes = self.raft.read(|state| welcome::gateways(state, link.host()));

@@ -1,7 +1,9 @@
-//! Certificates, issued from the replicated CAs for keys that the registry holds.
+//! Issues certificates for public keys that are registered in the replicated state. The cluster's CAs and
+//! their private keys are part of that state, so any node can issue.
 //!
-//! Node certificates establish whom others may trust, so a node has one from each CA. A host's or a person's certificate only carries
-//! the key: its issuer is irrelevant.
+//! The cluster gets a new CA when a node is removed. A peer may know only an older CA, so each node has one
+//! certificate from every CA. Hosts and users are admitted by their registered key, so it does not matter
+//! which CA signed their certificates.
 
 use std::net::IpAddr;
 
@@ -29,7 +31,8 @@ pub(crate) enum IssueError {
     Ca(#[source] stratavore_certs::Error),
     #[error("this node has no cluster state yet")]
     NoCluster,
-    /// P17: this node's registry may be stale.
+    /// This node is out of contact with the leader, so its list of registered keys may be outdated (rule P17
+    /// in docs/protocol.md).
     #[error("this node has lost touch with the rest of the cluster")]
     Stale,
 }
@@ -40,7 +43,7 @@ pub(crate) struct Issued {
     pub(crate) ca_der: Vec<u8>,
 }
 
-/// Issues from the applied state's CAs.
+/// Issues certificates with the CAs in this node's applied state.
 #[derive(Clone)]
 pub(crate) struct Issuer {
     raft: Handle,
@@ -51,7 +54,8 @@ impl Issuer {
         Self { raft }
     }
 
-    /// For the local node: its own state decides whether its key is registered, without asking any other node. None when it is not.
+    /// Issues this node's own certificates without asking another node. Returns `None` if the local state
+    /// does not have `key` registered for `node`.
     ///
     /// # Errors
     /// A CA in state does not work, which is a bug.
@@ -69,7 +73,8 @@ impl Issuer {
         cluster.map(|cluster| of_node(&cluster, node, key, names, self.now_s())).transpose()
     }
 
-    /// A joiner's certificate, for a key that is registered for `actor`: issued by the current CA, which the joiner's token pins.
+    /// Issues the first certificate of a node, host or user that is joining. The current CA signs it, because
+    /// the join token contains that CA's hash. `key` must already be registered for `actor`.
     ///
     /// # Errors
     /// The CA in state does not work, which is a bug.
@@ -82,10 +87,12 @@ impl Issuer {
         self.certify(actor, key, names, ClusterRecord::present_ca)
     }
 
-    /// Another certificate for a host or a person: issued by the first CA, since programs of the first release know no other.
+    /// Renews the certificate of a host or user. The cluster's first CA signs it, because programs of the
+    /// first release know no other CA.
     ///
     /// # Errors
     /// As [`Issuer::issue`].
+    // RENAME: reissue
     pub(crate) fn issue_again(&self, actor: &Actor, key: &PublicKey) -> Result<Issued, IssueError> {
         self.certify(actor, key, &[], ClusterRecord::first_ca)
     }
@@ -95,13 +102,13 @@ impl Issuer {
         actor: &Actor,
         key: &PublicKey,
         names: &[String],
-        by: fn(&ClusterRecord) -> (&[u8], &SecretBytes),
+        select_ca: fn(&ClusterRecord) -> (&[u8], &SecretBytes),
     ) -> Result<Issued, IssueError> {
         if !self.raft.is_fresh() {
             return Err(IssueError::Stale);
         }
         let cluster = self.raft.read(|state| state.cluster().cloned()).ok_or(IssueError::NoCluster)?;
-        let (ca_cert, ca_key) = by(&cluster);
+        let (ca_cert, ca_key) = select_ca(&cluster);
         let identity = convert::identity::identity(cluster.id, actor).ok_or(IssueError::NoCluster)?;
         let ca = Ca::from_parts(ca_cert, ca_key.reveal()).map_err(IssueError::Ca)?;
         let validity = Validity::for_identity(&identity, self.now_s());
@@ -113,12 +120,13 @@ impl Issuer {
         self.raft.stamped(id::now()).0 / 1000
     }
 
-    /// A further key for an agent: registered first, then certified.
-    async fn renew(&self, actor: Actor, present: SpkiHash, csr_der: &[u8]) -> Result<Issued, IssueError> {
+    /// Registers the key in an agent's certificate request, if it is not `current_key`, and then issues a
+    /// certificate for it.
+    async fn renew(&self, actor: Actor, current_key: SpkiHash, csr_der: &[u8]) -> Result<Issued, IssueError> {
         let key = PublicKey::from_csr(csr_der).map_err(IssueError::Request)?;
         let new = key.hash().0;
-        if new != present {
-            let command = Command::RegisterKey(RegisterKey { present, new });
+        if new != current_key {
+            let command = Command::RegisterKey(RegisterKey { present: current_key, new });
             let entry = Entry { actor: actor.clone(), request_id: None, at: id::now(), term: None, command };
             self.raft.propose(entry).await?.reply.into_result().map(drop::<Reply>)?;
         }
@@ -127,9 +135,14 @@ impl Issuer {
     }
 
     /// Answers an agent's request for a new certificate.
-    pub(crate) async fn answer(&self, link: &LinkHandle, present: SpkiHash, request: v1::CertificateRequest) {
+    pub(crate) async fn answer(
+        &self,
+        link: &LinkHandle,
+        current_key: SpkiHash,
+        request: v1::CertificateRequest,
+    ) {
         let host = link.host();
-        let response = match self.renew(Actor::Host(host), present, &request.csr_der).await {
+        let response = match self.renew(Actor::Host(host), current_key, &request.csr_der).await {
             Ok(issued) => v1::CertificateResponse {
                 certificate_der: issued.certificate_der.into(),
                 ca_der: issued.ca_der.into(),
@@ -144,10 +157,12 @@ impl Issuer {
     }
 }
 
-/// The credentials that `node` presents: its key, certified by every CA that the cluster has had.
+/// Builds the credentials that `node` presents: its key, with a certificate from every CA that the cluster
+/// has had.
 ///
 /// # Errors
 /// A CA does not work, which is a bug.
+// RENAME: node_credentials
 pub(crate) fn of_node(
     cluster: &ClusterRecord,
     node: NodeId,
@@ -168,7 +183,8 @@ pub(crate) fn of_node(
     Ok(present.with_former(all.collect::<Result<_, _>>()?))
 }
 
-/// The names that a third-party client may check in a node's certificate: the hosts of its addresses.
+/// The DNS names and IP addresses to put into a node's certificate, so that third-party TLS clients can
+/// verify its host name.
 pub(crate) fn server_names(advertised: &str) -> Vec<String> {
     let mut names = vec![advertised.to_owned()];
     if advertised.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {

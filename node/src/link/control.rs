@@ -1,4 +1,7 @@
-//! One agent's control stream: one reader and one writer for as long as the connection lives.
+//! Serves an agent's control stream, the QUIC stream that carries its reports, lease renewals and
+//! instructions. This code takes over after the agent's first message, the hello, has been committed to the
+//! Raft log, and runs until the connection ends. Such an established connection is called a link, and the
+//! `Hub` is this node's table of links.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,24 +22,28 @@ use crate::link::ingest::IngestHandle;
 use crate::link::{CLOSE_TIMEOUT, close};
 use crate::peer::renewals::RenewalHandle;
 
-/// Control frames overtake terminal bytes on the same connection.
+/// QUIC sends control frames before terminal data on the same connection.
 const CONTROL_PRIORITY: i32 = 10;
 
-/// Frames written with one system call when several are waiting.
+/// The most queued frames that are combined into one write.
 const WRITE_BATCH: usize = 64;
 
-/// An agent whose hello is committed.
+/// An agent whose hello has been committed. `host_epoch` identifies the period for which the cluster has
+/// admitted the host.
+// RENAME: AcceptedAgent
 pub(crate) struct Greeted {
     pub(crate) host: HostId,
     pub(crate) peer: Peer,
     pub(crate) connection: u64,
     pub(crate) host_epoch: Epoch,
-    /// The epochs that the hello listed as started: these need no new start request.
+    /// The runner starts (runner and epoch) that the hello listed. The agent needs no new start request for
+    /// them.
+    // RENAME: known_starts
     pub(crate) known: BTreeSet<(RunnerId, Epoch)>,
     pub(crate) acknowledged: Vec<ObservedKey>,
 }
 
-/// Where an agent's messages go.
+/// The parts of the node that handle messages from agents.
 pub(crate) struct Upstream {
     pub(crate) ingest: IngestHandle,
     pub(crate) renewals: RenewalHandle,
@@ -44,26 +51,27 @@ pub(crate) struct Upstream {
     pub(crate) counted: Counted,
 }
 
-/// A greeted agent.
+/// An established connection to an agent, ready to be served.
 pub(crate) struct AgentLink {
     pub(crate) quic: quinn::Connection,
     pub(crate) send: quinn::SendStream,
     pub(crate) reader: FrameReader<quinn::RecvStream>,
     pub(crate) greeted: Greeted,
+    // RENAME: registration
     pub(crate) place: ConnectionPlace,
     pub(crate) hub: Hub,
 }
 
 /// Data that is constant for one connection of an agent.
 struct Agent {
-    /// The key it authenticated with.
-    present: [u8; 32],
+    /// The hash of the public key with which the agent authenticated.
+    key_hash: [u8; 32],
     host_epoch: Epoch,
 }
 
-/// How a link came to its end.
-enum End {
-    /// From this side.
+/// Why a link ended.
+enum LinkEnd {
+    /// This node closed the link.
     Cut(Cut),
     /// The agent closed, or the connection broke.
     Gone(String),
@@ -73,7 +81,7 @@ enum End {
 
 impl AgentLink {
     /// Serves the agent until either side ends it.
-    pub(crate) async fn run(self, dispatch: &DispatchHandle, up: Upstream, stop: &CancellationToken) {
+    pub(crate) async fn run(self, dispatch: &DispatchHandle, upstream: Upstream, stop: &CancellationToken) {
         let Self { quic, send, mut reader, greeted, place, hub } = self;
         let (handle, queue) = hub.link(greeted.host, greeted.connection, quic.clone());
         if !hub.enter(&handle) {
@@ -90,19 +98,19 @@ impl AgentLink {
         };
         dispatch.connected(connected).await;
         tracing::info!(%host, address = %quic.remote_address(), "agent connected");
-        let agent = Agent { present: greeted.peer.spki, host_epoch: greeted.host_epoch };
+        let agent = Agent { key_hash: greeted.peer.spki, host_epoch: greeted.host_epoch };
         let mut writer = Writer { send, queue, bytes: BytesMut::new() };
         let end = tokio::select! {
-            end = read_loop(&mut reader, &handle, &agent, &up) => end,
+            end = read_loop(&mut reader, &handle, &agent, &upstream) => end,
             end = writer.run() => end,
-            cut = handle.was_cut() => End::Cut(cut),
-            () = place.token().cancelled() => End::Cut(Cut::Removed),
-            () = stop.cancelled() => End::Cut(Cut::Stopping),
+            cut = handle.was_cut() => LinkEnd::Cut(cut),
+            () = place.token().cancelled() => LinkEnd::Cut(Cut::Removed),
+            () = stop.cancelled() => LinkEnd::Cut(Cut::Stopping),
         };
-        // From here on nothing new is queued: the hub has forgotten the link.
+        // Remove the link from the hub first, so that other tasks stop queueing frames for it.
         hub.leave(&handle);
         dispatch.disconnected(&handle).await;
-        Box::pin(farewell(&quic, &mut writer, end, host)).await;
+        Box::pin(close_connection(&quic, &mut writer, end, host)).await;
     }
 }
 
@@ -110,30 +118,31 @@ async fn read_loop(
     reader: &mut FrameReader<quinn::RecvStream>,
     handle: &LinkHandle,
     agent: &Agent,
-    up: &Upstream,
-) -> End {
+    upstream: &Upstream,
+) -> LinkEnd {
     loop {
         let message = match reader.next::<AgentMessage>().await {
             Ok(Some(AgentMessage { message: Some(message) })) => message,
             // A newer agent's message that this version does not know.
             Ok(Some(AgentMessage { message: None })) => continue,
-            Ok(None) => return End::Gone("agent closed the control stream".to_owned()),
-            Err(FrameError::Io(error)) => return End::Gone(error.to_string()),
-            Err(FrameError::Truncated) => return End::Gone("connection ended inside a frame".to_owned()),
-            Err(error) => return End::Protocol(error.to_string()),
+            Ok(None) => return LinkEnd::Gone("agent closed the control stream".to_owned()),
+            Err(FrameError::Io(error)) => return LinkEnd::Gone(error.to_string()),
+            Err(FrameError::Truncated) => return LinkEnd::Gone("connection ended inside a frame".to_owned()),
+            Err(error) => return LinkEnd::Protocol(error.to_string()),
         };
         match message {
-            agent_message::Message::Hello(_) => return End::Protocol("second hello".to_owned()),
-            agent_message::Message::Renewal(renewal) => up.renewals.submit(handle, renewal),
+            agent_message::Message::Hello(_) => return LinkEnd::Protocol("second hello".to_owned()),
+            agent_message::Message::Renewal(renewal) => upstream.renewals.submit(handle, renewal),
             agent_message::Message::Observed(observed) => {
-                up.ingest.submit(handle, agent.host_epoch, observed).await
+                upstream.ingest.submit(handle, agent.host_epoch, observed).await
             }
-            // Boxed: it happens once in weeks, and is larger than everything else that a link's task holds.
+            // Boxed because this future is needed only once in weeks, and would otherwise set the size of
+            // every link's task.
             agent_message::Message::Certificate(request) => {
-                Box::pin(up.issuer.answer(handle, agent.present, request)).await;
+                Box::pin(upstream.issuer.answer(handle, agent.key_hash, request)).await;
             }
             agent_message::Message::Load(load) => {
-                up.counted.heartbeat(Duration::from_micros(load.last_rtt_us));
+                upstream.counted.heartbeat(Duration::from_micros(load.last_rtt_us));
                 handle.report_load(load);
             }
         }
@@ -149,12 +158,12 @@ struct Writer {
 }
 
 impl Writer {
-    /// Cancel-safe.
-    async fn run(&mut self) -> End {
+    /// Writes queued frames until the link ends. Cancel-safe.
+    async fn run(&mut self) -> LinkEnd {
         let mut batch = Vec::new();
         loop {
             if self.queue.recv_many(&mut batch, WRITE_BATCH).await == 0 {
-                return End::Cut(Cut::Stopping);
+                return LinkEnd::Cut(Cut::Stopping);
             }
             if let Err(end) = self.encode(&mut batch) {
                 return end;
@@ -162,27 +171,30 @@ impl Writer {
             if let Err(end) = self.flush().await {
                 return end;
             }
-            // An idle link holds no buffer: the welcome alone had allocated kilobytes.
+            // Free the buffer so that idle links use little memory. The `Welcome` message alone takes
+            // kilobytes.
             self.bytes = BytesMut::new();
         }
     }
 
-    fn encode(&mut self, batch: &mut Vec<Frame>) -> Result<(), End> {
+    fn encode(&mut self, batch: &mut Vec<Frame>) -> Result<(), LinkEnd> {
         for message in batch.drain(..) {
-            frame::encode(&*message, &mut self.bytes).map_err(|error| End::Protocol(error.to_string()))?;
+            frame::encode(&*message, &mut self.bytes)
+                .map_err(|error| LinkEnd::Protocol(error.to_string()))?;
         }
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), End> {
+    async fn flush(&mut self) -> Result<(), LinkEnd> {
         while !self.bytes.is_empty() {
-            let written = self.send.write(&self.bytes).await.map_err(|error| End::Gone(error.to_string()))?;
+            let written =
+                self.send.write(&self.bytes).await.map_err(|error| LinkEnd::Gone(error.to_string()))?;
             self.bytes.advance(written);
         }
         Ok(())
     }
 
-    /// Everything that is queued, then `last`, then the end of the stream.
+    /// Writes all queued frames, then `last`, and ends the stream.
     async fn finish(&mut self, last: Option<node_message::Message>) {
         let mut batch = Vec::new();
         while let Ok(message) = self.queue.try_recv() {
@@ -195,27 +207,28 @@ impl Writer {
     }
 }
 
-/// Sends the reason, if the agent still listens, and closes.
-async fn farewell(quic: &quinn::Connection, writer: &mut Writer, end: End, host: HostId) {
+/// Closes the connection. If this node ended the link, it first sends the agent the reason.
+async fn close_connection(quic: &quinn::Connection, writer: &mut Writer, end: LinkEnd, host: HostId) {
     let (code, last) = match end {
-        End::Gone(reason) => {
+        LinkEnd::Gone(reason) => {
             tracing::info!(%host, %reason, "agent gone");
             quic.close(close::ENDED.into(), b"");
             return;
         }
-        End::Protocol(reason) => {
+        LinkEnd::Protocol(reason) => {
             tracing::warn!(%host, %reason, "agent broke the protocol, its connection is closed");
             quic.close(close::PROTOCOL.into(), reason.as_bytes());
             return;
         }
-        End::Cut(cut) => last_words(cut),
+        LinkEnd::Cut(cut) => close_notice(cut),
     };
     tracing::info!(%host, code, "agent's connection is closed from this side");
     tokio::time::timeout(CLOSE_TIMEOUT, writer.finish(last)).await.ok();
     quic.close(code.into(), b"");
 }
 
-fn last_words(cut: Cut) -> (u32, Option<node_message::Message>) {
+/// The QUIC close code and the final message for each reason to close a link.
+fn close_notice(cut: Cut) -> (u32, Option<node_message::Message>) {
     let go_away = |code: &str, reason: &str| {
         let (reason, code) = (reason.to_owned(), code.to_owned());
         Some(node_message::Message::GoAway(v1::GoAway { reason, code }))

@@ -1,8 +1,9 @@
-//! quinn's runtime for a node's endpoint: the driver, which empties the socket, has a thread to itself.
+//! A quinn runtime that runs the endpoint's driver, the task that reads the UDP socket, on a dedicated
+//! thread.
 //!
-//! As one task among others the driver would get fifty microseconds per turn, and its turn comes only after every ready handshake has
-//! had its own of several hundred. When thousands of agents move over at once, the socket's buffer then fills faster than it is emptied,
-//! and each datagram that the kernel drops costs its agent a timeout.
+//! On the shared runtime the driver would read for 50 microseconds at a time, and then wait behind every
+//! ready handshake, each of which takes several hundred microseconds. When thousands of agents reconnect at
+//! once, the socket's buffer would overflow, and each dropped datagram would cost an agent a timeout.
 
 use std::fmt;
 use std::io;
@@ -14,14 +15,16 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// For one endpoint.
+/// The runtime of one endpoint.
+// RENAME: DriverThreadRuntime
 pub(super) struct OwnThread {
     /// The thread's own reactor, where the socket is registered.
     reactor: Handle,
-    /// Takes the endpoint's driver; connections run on the caller's runtime.
-    driver: Mutex<Option<oneshot::Sender<Work>>>,
+    /// Passes the endpoint's driver to the thread. All later tasks, which serve connections, run on the
+    /// caller's runtime.
+    driver: Mutex<Option<oneshot::Sender<Task>>>,
 }
 
 impl fmt::Debug for OwnThread {
@@ -38,7 +41,7 @@ impl OwnThread {
     pub(super) fn new() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_io().build()?;
         let reactor = runtime.handle().clone();
-        let (sender, driver) = oneshot::channel::<Work>();
+        let (sender, driver) = oneshot::channel::<Task>();
         std::thread::Builder::new().name("quic".to_owned()).spawn(move || {
             if let Ok(driver) = driver.blocking_recv() {
                 runtime.block_on(driver);
@@ -53,12 +56,12 @@ impl Runtime for OwnThread {
         TokioRuntime.new_timer(at)
     }
 
-    /// An endpoint's first task is its driver.
-    fn spawn(&self, work: Work) {
+    /// quinn spawns the endpoint's driver first, so the first task goes to the dedicated thread.
+    fn spawn(&self, task: Task) {
         match self.driver.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // The thread waits only for this, so it is still there.
-            Some(driver) => drop(driver.send(work)),
-            None => TokioRuntime.spawn(work),
+            // The send cannot fail, because the thread is blocked waiting for it.
+            Some(driver) => drop(driver.send(task)),
+            None => TokioRuntime.spawn(task),
         }
     }
 
@@ -78,7 +81,7 @@ mod tests {
     use super::*;
     use crate::link::reset;
 
-    /// Far above what an answer takes; a test that reaches it has failed.
+    /// Much longer than a reply takes, so that only a failing test reaches it.
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
@@ -89,10 +92,10 @@ mod tests {
         let endpoint = Endpoint::new(reset::endpoint_config(b"secret"), None, socket, runtime).unwrap();
         // A packet of an unknown connection is answered with a reset. This runtime has one thread, which is blocked here until the
         // answer has come.
-        let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-        stranger.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stranger.send_to(&[0x40; 100], at).unwrap();
-        assert!(stranger.recv(&mut [0; 100]).unwrap() < 100);
+        let client = UdpSocket::bind("127.0.0.1:0").unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
+        client.send_to(&[0x40; 100], at).unwrap();
+        assert!(client.recv(&mut [0; 100]).unwrap() < 100);
         drop(endpoint);
     }
 }

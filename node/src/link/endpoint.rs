@@ -1,4 +1,6 @@
-//! The QUIC endpoint: transport limits, and an accept loop that a handshake storm cannot turn against connected agents.
+//! The QUIC endpoint to which agents connect: its transport settings and its accept loop. The loop limits
+//! concurrent handshakes, so that a flood of new connections cannot starve the agents that are already
+//! connected.
 
 use std::convert::Infallible;
 use std::net::{SocketAddr, UdpSocket};
@@ -19,30 +21,38 @@ use crate::server::tasks::{TaskKind, Tasks};
 
 /// quinn processes a first packet under the endpoint's lock: more concurrent handshakes would stall connected agents.
 const HANDSHAKES_MAX: usize = 64;
-/// Above this, an address must be validated by a Retry before a handshake begins.
+/// With more handshakes than this in progress, a client must first prove its address by answering a QUIC
+/// Retry packet.
 const HANDSHAKES_UNVALIDATED_MAX: usize = 32;
-/// Validated addresses that are waiting for a handshake or in one, so that a dead node's agents move over one by one instead of being
-/// turned away into their back-off. Each holds a packet or two.
+/// The most connections that may be queued for a handshake or in one. When another node dies, its agents
+/// queue here instead of being refused and backing off. Each queued connection holds a packet or two.
 const WAITING_MAX: usize = 4096;
-/// Shorter than an agent's handshake timeout: if more arrive than are admitted in this time, the rest retry after their back-off.
-const TURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A handshake that takes longer continues, but the next one gets its turn: a peer that stalls midway keeps no one out.
-const TURN: Duration = Duration::from_secs(1);
-/// Streams that one agent may open: control, and calls about sessions. QUIC allocates a table for all of them per agent.
+/// How long a connection may be queued. This is shorter than the agent's handshake timeout, so the agent gets
+/// a refusal and retries after its back-off.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long one handshake counts against `HANDSHAKES_MAX`. A slower one continues but frees its permit, so
+/// that a stalled peer cannot block others.
+const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
+/// The most streams that one agent may have open: the control stream and its calls about sessions. QUIC
+/// preallocates a table of this size per agent.
 const OPENED_BY_AGENT_MAX: u32 = 8;
-/// Applies in both directions: to output that viewers do not read, and to input that runners do not read.
+/// The flow control window of a connection. It bounds both terminal output that viewers have not read and
+/// input that runners have not read.
 const CONNECTION_WINDOW_BYTES: u32 = window::of_connection(window::AGENT_STREAMS_MAX + OPENED_BY_AGENT_MAX);
-/// Same as the agents': what Ethernet carries, in two probes.
+/// The largest UDP payload that Ethernet carries. With `MTU_STEP`, MTU discovery reaches it in two probes.
+/// Agents use the same values.
 const MTU_MAX: u16 = 1452;
 const MTU_STEP: u16 = 126;
-/// Estimate before the first measurement, same as the agents'. QUIC's default of 333 ms makes a lost handshake datagram cost a second.
+/// The round-trip time assumed before the first measurement; agents use the same value. QUIC's default of 333
+/// ms makes a lost handshake datagram cost a second.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
-/// Three keep-alives of the agent (15 s each) may be lost.
+/// Three times the agent's keep-alive interval of 15 s.
 const IDLE_TIMEOUT_MS: u32 = 45_000;
 /// How long closing connections may take to send their close frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where agents connect.
+/// The endpoint that accepts agents' connections.
+// RENAME: AgentEndpoint
 pub(crate) struct Link {
     endpoint: Endpoint,
     handshaker: Arc<Handshaker>,
@@ -50,7 +60,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Takes the bound socket over. `secret`: see [`reset::endpoint_config`].
+    /// Creates the endpoint on a bound socket. The key for stateless resets is derived from `secret`; see
+    /// [`reset::endpoint_config`].
     ///
     /// # Errors
     /// The TLS configuration does not suit QUIC, or the socket is unusable.
@@ -78,7 +89,7 @@ impl Link {
 
     async fn run(self, mut tls: watch::Receiver<Arc<rustls::ServerConfig>>) -> Result<(), Infallible> {
         let stop = self.tasks.token().clone();
-        let places = HandshakeLimits {
+        let limits = HandshakeLimits {
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
         };
@@ -87,12 +98,12 @@ impl Link {
                 () = stop.cancelled() => break,
                 Ok(()) = tls.changed() => self.reconfigure(tls.borrow_and_update().clone()),
                 incoming = self.endpoint.accept() => match incoming {
-                    Some(incoming) => self.admit(incoming, &places),
+                    Some(incoming) => self.admit(incoming, &limits),
                     None => break,
                 },
             }
         }
-        // Links close on their own; this only stops new connections.
+        // Open connections watch the stop token themselves; this only refuses new ones.
         self.endpoint.set_server_config(None);
         Ok(())
     }
@@ -104,27 +115,27 @@ impl Link {
         }
     }
 
-    fn admit(&self, incoming: Incoming, places: &HandshakeLimits) {
+    fn admit(&self, incoming: Incoming, limits: &HandshakeLimits) {
         let address = incoming.remote_address();
-        let crowded = places.handshakes.available_permits() < HANDSHAKES_MAX - HANDSHAKES_UNVALIDATED_MAX;
-        if crowded && !incoming.remote_address_validated() {
+        let is_busy = limits.handshakes.available_permits() < HANDSHAKES_MAX - HANDSHAKES_UNVALIDATED_MAX;
+        if is_busy && !incoming.remote_address_validated() {
             // Fails only for validated addresses, which this one is not.
             incoming.retry().ok();
             return;
         }
-        let Ok(waiting) = places.waiting.clone().try_acquire_owned() else {
+        let Ok(waiting) = limits.waiting.clone().try_acquire_owned() else {
             tracing::debug!(%address, "too many handshakes, agent refused for now");
             incoming.refuse();
             return;
         };
-        let (handshaker, handshakes) = (self.handshaker.clone(), places.handshakes.clone());
+        let (handshaker, handshakes) = (self.handshaker.clone(), limits.handshakes.clone());
         self.tasks.spawn_infallible(TaskKind::AgentLink, async move {
-            let Ok(Ok(place)) = tokio::time::timeout(TURN_TIMEOUT, handshakes.acquire_owned()).await else {
+            let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, handshakes.acquire_owned()).await else {
                 tracing::debug!(%address, "the handshake queue timed out, agent refused for now");
                 incoming.refuse();
                 return;
             };
-            let connected = connect(incoming, address, place).await;
+            let connected = connect(incoming, address, permit).await;
             drop(waiting);
             if let Some(quic) = connected {
                 handshaker.greet(quic).await;
@@ -132,7 +143,8 @@ impl Link {
         });
     }
 
-    /// The endpoint, to wait for the last close frames at the end.
+    /// Returns a handle with which shutdown can wait until the close frames are sent.
+    // RENAME: close_waiter
     pub(crate) fn farewell(&self) -> CloseWaiter {
         CloseWaiter { endpoint: self.endpoint.clone() }
     }
@@ -144,13 +156,13 @@ struct HandshakeLimits {
     waiting: Arc<Semaphore>,
 }
 
-/// Waits until agents have been told.
+/// Closes the endpoint at shutdown, and waits until the agents have been notified.
 pub(crate) struct CloseWaiter {
     endpoint: Endpoint,
 }
 
 impl CloseWaiter {
-    /// Closes what is left and gives the close frames a moment.
+    /// Closes all remaining connections and waits up to `CLOSE_TIMEOUT` for that to finish.
     pub(crate) async fn wait(&self) {
         self.endpoint.close(VarInt::from_u32(super::close::STOPPING), b"node stopping");
         tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await.ok();
@@ -160,14 +172,14 @@ impl CloseWaiter {
 async fn connect(
     incoming: Incoming,
     address: SocketAddr,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> Option<quinn::Connection> {
     let mut connecting =
         incoming.accept().map_err(|error| tracing::debug!(%address, %error, "agent not accepted")).ok()?;
-    let in_turn = tokio::time::timeout(TURN, &mut connecting).await;
-    drop(place);
-    let connected = match in_turn {
-        Err(_) => tokio::time::timeout(HANDSHAKE_TIMEOUT - TURN, connecting).await,
+    let first_wait = tokio::time::timeout(PERMIT_HOLD_MAX, &mut connecting).await;
+    drop(permit);
+    let connected = match first_wait {
+        Err(_) => tokio::time::timeout(HANDSHAKE_TIMEOUT - PERMIT_HOLD_MAX, connecting).await,
         connected => connected,
     };
     match connected {

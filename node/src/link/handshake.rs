@@ -1,5 +1,9 @@
-//! The handshake from Hello to Welcome: identifies the agent, checks that this cluster can accept it, and commits it to the replicated
-//! state.
+//! Handles a new QUIC connection from an agent. The agent sends a `Hello`; this node checks it, commits it to
+//! the Raft log, and then either refuses the agent or serves the connection as that host's *link* until it
+//! ends.
+//!
+//! Committing the hello gives the host its *host epoch*, which identifies the period for which the cluster
+//! has admitted it.
 
 use stratavore_model::{Actor, Epoch, HostId, NodeId, ObservedKey};
 use stratavore_proto::frame::{self, FrameReader};
@@ -21,10 +25,11 @@ use crate::link::{HELLO_TIMEOUT, LINKS_MAX, close};
 use crate::peer::renewals::RenewalHandle;
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// Longest version and boot id texts that are taken into state; ours are 5 and 36 characters.
+/// The longest version string or boot id that is stored in the replicated state. Real ones have 5 and 36
+/// characters.
 const TEXT_BYTES_MAX: usize = 128;
 
-/// Everything a new connection needs to become a link.
+/// The parts of the node that are needed to accept and serve an agent.
 pub(crate) struct Handshaker {
     pub(crate) node: NodeId,
     pub(crate) raft: Handle,
@@ -41,7 +46,8 @@ pub(crate) struct Handshaker {
 }
 
 impl Handshaker {
-    /// From a QUIC connection to a link, until the link ends.
+    /// Performs the handshake and, if it succeeds, serves the agent until the connection ends.
+    // RENAME: serve_connection
     pub(crate) async fn greet(&self, quic: quinn::Connection) {
         let address = quic.remote_address();
         let Some(peer) = peer_of(&quic) else {
@@ -58,31 +64,33 @@ impl Handshaker {
             return;
         };
         let (mut send, mut reader) = (send, FrameReader::new(recv));
-        // Boxed, and freed when done: the link's task stays as large as its largest step for its whole lifetime.
-        match Box::pin(self.welcome(&peer, &quic, &mut reader)).await {
+        // Boxed so that its memory is freed afterwards. An unboxed future would enlarge this task for as long
+        // as the agent stays connected.
+        match Box::pin(self.accept_hello(&peer, &quic, &mut reader)).await {
             Ok(greeted) => {
-                let up = Upstream {
+                let upstream = Upstream {
                     ingest: self.ingest.clone(),
                     renewals: self.renewals.clone(),
                     issuer: self.issuer.clone(),
                     counted: self.counted.clone(),
                 };
-                // A task of its own: renewals must not wait behind a checkpoint.
+                // Session calls get their own task, so that lease renewals do not wait behind a checkpoint
+                // upload.
                 self.tasks.spawn_infallible(
                     TaskKind::Sessions,
                     self.sessions.clone().serve(greeted.host, quic.clone()),
                 );
                 let link = AgentLink { quic, send, reader, greeted, place, hub: self.hub.clone() };
-                link.run(&self.dispatch, up, self.tasks.token()).await;
+                link.run(&self.dispatch, upstream, self.tasks.token()).await;
             }
             Err(refusal) => {
                 tracing::info!(%address, peer = %peer.actor, %refusal, "agent refused");
-                say(&mut send, &quic, refusal).await;
+                send_refusal(&mut send, &quic, refusal).await;
             }
         }
     }
 
-    async fn welcome(
+    async fn accept_hello(
         &self,
         peer: &Peer,
         quic: &quinn::Connection,
@@ -96,11 +104,11 @@ impl Handshaker {
         let known = known(&hello);
         let connection = hello.connection;
         tracing::debug!(%host, connection, address = %quic.remote_address(), "hello");
-        let (host_epoch, acknowledged) = self.connect(host, hello).await?;
+        let (host_epoch, acknowledged) = self.commit_hello(host, hello).await?;
         Ok(Greeted { host, peer: peer.clone(), connection, host_epoch, known, acknowledged })
     }
 
-    /// What can be refused without asking the state machine.
+    /// Makes the checks that need no Raft proposal.
     fn check(&self, host: HostId, hello: &v1::Hello) -> Result<(), Refusal> {
         if hello.host_id != host.as_str() {
             return Err(Refusal::said_as("identity", "the hello names another host than the certificate"));
@@ -121,12 +129,18 @@ impl Handshaker {
         self.raft.read(|state| check_cluster(state, hello))
     }
 
-    /// Commits the hello: the host's epoch (P3), its facts and its full list.
-    async fn connect(&self, host: HostId, hello: v1::Hello) -> Result<(Epoch, Vec<ObservedKey>), Refusal> {
+    /// Commits the hello, which describes the host and lists all its runners. Returns the host epoch (rule P3
+    /// in docs/protocol.md) and the runner reports that are now committed.
+    async fn commit_hello(
+        &self,
+        host: HostId,
+        hello: v1::Hello,
+    ) -> Result<(Epoch, Vec<ObservedKey>), Refusal> {
         let seen = hello.seen.map(id::epoch_of);
         let entry = hello_entry(host, self.node, hello, id::now());
         let applied = self.raft.propose(entry).await.map_err(|error| not_committed(&error))?;
-        // Everything committed earlier has a lower index than this entry.
+        // Everything committed before the hello has a lower index than the hello. If the agent has seen a
+        // higher index, this cluster has lost committed entries.
         if let Some(seen) = seen.filter(|seen| seen.index > applied.index) {
             let (incarnation, name) = self.raft.read(|state| {
                 let name = state.host(host).map_or_else(|| host.to_string(), |host| host.name.to_string());
@@ -141,7 +155,8 @@ impl Handshaker {
     }
 }
 
-/// The identity of the peer's certificate, which the handshake has verified and admission has admitted.
+/// Reads the peer's identity from its certificate, which the TLS handshake has already checked against the
+/// registered keys.
 fn peer_of(quic: &quinn::Connection) -> Option<Peer> {
     let chain = quic.peer_identity()?.downcast::<Vec<rustls_pki_types::CertificateDer<'static>>>().ok()?;
     Peer::of_chain(&chain)
@@ -178,8 +193,8 @@ fn not_committed(error: &ProposeError) -> Refusal {
     }
 }
 
-/// Tells the agent why and closes.
-async fn say(send: &mut quinn::SendStream, quic: &quinn::Connection, refusal: Refusal) {
+/// Sends the refusal to the agent and closes the connection.
+async fn send_refusal(send: &mut quinn::SendStream, quic: &quinn::Connection, refusal: Refusal) {
     let code = if matches!(refusal, Refusal::Removed) { close::REMOVED } else { close::REFUSED };
     let message = match refusal.said() {
         Ok(message) => message,
@@ -188,13 +203,13 @@ async fn say(send: &mut quinn::SendStream, quic: &quinn::Connection, refusal: Re
             return;
         }
     };
-    let told = async {
+    let sending = async {
         if frame::write(send, &NodeMessage { message: Some(message) }).await.is_ok() && send.finish().is_ok()
         {
             send.stopped().await.ok();
         }
     };
-    tokio::time::timeout(super::CLOSE_TIMEOUT, told).await.ok();
+    tokio::time::timeout(super::CLOSE_TIMEOUT, sending).await.ok();
     quic.close(code.into(), b"refused");
 }
 
@@ -202,7 +217,7 @@ async fn say(send: &mut quinn::SendStream, quic: &quinn::Connection, refusal: Re
 mod tests {
     use super::*;
 
-    /// Thousands of agents have one such task each, for as long as they are connected.
+    /// The size limit of the task that serves one agent. A node runs thousands of these tasks.
     const TASK_BYTES_MAX: usize = 3072;
 
     /// The size of the future that the call would return.

@@ -1,5 +1,10 @@
-//! The sans-I/O logic of a hello: whether this cluster can accept it, the entry it becomes, and what the agent is told of that entry's
-//! outcome.
+//! The decisions about a `Hello`, the first message of a connecting agent: whether this cluster can accept
+//! it, which Raft entry to propose for it, and how to answer. There is no I/O here, so the simulation runs
+//! the same code.
+//!
+//! An accepted host gets a *host epoch*, which lasts until the leader *fences* the host, that is, declares
+//! the runners of the silent host dead. The cluster's *incarnation* is a counter that each restore or forced
+//! recovery raises.
 
 use std::collections::BTreeSet;
 
@@ -11,32 +16,36 @@ use stratavore_proto::v1::{self, node_message};
 use crate::convert::{agent, id};
 use crate::leader::judge::fenced;
 
-/// Why a connection did not become a link.
+/// Why an agent's connection is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
-    /// Told to the agent as `Refused{code, message}`.
+    /// Sent to the agent as `Refused{code, message}`.
     #[error("{code}: {message}")]
+    // RENAME: Coded
     Said { code: &'static str, message: String },
-    /// P3: epochs that a fence covered are still running there.
+    /// Runners that a fence declared dead still run on the host. The agent must kill the listed ones first
+    /// (rule P3 in docs/protocol.md).
     #[error("fenced: {0}")]
     Fenced(String, Vec<v1::RunnerEpoch>),
-    /// The host was removed: told as `Removed` (P18).
+    /// The host was removed from the cluster. Sent to the agent as `Removed` (rule P18).
     #[error("host removed")]
     Removed,
-    /// The peer is not one we can talk to.
+    /// The connection is closed without a message; the text is for the log.
     #[error("{0}")]
     Silent(String),
 }
 
 impl Refusal {
+    // RENAME: with_code
     pub(crate) fn said_as(code: &'static str, message: impl Into<String>) -> Self {
         Self::Said { code, message: message.into() }
     }
 
-    /// What the agent is told.
+    /// Converts the refusal to the message for the agent.
     ///
     /// # Errors
-    /// The reason for the log, if the agent is told nothing.
+    /// The reason to log, if the agent gets no message.
+    // RENAME: into_message
     pub fn said(self) -> Result<node_message::Message, String> {
         Ok(match self {
             Self::Silent(reason) => return Err(reason),
@@ -56,23 +65,24 @@ impl Refusal {
     }
 }
 
-/// Whether the hello belongs to this cluster, and not to a newer history of it.
+/// Checks that the agent belongs to this cluster and to its current incarnation.
 ///
 /// # Errors
-/// `foreign_cluster`, `older_incarnation` and `later_incarnation`.
+/// A refusal with the code `foreign_cluster`, `older_incarnation` or `later_incarnation`.
 pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     let incarnation = state.incarnation();
     if state.cluster().is_none_or(|cluster| cluster.id.as_str() != hello.cluster_id) {
         return Err(Refusal::said_as("foreign_cluster", "the agent belongs to another cluster"));
     }
-    // P1: an agent that has seen a newer incarnation must not obey an older one.
+    // An agent that has seen a newer incarnation must not obey an older one (rule P1).
     if hello.seen.is_some_and(|seen| seen.incarnation > incarnation) {
         return Err(Refusal::said_as(
             "older_incarnation",
             format!("this cluster is at incarnation {incarnation}, the agent has seen a newer one"),
         ));
     }
-    // Hosts belong to the old nodes for as long as those serve: a host's hello here would count as its list (P30).
+    // After a restore, a host stays with the nodes of the older incarnation while they still serve it.
+    // Accepting its hello would make this cluster take the host's list of runners as final (rule P30).
     if hello.follows != 0 && hello.follows < incarnation {
         return Err(Refusal::said_as(
             "later_incarnation",
@@ -82,26 +92,30 @@ pub fn check_cluster(state: &State, hello: &v1::Hello) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Epochs whose start requests the host has.
+/// The runner starts (runner and epoch) that the agent has already carried out, according to its hello.
 #[must_use]
+// RENAME: known_starts
 pub fn known(hello: &v1::Hello) -> BTreeSet<(RunnerId, Epoch)> {
     let key =
         |observed: &v1::Observation| Some((observed.runner.parse().ok()?, id::epoch_of(observed.epoch?)));
-    // Without a revision there is no shim yet: the agent was killed before it could execute the start request.
+    // Revision 0 means that the runner has no process yet: the agent was killed before it could carry out the
+    // start request.
     hello.runners.iter().filter(|observed| observed.rev > 0).filter_map(key).collect()
 }
 
-/// The hello as its gateway proposes it at wall time `at`: the host's epoch (P3), its facts and its full list.
+/// Builds the Raft entry for a hello, which describes the host and lists all its runners. `gateway` is the
+/// node that received the hello, and `at` is its wall-clock time.
 #[must_use]
 pub fn hello_entry(host: HostId, gateway: NodeId, hello: v1::Hello, at: Millis) -> Entry {
     let command = Command::HostConnect(agent::host_connect(host, gateway, hello));
     Entry { actor: Actor::Host(host), request_id: None, at, term: None, command }
 }
 
-/// Interprets the entry's reply against the state after it: the host epoch, and which listed runners are committed.
+/// Interprets the reply to the hello's entry, given the state after that entry. Returns the host epoch and
+/// the runner reports that are now committed.
 ///
 /// # Errors
-/// What the agent is told instead of a welcome.
+/// The refusal to send instead of a `Welcome`.
 pub fn outcome(state: &State, host: HostId, reply: Reply) -> Result<(Epoch, Vec<ObservedKey>), Refusal> {
     match reply {
         Reply::Connected { host_epoch, acknowledged } => Ok((host_epoch, acknowledged)),

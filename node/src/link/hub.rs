@@ -1,4 +1,8 @@
-//! Which agents are connected to this node: at most one link per host, and the newest connection wins (P14).
+//! The table of agents that are connected to this node. A *link* is one agent's established connection; other
+//! tasks use its `LinkHandle` to send to the agent or to close the connection.
+//!
+//! A host has at most one link. Agents number their connections, and a higher number replaces a lower one
+//! (rule P14 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,8 +14,9 @@ use stratavore_proto::v1::{LoadReport, NodeMessage, node_message};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Why a link is ended from this side.
+/// Why this node closes a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+// RENAME: CloseReason
 pub(crate) enum Cut {
     /// The host is no longer registered.
     Removed,
@@ -19,11 +24,14 @@ pub(crate) enum Cut {
     Replaced,
     /// The node stops.
     Stopping,
-    /// The agent does not read.
+    /// The agent does not read its frames, and its queue is full.
     TooSlow,
-    /// P24: this node is quarantined.
+    /// This node's state differs from the majority's, so it serves no agents until it has copied theirs
+    /// (rule P24).
     Quarantined,
-    /// A report could not be committed; the next connection brings the full list.
+    /// A report from the agent could not be committed. The agent reports all its runners again when it
+    /// reconnects.
+    // RENAME: ReportFailed
     Unreported,
 }
 
@@ -43,10 +51,10 @@ struct Inner {
     connection: u64,
     serial: u64,
     quic: quinn::Connection,
-    down: mpsc::Sender<Frame>,
+    outgoing: mpsc::Sender<Frame>,
     cut: OnceLock<Cut>,
     ended: CancellationToken,
-    /// The machine's last load report: for display, never replicated.
+    /// The host's latest load report. It is only displayed, and never replicated.
     load: Mutex<Load>,
 }
 
@@ -54,7 +62,7 @@ struct Inner {
 struct Load {
     newest: Option<LoadReport>,
     /// The report has not been read since it arrived.
-    is_news: bool,
+    is_unread: bool,
 }
 
 impl LinkHandle {
@@ -62,12 +70,12 @@ impl LinkHandle {
         self.inner.host
     }
 
-    /// The number the agent gave its connection (P14).
+    /// The number the agent gave its connection (rule P14).
     pub(crate) fn connection(&self) -> u64 {
         self.inner.connection
     }
 
-    /// Distinguishes links of this process.
+    /// A number that is unique among the links of this process.
     pub(crate) fn serial(&self) -> u64 {
         self.inner.serial
     }
@@ -76,10 +84,11 @@ impl LinkHandle {
         &self.inner.quic
     }
 
-    /// Queues a frame for the agent. An agent whose queue is full is cut: nothing may be skipped.
+    /// Queues a frame for the agent. If the queue is full, closes the link, because the agent must not miss a
+    /// frame.
     pub(crate) fn send(&self, message: node_message::Message) {
         let message = Box::new(NodeMessage { message: Some(message) });
-        if let Err(mpsc::error::TrySendError::Full(_)) = self.inner.down.try_send(message) {
+        if let Err(mpsc::error::TrySendError::Full(_)) = self.inner.outgoing.try_send(message) {
             tracing::warn!(host = %self.inner.host, "agent does not read, its connection is cut");
             self.cut(Cut::TooSlow);
         }
@@ -87,27 +96,29 @@ impl LinkHandle {
 
     /// Keeps the newest load report.
     pub(crate) fn report_load(&self, load: LoadReport) {
-        *self.load() = Load { newest: Some(load), is_news: true };
+        *self.load() = Load { newest: Some(load), is_unread: true };
     }
 
     fn load(&self) -> MutexGuard<'_, Load> {
         self.inner.load.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the link; the first reason stays.
+    /// Asks the link's task to close the connection. Only the first reason is kept.
+    // RENAME: close
     pub(crate) fn cut(&self, why: Cut) {
         self.inner.cut.get_or_init(|| why);
         self.inner.ended.cancel();
     }
 
-    /// Resolves when the link was cut.
+    /// Waits until closing the link is requested, and returns the reason.
+    // RENAME: close_requested
     pub(crate) async fn was_cut(&self) -> Cut {
         self.inner.ended.cancelled().await;
         self.inner.cut.get().copied().unwrap_or(Cut::Stopping)
     }
 }
 
-/// The routing table of this node.
+/// The links of this node, by host.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Hub {
     links: Arc<Mutex<BTreeMap<HostId, LinkHandle>>>,
@@ -115,21 +126,21 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
-    /// A handle for a new link and the queue of frames that it has to write.
+    /// Creates the handle of a new link, and the queue of frames that the link's task must write.
     pub(crate) fn link(
         &self,
         host: HostId,
         connection: u64,
         quic: quinn::Connection,
     ) -> (LinkHandle, mpsc::Receiver<Frame>) {
-        let (down, queue) = mpsc::channel(super::DOWN_QUEUE);
+        let (outgoing, queue) = mpsc::channel(super::DOWN_QUEUE);
         let serial = self.serials.fetch_add(1, Ordering::Relaxed);
         let inner = Inner {
             host,
             connection,
             serial,
             quic,
-            down,
+            outgoing,
             cut: OnceLock::new(),
             ended: CancellationToken::new(),
             load: Mutex::default(),
@@ -137,23 +148,26 @@ impl Hub {
         (LinkHandle { inner: Arc::new(inner) }, queue)
     }
 
-    /// Registers the link and cuts the one it replaces. False when a newer connection of the host is already here.
+    /// Registers the link and closes the host's previous one. Returns false, and changes nothing, if the host
+    /// already has a newer connection here.
+    // RENAME: register
     pub(crate) fn enter(&self, link: &LinkHandle) -> bool {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(present) = links.get(&link.host()) {
-            if present.connection() > link.connection() {
+        if let Some(existing) = links.get(&link.host()) {
+            if existing.connection() > link.connection() {
                 return false;
             }
-            present.cut(Cut::Replaced);
+            existing.cut(Cut::Replaced);
         }
         links.insert(link.host(), link.clone());
         true
     }
 
-    /// Forgets the link, unless another one of the host has taken its place.
+    /// Unregisters the link, unless a newer link of the host has replaced it.
+    // RENAME: unregister
     pub(crate) fn leave(&self, link: &LinkHandle) {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        if links.get(&link.host()).is_some_and(|present| present.serial() == link.serial()) {
+        if links.get(&link.host()).is_some_and(|existing| existing.serial() == link.serial()) {
             links.remove(&link.host());
         }
     }
@@ -163,13 +177,13 @@ impl Hub {
         self.links.lock().unwrap_or_else(PoisonError::into_inner).get(&host).cloned()
     }
 
-    /// The link by which `host` is connected to this node. None if the cluster knows a newer connection: that agent is elsewhere, though
-    /// its old connection may look open until the idle timeout.
+    /// As [`Self::get`], but returns `None` if the cluster has recorded a newer connection of the host. The
+    /// agent has then moved, although its old connection may look open until the idle timeout.
     pub(crate) fn connected(&self, host: &HostRecord) -> Option<LinkHandle> {
         self.get(host.id).filter(|link| link.connection() >= host.connection)
     }
 
-    /// The agents of this node.
+    /// All links of this node.
     pub(crate) fn all(&self) -> Vec<LinkHandle> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
@@ -181,23 +195,23 @@ impl Hub {
         links.values().filter(is_full).map(LinkHandle::host).collect()
     }
 
-    /// Load reports that came since the last call, the newest of each host.
+    /// The latest load report of each host that has sent one since the previous call.
     pub(crate) fn new_loads(&self) -> Vec<(HostId, LoadReport)> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let news = |link: &LinkHandle| {
+        let take_unread = |link: &LinkHandle| {
             let mut load = link.load();
-            let is_news = std::mem::take(&mut load.is_news);
-            load.newest.filter(|_| is_news).map(|load| (link.host(), load))
+            let is_unread = std::mem::take(&mut load.is_unread);
+            load.newest.filter(|_| is_unread).map(|load| (link.host(), load))
         };
-        links.values().filter_map(news).collect()
+        links.values().filter_map(take_unread).collect()
     }
 
-    /// Agents connected to this node.
+    /// The number of agents connected to this node.
     pub(crate) fn len(&self) -> usize {
         self.links.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    /// Connections seen since the start, reconnects included.
+    /// The number of links since the node started, including reconnects.
     pub(crate) fn connections_seen(&self) -> u64 {
         self.serials.load(Ordering::Relaxed)
     }

@@ -1,5 +1,9 @@
-//! Proposes agents' reports to the log, with no tick and no delay. While one proposal is in flight, arriving reports are collected for
-//! the next one.
+//! Commits the reports in which agents describe their runners, and acknowledges them to the agents. A report
+//! is proposed to Raft at once. Reports that arrive while a proposal is in flight are batched into the next
+//! one.
+//!
+//! A *link* is one agent's connection to this node. Each report names its *host epoch*, the period for which
+//! the cluster has admitted the host, so that the state machine can refuse outdated reports.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,30 +20,32 @@ use crate::convert::{agent, id};
 use crate::link::hub::{Cut, LinkHandle};
 use crate::propose::{may_pass, until_committed};
 
-/// Frames that wait while a proposal is in flight; beyond it agents are slowed down by their own streams.
-const QUEUE: usize = 4096;
+/// The most reports that wait for a proposal. When the queue is full, the node stops reading from the agents
+/// that send more.
+const QUEUE_CAPACITY: usize = 4096;
 
-/// Frames in one proposal.
+/// The most reports in one proposal.
 const BATCH_MAX: usize = 512;
 
-/// Bytes of encoded observations in one proposal: well below an entry's limit (P23), which must also hold their envelope.
+/// The most bytes of encoded observations in one proposal. This leaves room for the surrounding fields within
+/// the size limit of a Raft entry (rule P23 in docs/protocol.md).
 const BATCH_BYTES_MAX: usize = 384 * 1024;
 
 /// Longer than any election: a longer wait for a quorum is logged.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one link reported in one frame, or a part of it.
-struct Item {
+struct QueuedReport {
     link: LinkHandle,
     host_epoch: Epoch,
     observations: Vec<v1::Observation>,
     bytes: usize,
 }
 
-/// Takes reports.
+/// Passes reports from the links to the [`Ingest`] task.
 #[derive(Debug, Clone)]
 pub(crate) struct IngestHandle {
-    items: mpsc::Sender<Item>,
+    items: mpsc::Sender<QueuedReport>,
 }
 
 impl IngestHandle {
@@ -47,14 +53,14 @@ impl IngestHandle {
     pub(crate) async fn submit(&self, link: &LinkHandle, host_epoch: Epoch, observed: v1::Observed) {
         for observations in parts(observed.runners) {
             let bytes = observations.iter().map(Message::encoded_len).sum();
-            let item = Item { link: link.clone(), host_epoch, observations, bytes };
+            let item = QueuedReport { link: link.clone(), host_epoch, observations, bytes };
             // An error means that the node stops.
             self.items.send(item).await.ok();
         }
     }
 }
 
-/// Cuts a frame into parts that each fit into one proposal.
+/// Splits a report into parts that each fit into one proposal.
 fn parts(observations: Vec<v1::Observation>) -> Vec<Vec<v1::Observation>> {
     let mut parts: Vec<Vec<v1::Observation>> = Vec::new();
     let mut bytes = 0;
@@ -75,18 +81,18 @@ fn parts(observations: Vec<v1::Observation>) -> Vec<Vec<v1::Observation>> {
     parts
 }
 
-/// The loop behind the handle.
+/// The task that batches and proposes reports.
 pub(crate) struct Ingest {
     raft: Handle,
-    items: mpsc::Receiver<Item>,
-    /// Taken from the queue, but too much for the last proposal.
-    held: Option<Item>,
+    items: mpsc::Receiver<QueuedReport>,
+    /// A report that was taken from the queue but did not fit into the previous proposal.
+    carried_over: Option<QueuedReport>,
 }
 
 impl Ingest {
     pub(crate) fn new(raft: Handle) -> (Self, IngestHandle) {
-        let (sender, items) = mpsc::channel(QUEUE);
-        (Self { raft, items, held: None }, IngestHandle { items: sender })
+        let (sender, items) = mpsc::channel(QUEUE_CAPACITY);
+        (Self { raft, items, carried_over: None }, IngestHandle { items: sender })
     }
 
     /// Runs until cancelled.
@@ -106,10 +112,11 @@ impl Ingest {
         }
     }
 
-    /// The first item, once there is one, and those queued after it. Cancel-safe: nothing is taken before the wait is over.
-    async fn next_batch(&mut self) -> Vec<Item> {
-        let first = match self.held.take() {
-            Some(held) => held,
+    /// Waits for a report, and returns it together with those queued behind it. Cancel-safe: it takes nothing
+    /// from the queue before its only wait ends.
+    async fn next_batch(&mut self) -> Vec<QueuedReport> {
+        let first = match self.carried_over.take() {
+            Some(carried_over) => carried_over,
             None => match self.items.recv().await {
                 Some(first) => first,
                 None => return Vec::new(),
@@ -120,7 +127,7 @@ impl Ingest {
         while batch.len() < BATCH_MAX {
             let Ok(item) = self.items.try_recv() else { break };
             if bytes + item.bytes > BATCH_BYTES_MAX {
-                self.held = Some(item);
+                self.carried_over = Some(item);
                 break;
             }
             bytes += item.bytes;
@@ -129,8 +136,8 @@ impl Ingest {
         batch
     }
 
-    /// One proposal for all; each link is told which of its own reports are committed.
-    async fn commit(&self, batch: Vec<Item>) {
+    /// Proposes the batch as one entry, and tells each agent which of its reports were committed.
+    async fn commit(&self, batch: Vec<QueuedReport>) {
         let (links, entries): (Vec<LinkHandle>, Vec<Entry>) = batch.into_iter().map(entry).unzip();
         let proposal = Entry {
             actor: Actor::System,
@@ -139,22 +146,23 @@ impl Ingest {
             term: None,
             command: Command::Batch(entries),
         };
-        match self.once_committed(proposal).await.map(|applied| applied.reply) {
+        match self.propose_with_retries(proposal).await.map(|applied| applied.reply) {
             Ok(Reply::Batch(replies)) if replies.len() == links.len() => {
                 links.iter().zip(&replies).for_each(|(link, reply)| acknowledge(link, reply));
             }
-            Ok(other) => unreported(&links, &format!("unexpected reply {other:?}")),
-            Err(error) => unreported(&links, &error.to_string()),
+            Ok(other) => close_failed_links(&links, &format!("unexpected reply {other:?}")),
+            Err(error) => close_failed_links(&links, &error.to_string()),
         }
     }
 
-    /// Waits for the outcome, however long there is no quorum (P17): agents' connections carry terminals, which work without one.
-    async fn once_committed(&self, proposal: Entry) -> Result<Applied, ProposeError> {
-        let mut told = false;
+    /// Retries for as long as the cluster has no quorum (rule P17). Giving up would close the agents'
+    /// connections, and with them terminals that work without a quorum.
+    async fn propose_with_retries(&self, proposal: Entry) -> Result<Applied, ProposeError> {
+        let mut has_warned = false;
         loop {
             match until_committed(&self.raft, proposal.clone(), ELECTION_TIMEOUT).await {
                 Err(error) if may_pass(&error) => {
-                    if !std::mem::replace(&mut told, true) {
+                    if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(%error, "reports of agents wait until the cluster has a quorum again");
                     }
                 }
@@ -164,13 +172,13 @@ impl Ingest {
     }
 }
 
-fn entry(item: Item) -> (LinkHandle, Entry) {
-    let Item { link, host_epoch, observations, .. } = item;
+fn entry(item: QueuedReport) -> (LinkHandle, Entry) {
+    let QueuedReport { link, host_epoch, observations, .. } = item;
     let entry = report_entry(link.host(), host_epoch, link.connection(), observations, id::now());
     (link, entry)
 }
 
-/// A report as its gateway proposes it at wall time `at`.
+/// Builds the Raft entry for a report. `at` is the wall-clock time of the node that received it.
 #[must_use]
 pub fn report_entry(
     host: HostId,
@@ -184,8 +192,9 @@ pub fn report_entry(
     Entry { actor: Actor::Host(host), request_id: None, at, term: None, command }
 }
 
-/// The agent's acknowledgement of a report; `None`: fenced, removed, or superseded by a newer connection, so the agent has to reconnect
-/// and report everything again in its hello.
+/// Builds the acknowledgement of a report. Returns `None` if the report was refused because the host epoch
+/// has ended, the host was removed, or it has a newer connection. The agent must then reconnect and report
+/// all its runners again.
 #[must_use]
 pub fn acknowledgement(reply: &Reply) -> Option<node_message::Message> {
     let Reply::Observed { acknowledged } = reply else { return None };
@@ -202,8 +211,9 @@ fn acknowledge(link: &LinkHandle, reply: &Reply) {
     }
 }
 
-/// Another attempt would end the same; a new connection brings the full list, which is idempotent.
-fn unreported(links: &[LinkHandle], why: &str) {
+/// Closes the links whose reports failed in a way that a retry would not fix. Each agent reports all its
+/// runners when it reconnects, so nothing is lost.
+fn close_failed_links(links: &[LinkHandle], why: &str) {
     tracing::warn!(%why, links = links.len(), "reports were not committed");
     links.iter().for_each(|link| link.cut(Cut::Unreported));
 }
@@ -228,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn many_small_ones_are_cut_by_number() {
+    fn many_small_observations_are_split_by_count() {
         let parts = parts((0..OBSERVATIONS_MAX + 1).map(|_| observation(1)).collect());
         assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), [OBSERVATIONS_MAX, 1]);
     }

@@ -1,4 +1,7 @@
-//! Agents: QUIC endpoint, one link per host, desired state down, reports and renewals up, streams for viewers.
+//! The node's side of the QUIC connections to agents. A *link* is one agent's established connection, and the
+//! `hub` is the table of links. Over a link the node sends the runners that the host should run (`Desired`),
+//! receives reports about them and lease renewals, and opens streams for people who view a runner's terminal
+//! or logs.
 //!
 //! ```text
 //!  agent == QUIC ==> endpoint -> handshake -> link --+--> ingest ---> propose Report ---> ObservedAck
@@ -20,21 +23,22 @@ mod reset;
 
 use std::time::Duration;
 
-/// Frames that wait for an agent. A full queue means an agent that reads nothing for seconds: it is cut, and its next
-/// connection begins with a full set.
+/// The most frames that may be queued for one agent. A full queue means that the agent has not read for
+/// seconds. Its link is then closed, and it is sent all its runners again when it reconnects.
+// RENAME: SEND_QUEUE_CAPACITY
 pub(crate) const DOWN_QUEUE: usize = 1024;
 
-/// A peer that is connected but idle holds its slot at most this long before its hello.
+/// How long a new connection may take to send its first message, the `Hello`.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long an agent gets to read its close notice (removed, replaced, stopping) before the connection is closed: P18 requires cutting
-/// it within two seconds.
+/// How long an agent gets to read the message that says why its connection is closed. A removed host must be
+/// disconnected within two seconds (rule P18 in docs/protocol.md).
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A responsive agent opens a stream within a round trip; this is for an unresponsive one.
+/// How long an agent may take to accept a stream or to answer on it. A healthy agent needs one round trip.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Agents of one node (DESIGN 11).
+/// The most agents that one node serves.
 pub(crate) const LINKS_MAX: usize = 20_000;
 
 /// Application close codes, for reading packet traces.

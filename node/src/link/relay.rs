@@ -1,4 +1,7 @@
-//! Streams for viewers: from an API call on this node to the host that runs the runner. Bytes pass, nothing is kept.
+//! Relays a stream between a viewer, an API client that attaches to a runner or reads its logs or screen, and
+//! the agent on the runner's host. The node stores none of the data.
+//!
+//! If the agent is connected to another node, called the host's *gateway*, the stream goes through that node.
 
 use stratavore_proto::frame::{self, FrameError, FrameReader};
 use stratavore_proto::v1::{
@@ -12,7 +15,7 @@ use tonic::Streaming;
 use crate::link::OPEN_TIMEOUT;
 use crate::link::hub::LinkHandle;
 
-/// Terminals overtake log downloads on one connection.
+/// QUIC sends terminal data before log downloads on the same connection.
 const ATTACH_PRIORITY: i32 = 5;
 
 /// Why a stream to a host failed.
@@ -29,6 +32,7 @@ pub(crate) enum RelayError {
     TimedOut,
     /// The agent sent an unexpected reply.
     #[error("the host answered with a frame that does not belong here")]
+    // RENAME: UnexpectedReply
     Confused,
 }
 
@@ -41,10 +45,11 @@ impl From<FrameError> for RelayError {
 /// Replies from the host.
 pub(crate) enum Replies {
     Host(FrameReader<quinn::RecvStream>),
-    /// Through the node that is its gateway.
+    /// Replies that come through the host's gateway. `_channel` keeps the stream counted against the capacity
+    /// of its gRPC connection.
     Peer {
         responses: Streaming<HostStreamResponse>,
-        _room: std::sync::Arc<tonic::transport::Channel>,
+        _channel: std::sync::Arc<tonic::transport::Channel>,
     },
 }
 
@@ -71,10 +76,11 @@ impl Replies {
         }
     }
 
-    /// The only reply of a request.
+    /// Reads the reply to a request that has exactly one.
     ///
     /// # Errors
     /// As [`Replies::next`], or no reply in time.
+    // RENAME: single_reply
     pub(crate) async fn one(mut self) -> Result<host_stream_reply::Reply, RelayError> {
         match tokio::time::timeout(OPEN_TIMEOUT, self.next()).await {
             Ok(Ok(Some(reply))) => Ok(reply),
@@ -85,10 +91,10 @@ impl Replies {
     }
 }
 
-/// Requests to the host: frames of an attached viewer.
+/// The sending half of a stream to the host, which carries an attached viewer's input.
 pub(crate) enum Requests {
     Host(quinn::SendStream),
-    /// Through the node that is its gateway.
+    /// Requests that go through the host's gateway.
     Peer(mpsc::Sender<HostStreamRequest>),
 }
 
@@ -106,7 +112,7 @@ impl Requests {
         }
     }
 
-    /// The viewer will send no more.
+    /// Tells the host that the viewer will send no more input.
     pub(crate) fn finish(self) {
         // An already closed stream counts as finished; towards a gateway, closing the queue signals the end.
         if let Self::Host(mut send) = self {
@@ -136,27 +142,28 @@ pub(crate) async fn open(
     tokio::time::timeout(OPEN_TIMEOUT, opening).await.unwrap_or(Err(RelayError::TimedOut))
 }
 
-/// Relays the viewer's input to the host and the host's replies to the viewer, until the host ends the stream or the viewer is gone.
-/// `show` converts a reply to the viewer's message; nothing follows an error from it.
+/// Relays the viewer's input to the host and the host's replies to the viewer, until the host ends the stream
+/// or the viewer is gone. `convert` turns a reply into a message for the viewer. If it returns an error, that
+/// error is the last item sent.
 pub(crate) async fn relay_both_ways<T, E>(
-    mut typed: impl Stream<Item = v1::AttachRequest> + Unpin,
-    (mut up, mut down): (Requests, Replies),
+    mut input: impl Stream<Item = v1::AttachRequest> + Unpin,
+    (mut requests, mut replies): (Requests, Replies),
     out: mpsc::Sender<Result<T, E>>,
-    show: impl Fn(Result<host_stream_reply::Reply, RelayError>) -> Result<T, E>,
+    convert: impl Fn(Result<host_stream_reply::Reply, RelayError>) -> Result<T, E>,
 ) {
-    let typing = async {
-        while let Some(request) = typed.next().await {
-            if up.send(&request).await.is_err() {
+    let forward_input = async {
+        while let Some(request) = input.next().await {
+            if requests.send(&request).await.is_err() {
                 break;
             }
         }
         // The viewer closed its side: the host ends the stream when it has seen that.
-        up.finish();
+        requests.finish();
         std::future::pending::<()>().await;
     };
-    let showing = async {
-        while let Some(reply) = down.next().await.transpose() {
-            let item = show(reply);
+    let forward_output = async {
+        while let Some(reply) = replies.next().await.transpose() {
+            let item = convert(reply);
             let failed = item.is_err();
             if out.send(item).await.is_err() || failed {
                 break;
@@ -164,8 +171,8 @@ pub(crate) async fn relay_both_ways<T, E>(
         }
     };
     tokio::select! {
-        () = typing => {}
-        () = showing => {}
+        () = forward_input => {}
+        () = forward_output => {}
         () = out.closed() => {}
     }
 }

@@ -1,5 +1,6 @@
-//! Stateless resets, signed with a key that outlives the process, so that a restarted node tells its agents at their next packet that
-//! their connections are gone. Without them an agent would wait for an idle timeout.
+//! Configures QUIC stateless resets with a key that stays the same across restarts. A restarted node can then
+//! answer an agent's next packet with a valid reset, and the agent reconnects at once instead of waiting for
+//! its idle timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,23 +18,27 @@ const SIGNATURE_BYTES: usize = 32;
 /// Random and long enough that no two connections of a node share one.
 const CONNECTION_ID_BYTES: usize = 8;
 
-/// A restart of a node resets thousands of agents; each reset is one small datagram.
-const RESET_PAUSE: Duration = Duration::from_micros(200);
+/// The shortest time between two resets. It is low because a restarted node must reset thousands of agents,
+/// and each reset is one small datagram.
+const RESET_INTERVAL_MIN: Duration = Duration::from_micros(200);
 
-/// The endpoint's configuration: `secret` is anything that only this node knows and keeps.
+/// Builds the endpoint's configuration. `secret` must be known only to this node and stay the same across
+/// restarts.
 pub(super) fn endpoint_config(secret: &[u8]) -> EndpointConfig {
     let mut config = EndpointConfig::new(Arc::new(ResetKey::new(secret)));
-    config.cid_generator(|| Box::new(RandomIds)).min_reset_interval(RESET_PAUSE);
+    config.cid_generator(|| Box::new(RandomIds)).min_reset_interval(RESET_INTERVAL_MIN);
     config
 }
 
-/// Connection ids without a checksum of this process, so that those of an earlier one are answered with a reset.
+/// Generates purely random connection ids. quinn's default ids carry a per-process checksum, so a restarted
+/// node would ignore packets of old connections instead of resetting them.
 struct RandomIds;
 
 impl ConnectionIdGenerator for RandomIds {
     fn generate_cid(&mut self) -> ConnectionId {
         let mut bytes = [0; CONNECTION_ID_BYTES];
-        // A failing system source leaves zeroes: connections then collide and fail, nothing worse.
+        // If the system's random source fails, the id stays zero. Connections then collide and fail, but none
+        // is compromised.
         getrandom::fill(&mut bytes).ok();
         ConnectionId::new(&bytes)
     }
@@ -93,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signatures_follow_the_secret_and_the_data() {
+    fn a_signature_depends_on_the_secret_and_the_data() {
         let (one, two) = (ResetKey::new(b"one"), ResetKey::new(b"two"));
         let mut signature = [0; SIGNATURE_BYTES];
         one.sign(b"data", &mut signature);
@@ -104,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mac_is_that_of_the_standard() {
+    fn the_mac_matches_the_rfc_test_vector() {
         // RFC 4231, test case 2, with the key put in place of the derived one.
         let mut key = ResetKey::new(b"");
         let padded = |pad: u8| {

@@ -1,4 +1,6 @@
-//! The accept loop of one TLS port: bounds first, then the handshake with a timeout, then the server above.
+//! The accept loop of one TLS port. For each TCP connection it takes a slot from the limit on unauthenticated
+//! connections, performs the TLS handshake with a timeout, and passes the connection to the port's gRPC or
+//! HTTP server.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,10 +21,11 @@ use crate::listen::stream::{Accepted, ConnectionInfo, Unauthenticated};
 use crate::server::tasks::{TaskKind, Tasks};
 use crate::web::Web;
 
-/// Finished handshakes that wait for the server above; it takes them immediately, so few are enough.
+/// The most connections that wait for the gRPC server after their handshake. The server takes them at once,
+/// so few are enough.
 const ACCEPTED_QUEUE: usize = 16;
 
-/// After an accept error (no file descriptors left) the loop rests this long instead of spinning.
+/// The pause after an accept error, such as running out of file descriptors, so that the loop does not spin.
 pub(crate) const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// Who may connect.
@@ -30,9 +33,10 @@ pub(crate) const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) enum AdmissionPolicy {
     /// Only peers whose certificate was verified in the handshake.
     Certified,
-    /// The same for gRPC. A peer without a certificate or without HTTP/2 is handed to the HTTP server, which has no gRPC.
+    /// As `Certified`, but a peer without a certificate or without HTTP/2 is passed to the web server, which
+    /// offers no gRPC.
     CertifiedOrWeb(Web),
-    /// Anybody, at a limited rate and for a limited time: the join port.
+    /// Any peer, for the join port. `gate` limits the rate of connections, and `lifetime` their duration.
     Unauthenticated { lifetime: Duration, gate: Arc<Mutex<JoinGate>> },
 }
 
@@ -47,7 +51,7 @@ pub(crate) struct Acceptor {
     tasks: Tasks,
 }
 
-/// What the server above takes connections from.
+/// The queue from which the gRPC server takes its connections.
 pub(crate) type Incoming = mpsc::Receiver<io::Result<Accepted>>;
 
 impl Acceptor {
@@ -100,7 +104,7 @@ impl Acceptor {
         }
     }
 
-    /// Starts the handshake. Another may be evicted for it.
+    /// Starts the handshake. If all slots for unauthenticated connections are taken, this evicts an idle one.
     fn admit(&self, tcp: TcpStream, address: SocketAddr, out: &mpsc::Sender<io::Result<Accepted>>) {
         let slot = self.preauth.enter(address.ip());
         tcp.set_nodelay(true).ok();
@@ -122,7 +126,7 @@ impl Acceptor {
     }
 }
 
-/// One handshake on its way to an accepted connection.
+/// One TLS handshake in progress.
 struct Handshake {
     name: &'static str,
     address: SocketAddr,
@@ -136,14 +140,14 @@ impl Handshake {
     async fn run(self, tcp: TcpStream, slot: PreauthSlot) {
         let (name, address) = (self.name, self.address);
         let evicted = slot.evicted().clone();
-        let handshaken = tokio::select! {
-            handshaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.shake(tcp, &slot)) => handshaken,
+        let result = tokio::select! {
+            result = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake_tls(tcp, &slot)) => result,
             () = evicted.cancelled() => {
                 tracing::debug!(port = name, %address, "an idle unauthenticated connection was closed to make room for another");
                 return;
             }
         };
-        match handshaken {
+        match result {
             Err(_) => tracing::debug!(port = name, %address, "handshake timed out"),
             Ok(Err(error)) => tracing::debug!(port = name, %address, %error, "handshake failed"),
             Ok(Ok(stream)) => match self.accepted(stream, slot) {
@@ -155,8 +159,9 @@ impl Handshake {
         }
     }
 
-    /// In two steps, to see whether the peer has sent anything at all.
-    async fn shake(&self, tcp: TcpStream, slot: &PreauthSlot) -> io::Result<TlsStream<TcpStream>> {
+    /// Performs the handshake in two steps, so that the arrival of the ClientHello counts as activity and
+    /// delays eviction.
+    async fn handshake_tls(&self, tcp: TcpStream, slot: &PreauthSlot) -> io::Result<TlsStream<TcpStream>> {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
         slot.heard();
         hello.into_stream(self.tls.clone()).await
@@ -177,7 +182,7 @@ impl Handshake {
                 (Some(peer), None)
             }
             AdmissionPolicy::Unauthenticated { lifetime, gate } => {
-                // Checked here, so that a peer that only connects uses up no one's turn.
+                // The rate limit applies after the handshake, so that bare TCP connections do not use it up.
                 let mut gate = gate.lock().unwrap_or_else(PoisonError::into_inner);
                 if !gate.pass(self.address.ip(), Instant::now()) {
                     return None;

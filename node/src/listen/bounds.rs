@@ -4,23 +4,26 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-/// Established connections on one port: authenticated clients, about 100 KiB each at worst.
+/// The most established API connections. Each takes up to about 100 KiB.
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
-/// A handshake takes two round trips; five seconds forgive a slow link and a busy machine.
+/// A handshake takes two round trips; five seconds allow for a slow network and a busy machine.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Handshakes in flight on one port: this many for known networks, and as many again for all others. An idle one holds 12 KiB and one
-/// that has begun up to 40, so unauthenticated connections hold at most 80 MiB.
+/// The most handshakes in progress on one port. The limit applies twice: to networks from which a peer has
+/// recently authenticated, and to all others. A handshake takes 12 to 40 KiB, so together they take at most
+/// 80 MiB.
+// RENAME: HANDSHAKES_MAX
 pub(crate) const HANDSHAKES: usize = 1024;
 
 /// Joins per second over all addresses: a farm of a thousand hosts joins in twenty seconds.
 const JOINS_PER_SECOND: f64 = 50.0;
-/// A rack that boots at once.
+/// The most joins at once, enough for a rack of machines that boot together.
 const JOINS_BURST: f64 = 200.0;
-/// Joins per second from one network: guessing a 128-bit secret stays hopeless, a retry loop does no harm.
+/// Joins per second from one network. At this rate nobody can guess a 128-bit secret, and a client's retry
+/// loop does no harm.
 const JOINS_PER_SECOND_PER_NETWORK: f64 = 5.0;
-/// Hosts behind one NAT that boot at once.
+/// The most joins at once from one network, enough for hosts behind one NAT that boot together.
 const JOINS_BURST_PER_NETWORK: f64 = 64.0;
-/// Networks remembered by the join gate; beyond it the idle ones are forgotten.
+/// The most networks that have a rate limit entry. When the table is full, idle networks are dropped.
 const JOIN_NETWORKS_MAX: usize = 4096;
 /// A network without a request for this long is idle; idle ones are swept at the same interval.
 const JOIN_IDLE: Duration = Duration::from_secs(1);
@@ -39,51 +42,54 @@ pub(super) fn network(address: IpAddr) -> IpAddr {
 /// A token bucket.
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
-    left: f64,
+    tokens: f64,
     at: Instant,
 }
 
 impl Bucket {
     fn take(&mut self, now: Instant, rate: f64, burst: f64) -> bool {
         let since = now.saturating_duration_since(self.at).as_secs_f64();
-        self.left = (self.left + since * rate).min(burst);
+        self.tokens = (self.tokens + since * rate).min(burst);
         self.at = now;
-        if self.left < 1.0 {
+        if self.tokens < 1.0 {
             return false;
         }
-        self.left -= 1.0;
+        self.tokens -= 1.0;
         true
     }
 }
 
 /// Rate limit for unauthenticated use of the join port.
 #[derive(Debug)]
+// RENAME: JoinRateLimiter
 pub(crate) struct JoinGate {
     all: Bucket,
     by_network: BTreeMap<IpAddr, Bucket>,
     /// When idle networks were last swept.
-    tidied: Instant,
+    last_sweep: Instant,
 }
 
 impl JoinGate {
-    /// A full gate.
+    /// Creates a limiter that allows a full burst.
     pub(crate) fn new(now: Instant) -> Self {
-        Self { all: Bucket { left: JOINS_BURST, at: now }, by_network: BTreeMap::new(), tidied: now }
+        Self { all: Bucket { tokens: JOINS_BURST, at: now }, by_network: BTreeMap::new(), last_sweep: now }
     }
 
-    /// Whether one more attempt from `address` may pass now. Loopback counts only in the sum: one machine's users share it.
+    /// Counts an attempt from `address`, and returns whether it is allowed. Loopback has no per-network
+    /// limit, since all users of the machine share that address.
+    // RENAME: allow
     pub(crate) fn pass(&mut self, address: IpAddr, now: Instant) -> bool {
-        if !address.is_loopback() && !self.pass_network(network(address), now) {
+        if !address.is_loopback() && !self.allow_network(network(address), now) {
             return false;
         }
         self.all.take(now, JOINS_PER_SECOND, JOINS_BURST)
     }
 
-    fn pass_network(&mut self, network: IpAddr, now: Instant) -> bool {
-        if !self.by_network.contains_key(&network) && !self.has_room(now) {
+    fn allow_network(&mut self, network: IpAddr, now: Instant) -> bool {
+        if !self.by_network.contains_key(&network) && !self.has_capacity(now) {
             return false;
         }
-        let fresh = Bucket { left: JOINS_BURST_PER_NETWORK, at: now };
+        let fresh = Bucket { tokens: JOINS_BURST_PER_NETWORK, at: now };
         self.by_network.entry(network).or_insert(fresh).take(
             now,
             JOINS_PER_SECOND_PER_NETWORK,
@@ -91,11 +97,11 @@ impl JoinGate {
         )
     }
 
-    /// For one more network.
-    fn has_room(&mut self, now: Instant) -> bool {
+    /// Whether the table can take another network. Drops idle networks if it is full.
+    fn has_capacity(&mut self, now: Instant) -> bool {
         let is_idle = |since: Instant| now.saturating_duration_since(since) >= JOIN_IDLE;
-        if self.by_network.len() >= JOIN_NETWORKS_MAX && is_idle(self.tidied) {
-            self.tidied = now;
+        if self.by_network.len() >= JOIN_NETWORKS_MAX && is_idle(self.last_sweep) {
+            self.last_sweep = now;
             self.by_network.retain(|_, bucket| !is_idle(bucket.at));
         }
         self.by_network.len() < JOIN_NETWORKS_MAX
@@ -127,12 +133,12 @@ mod tests {
         let start = Instant::now();
         let mut gate = JoinGate::new(start);
         for n in 0..20_000 {
-            gate.pass_network(ip(n), start);
+            gate.allow_network(ip(n), start);
         }
         assert_eq!(gate.by_network.len(), JOIN_NETWORKS_MAX);
-        assert!(gate.pass_network(ip(0), start), "who is remembered may go on");
-        assert!(!gate.pass_network(ip(20_000), start));
-        assert!(gate.pass_network(ip(20_000), start + JOIN_IDLE));
+        assert!(gate.allow_network(ip(0), start), "a network in the table is still allowed");
+        assert!(!gate.allow_network(ip(20_000), start));
+        assert!(gate.allow_network(ip(20_000), start + JOIN_IDLE));
         assert_eq!(gate.by_network.len(), 1);
     }
 }

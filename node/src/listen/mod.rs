@@ -20,12 +20,13 @@ const BACKLOG: u32 = 1024;
 /// The default of about 208 KiB drops datagrams when thousands of agents reconnect at once.
 const UDP_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
-/// How long a start waits for its address. DNS, DHCP and VPNs may be there later than this service, since no target of
-/// systemd promises them.
+/// How long a starting node waits for its address to exist. DNS, DHCP or a VPN may come up after this
+/// service, and no systemd target guarantees them.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
-const ADDRESS_LOOK_PAUSE: Duration = Duration::from_millis(250);
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// One port of the node: how people name it and where they change it.
+/// The name of one of the node's ports, with the flag and the configuration key that set it, for error
+/// messages.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Port {
     pub(crate) name: &'static str,
@@ -50,7 +51,7 @@ pub(crate) fn tcp(port: Port, at: SocketAddr) -> Result<TcpListener, Failure> {
         socket.bind(at)?;
         socket.listen(BACKLOG)
     };
-    bind().map_err(|error| refused(port, "tcp", at, &error))
+    bind().map_err(|error| bind_failure(port, "tcp", at, &error))
 }
 
 /// Binds a UDP port with large buffers.
@@ -58,13 +59,14 @@ pub(crate) fn tcp(port: Port, at: SocketAddr) -> Result<TcpListener, Failure> {
 /// # Errors
 /// As [`tcp`].
 pub(crate) fn udp(port: Port, at: SocketAddr) -> Result<UdpSocket, Failure> {
-    let socket = UdpSocket::bind(at).map_err(|error| refused(port, "udp", at, &error))?;
-    enlarge(&socket);
+    let socket = UdpSocket::bind(at).map_err(|error| bind_failure(port, "udp", at, &error))?;
+    enlarge_buffers(&socket);
     Ok(socket)
 }
 
-/// Beyond the limit of `net.core.rmem_max` only with CAP_NET_ADMIN; a smaller buffer costs throughput, not correctness.
-fn enlarge(socket: &UdpSocket) {
+/// Enlarges the socket's buffers as far as permitted. Exceeding `net.core.rmem_max` needs CAP_NET_ADMIN. A
+/// smaller buffer only costs throughput.
+fn enlarge_buffers(socket: &UdpSocket) {
     use rustix::net::sockopt;
     let fd = socket.as_fd();
     if sockopt::set_socket_recv_buffer_size_force(fd, UDP_BUFFER_BYTES).is_err() {
@@ -82,7 +84,7 @@ fn enlarge(socket: &UdpSocket) {
     }
 }
 
-fn refused(port: Port, protocol: &str, at: SocketAddr, error: &std::io::Error) -> Failure {
+fn bind_failure(port: Port, protocol: &str, at: SocketAddr, error: &std::io::Error) -> Failure {
     let Port { name, flag, key } = port;
     let number = at.port();
     match error.kind() {
@@ -99,33 +101,35 @@ fn refused(port: Port, protocol: &str, at: SocketAddr, error: &std::io::Error) -
     }
 }
 
-/// An address of `host`, as soon as this machine has one; loopback only if it has no other.
+/// Resolves `host` to an address of this machine, and waits if there is none yet. Prefers addresses other
+/// than loopback.
 ///
 /// # Errors
-/// [`Code::Generic`] when it does not come within a minute: another start may find it.
+/// [`Code::Generic`] if none appears within a minute. It is not a configuration error, since a later start
+/// may succeed.
 pub(crate) async fn own_address(host: &str) -> Result<IpAddr, Failure> {
     own_address_within(host, ADDRESS_TIMEOUT).await
 }
 
 async fn own_address_within(host: &str, max_wait: Duration) -> Result<IpAddr, Failure> {
-    let give_up = Instant::now() + max_wait;
-    let mut told = false;
+    let deadline = Instant::now() + max_wait;
+    let mut has_warned = false;
     loop {
-        let failure = match look_for(host).await {
+        let failure = match find_local_address(host).await {
             Ok(address) => return Ok(address),
             Err(failure) => failure,
         };
-        if Instant::now() >= give_up {
+        if Instant::now() >= deadline {
             return Err(failure);
         }
-        if !std::mem::replace(&mut told, true) {
+        if !std::mem::replace(&mut has_warned, true) {
             tracing::warn!("{}; waiting for it", failure.message());
         }
-        tokio::time::sleep(ADDRESS_LOOK_PAUSE).await;
+        tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
     }
 }
 
-async fn look_for(host: &str) -> Result<IpAddr, Failure> {
+async fn find_local_address(host: &str) -> Result<IpAddr, Failure> {
     let missing = |message: String| {
         let next = "give an address of this machine, or a name of one, with daemon.listen or --advertise";
         Failure::saying(Code::Generic, message, next)
@@ -164,8 +168,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_may_come_later_is_no_wrong_configuration() {
-        // Reserved for documentation: no machine has them.
+    async fn a_missing_address_is_not_a_configuration_error() {
+        // These are reserved for documentation, so no machine has them.
         for missing in ["no-such-host.invalid", "192.0.2.1", "2001:db8::1"] {
             let failure = own_address_within(missing, Duration::ZERO).await.unwrap_err();
             assert_eq!(failure.code, Code::Generic);

@@ -1,8 +1,9 @@
-//! Limits the connections to a port that have not authenticated yet.
+//! Limits how many connections to a port may be open without having authenticated. Each such connection holds
+//! a *slot*. A *network* is one IPv4 address or one IPv6 /64 prefix.
 //!
-//! A new connection is never refused in favour of an earlier, idle one. When all slots are taken, the network that holds the most loses
-//! one: its connection that has been idle longest. Networks from which a peer has recently authenticated have their own slots, which
-//! other unauthenticated connections cannot take, however many there are.
+//! A new connection is never refused. If all slots are taken, the limiter evicts the longest idle connection
+//! of the network that holds the most slots. *Known* networks, from which a peer has recently authenticated,
+//! have a separate pool of slots, so a flood from elsewhere cannot evict their connections.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,43 +15,43 @@ use tokio_util::sync::CancellationToken;
 use crate::listen::bounds::network;
 
 /// At least this many networks with authenticated peers are remembered, and at most twice as many.
-const KNOWN: usize = 2048;
+const KNOWN_NETWORKS: usize = 2048;
 
 /// The pre-auth slots of one port.
 #[derive(Debug, Clone)]
 pub(crate) struct PreauthLimiter {
-    /// For known networks, and as many again for all others.
-    room: usize,
+    /// The number of slots in each of the two pools.
+    capacity: usize,
     slots: Arc<Mutex<Slots>>,
 }
 
 #[derive(Debug, Default)]
 struct Slots {
-    /// Counts all activity: the connection with the lowest number has been idle longest.
-    heard: u64,
+    /// A logical clock that ticks at every arrival and activity.
+    clock: u64,
     known: KnownNetworks,
     of_known: SlotPool,
     of_others: SlotPool,
 }
 
-/// Networks from which a peer has authenticated, in two generations.
+/// The known networks. When `recent` is full it replaces `earlier`, which bounds the memory used.
 #[derive(Debug, Default)]
 struct KnownNetworks {
     recent: BTreeSet<IpAddr>,
     earlier: BTreeSet<IpAddr>,
 }
 
-/// Connections that share a number of slots.
+/// One pool of slots.
 #[derive(Debug, Default)]
 struct SlotPool {
-    /// Keyed by each connection's arrival number.
+    /// The connections of each network, keyed by the logical time of their arrival.
     networks: BTreeMap<IpAddr, BTreeMap<u64, Occupant>>,
 }
 
 #[derive(Debug)]
 struct Occupant {
-    /// The connection's last activity, or its arrival.
-    heard: u64,
+    /// The logical time of the connection's last activity, or of its arrival.
+    last_active: u64,
     evicted: CancellationToken,
 }
 
@@ -60,14 +61,14 @@ pub(crate) struct PreauthSlot {
     preauth: PreauthLimiter,
     network: IpAddr,
     is_known: bool,
-    came: u64,
+    arrival: u64,
     evicted: CancellationToken,
 }
 
 impl PreauthLimiter {
-    /// An empty limiter. `room` slots are for known networks, and as many again for all others.
-    pub(crate) fn new(room: usize) -> Self {
-        Self { room, slots: Arc::default() }
+    /// Creates a limiter with `capacity` slots for known networks, and as many for all others.
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { capacity, slots: Arc::default() }
     }
 
     fn slots(&self) -> MutexGuard<'_, Slots> {
@@ -78,22 +79,22 @@ impl PreauthLimiter {
     pub(crate) fn enter(&self, address: IpAddr) -> PreauthSlot {
         let network = network(address);
         let mut slots = self.slots();
-        let (came, is_known) = (slots.count(), slots.known.contains(&network));
+        let (arrival, is_known) = (slots.tick(), slots.known.contains(&network));
         let evicted = CancellationToken::new();
         let pool = slots.pool(is_known);
-        if pool.len() >= self.room {
-            pool.send_one_away();
+        if pool.len() >= self.capacity {
+            pool.evict_one();
         }
-        let held = Occupant { heard: came, evicted: evicted.clone() };
-        pool.networks.entry(network).or_default().insert(came, held);
-        PreauthSlot { preauth: self.clone(), network, is_known, came, evicted }
+        let occupant = Occupant { last_active: arrival, evicted: evicted.clone() };
+        pool.networks.entry(network).or_default().insert(arrival, occupant);
+        PreauthSlot { preauth: self.clone(), network, is_known, arrival, evicted }
     }
 }
 
 impl Slots {
-    fn count(&mut self) -> u64 {
-        self.heard += 1;
-        self.heard
+    fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
     }
 
     fn pool(&mut self, is_known: bool) -> &mut SlotPool {
@@ -108,7 +109,7 @@ impl KnownNetworks {
 
     fn add(&mut self, network: IpAddr) {
         self.recent.insert(network);
-        if self.recent.len() == KNOWN {
+        if self.recent.len() == KNOWN_NETWORKS {
             self.earlier = std::mem::take(&mut self.recent);
         }
     }
@@ -120,41 +121,45 @@ impl SlotPool {
     }
 
     /// Evicts the longest idle connection of the network that holds the most slots.
-    fn send_one_away(&mut self) {
-        let longest_silent = |held: &BTreeMap<u64, Occupant>| {
-            held.iter().map(|(came, held)| (held.heard, *came)).min().map(Reverse)
+    fn evict_one(&mut self) {
+        let longest_idle = |occupants: &BTreeMap<u64, Occupant>| {
+            occupants.iter().map(|(arrival, occupant)| (occupant.last_active, *arrival)).min().map(Reverse)
         };
-        let fullest =
-            self.networks.iter().map(|(network, held)| (held.len(), longest_silent(held), *network));
-        if let Some((_, Some(Reverse((_, came))), network)) = fullest.max()
-            && let Some(held) = self.remove(network, came)
+        let fullest = self
+            .networks
+            .iter()
+            .map(|(network, occupants)| (occupants.len(), longest_idle(occupants), *network));
+        if let Some((_, Some(Reverse((_, arrival))), network)) = fullest.max()
+            && let Some(occupant) = self.remove(network, arrival)
         {
-            held.evicted.cancel();
+            occupant.evicted.cancel();
         }
     }
 
-    fn remove(&mut self, network: IpAddr, came: u64) -> Option<Occupant> {
-        let there = self.networks.get_mut(&network)?;
-        let held = there.remove(&came);
-        if there.is_empty() {
+    fn remove(&mut self, network: IpAddr, arrival: u64) -> Option<Occupant> {
+        let connections = self.networks.get_mut(&network)?;
+        let occupant = connections.remove(&arrival);
+        if connections.is_empty() {
             self.networks.remove(&network);
         }
-        held
+        occupant
     }
 }
 
 impl PreauthSlot {
     /// Records activity on the connection.
+    // RENAME: record_activity
     pub(crate) fn heard(&self) {
         let mut slots = self.preauth.slots();
-        let now = slots.count();
-        let there = slots.pool(self.is_known).networks.get_mut(&self.network);
-        if let Some(held) = there.and_then(|there| there.get_mut(&self.came)) {
-            held.heard = now;
+        let now = slots.tick();
+        let connections = slots.pool(self.is_known).networks.get_mut(&self.network);
+        if let Some(occupant) = connections.and_then(|connections| connections.get_mut(&self.arrival)) {
+            occupant.last_active = now;
         }
     }
 
-    /// The peer has authenticated, so other connections from its network need not share the slots of unknown networks.
+    /// Records that the peer has authenticated, which makes its network a known one.
+    // RENAME: mark_authenticated
     pub(crate) fn proved(&self) {
         self.preauth.slots().known.add(self.network);
     }
@@ -167,7 +172,7 @@ impl PreauthSlot {
 
 impl Drop for PreauthSlot {
     fn drop(&mut self) {
-        self.preauth.slots().pool(self.is_known).remove(self.network, self.came);
+        self.preauth.slots().pool(self.is_known).remove(self.network, self.arrival);
     }
 }
 
@@ -177,61 +182,61 @@ mod tests {
 
     use super::*;
 
-    const ROOM: usize = 8;
+    const CAPACITY: usize = 8;
 
     fn ip(n: u16) -> IpAddr {
         let [high, low] = n.to_be_bytes();
         IpAddr::from([10, 0, high, low])
     }
 
-    fn is_here(slot: &PreauthSlot) -> bool {
+    fn is_open(slot: &PreauthSlot) -> bool {
         !slot.evicted().is_cancelled()
     }
 
-    fn here(slots: &[PreauthSlot]) -> Vec<usize> {
-        (0..slots.len()).filter(|at| is_here(&slots[*at])).collect()
+    fn still_open(slots: &[PreauthSlot]) -> Vec<usize> {
+        (0..slots.len()).filter(|at| is_open(&slots[*at])).collect()
     }
 
     #[test]
-    fn whoever_has_been_silent_longest_gives_way() {
-        let preauth = PreauthLimiter::new(ROOM);
-        let speaks = preauth.enter(ip(1));
-        let silent: Vec<_> = (1..ROOM).map(|_| preauth.enter(ip(1))).collect();
-        speaks.heard();
+    fn the_longest_idle_connection_is_evicted() {
+        let preauth = PreauthLimiter::new(CAPACITY);
+        let active = preauth.enter(ip(1));
+        let silent: Vec<_> = (1..CAPACITY).map(|_| preauth.enter(ip(1))).collect();
+        active.heard();
         let newer: Vec<_> = (0..3).map(|_| preauth.enter(ip(1))).collect();
-        assert!(is_here(&speaks));
-        assert_eq!((here(&silent), here(&newer)), (vec![3, 4, 5, 6], vec![0, 1, 2]));
+        assert!(is_open(&active));
+        assert_eq!((still_open(&silent), still_open(&newer)), (vec![3, 4, 5, 6], vec![0, 1, 2]));
     }
 
     #[test]
-    fn one_network_cannot_take_the_places_of_others() {
-        let preauth = PreauthLimiter::new(ROOM);
+    fn one_network_cannot_take_the_slots_of_others() {
+        let preauth = PreauthLimiter::new(CAPACITY);
         let other = preauth.enter(ip(2));
         let flood: Vec<_> = (0..100u16)
             .map(|n| preauth.enter(Ipv6Addr::new(0x2001, 0xdb8, 0, 7, n, n, n, n).into()))
             .collect();
-        assert!(is_here(&other));
-        assert_eq!(here(&flood).len(), ROOM - 1);
+        assert!(is_open(&other));
+        assert_eq!(still_open(&flood).len(), CAPACITY - 1);
         let third = preauth.enter(ip(3));
-        assert!(is_here(&other) && is_here(&third));
+        assert!(is_open(&other) && is_open(&third));
     }
 
     #[test]
-    fn of_many_networks_the_longest_silent_gives_way() {
-        let preauth = PreauthLimiter::new(ROOM);
+    fn among_equal_networks_the_longest_idle_is_evicted() {
+        let preauth = PreauthLimiter::new(CAPACITY);
         let flood: Vec<_> = (0..20).rev().map(|n| preauth.enter(ip(n))).collect();
-        assert_eq!(here(&flood), Vec::from_iter(12..20));
+        assert_eq!(still_open(&flood), Vec::from_iter(12..20));
     }
 
     #[test]
-    fn who_is_known_always_gets_in_and_so_do_strangers() {
-        let preauth = PreauthLimiter::new(ROOM);
+    fn known_and_unknown_networks_have_separate_pools() {
+        let preauth = PreauthLimiter::new(CAPACITY);
         preauth.enter(ip(1)).proved();
         let flood: Vec<_> = (10..100).map(|n| preauth.enter(ip(n))).collect();
-        let known: Vec<_> = (0..ROOM).map(|_| preauth.enter(ip(1))).collect();
+        let known: Vec<_> = (0..CAPACITY).map(|_| preauth.enter(ip(1))).collect();
         let more: Vec<_> = (100..200).map(|n| preauth.enter(ip(n))).collect();
-        assert_eq!(here(&known).len(), ROOM);
-        assert_eq!((here(&flood).len(), here(&more).len()), (0, ROOM));
+        assert_eq!(still_open(&known).len(), CAPACITY);
+        assert_eq!((still_open(&flood).len(), still_open(&more).len()), (0, CAPACITY));
         drop((flood, known, more));
         let slots = preauth.slots();
         assert_eq!((slots.of_known.len(), slots.of_others.len()), (0, 0));
@@ -239,13 +244,13 @@ mod tests {
 
     #[test]
     fn a_bounded_number_of_known_networks_is_remembered_the_latest_among_them() {
-        let preauth = PreauthLimiter::new(ROOM);
+        let preauth = PreauthLimiter::new(CAPACITY);
         for n in 0..20_000 {
             preauth.enter(ip(n)).proved();
         }
         let known = &preauth.slots().known;
-        assert!(known.recent.len() + known.earlier.len() <= 2 * KNOWN);
-        assert!((20_000 - KNOWN as u16..20_000).all(|n| known.contains(&ip(n))));
+        assert!(known.recent.len() + known.earlier.len() <= 2 * KNOWN_NETWORKS);
+        assert!((20_000 - KNOWN_NETWORKS as u16..20_000).all(|n| known.contains(&ip(n))));
         assert!(!known.contains(&ip(0)));
     }
 }

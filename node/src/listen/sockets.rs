@@ -1,4 +1,4 @@
-//! All sockets of a node.
+//! Binds all of a node's listening sockets together at startup.
 
 use std::net::{SocketAddr, UdpSocket};
 

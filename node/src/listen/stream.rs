@@ -1,4 +1,5 @@
-//! An accepted TLS connection: who is at the other end, and a switch that closes it from outside.
+//! An accepted TLS connection as the gRPC server uses it. The wrapper carries the peer's identity, and fails
+//! the next read when the node wants the connection closed.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,7 +23,7 @@ use crate::listen::preauth::PreauthSlot;
 pub(crate) struct ConnectionInfo {
     /// Who presented the certificate; `None` on the join port.
     pub(crate) peer: Option<Peer>,
-    /// Where from.
+    /// The peer's address.
     pub(crate) address: SocketAddr,
 }
 
@@ -30,14 +31,15 @@ pub(crate) struct ConnectionInfo {
 pub(crate) struct Accepted {
     tls: Gather<TlsStream<TcpStream>>,
     info: ConnectionInfo,
-    /// Fires when the identity is removed or the node stops.
+    /// Resolves when the peer's key is removed from the cluster or the node stops.
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// On the join port.
+    /// Set only on the join port.
     unauthenticated: Option<Unauthenticated>,
     _slot: ConnectionPlace,
 }
 
-/// No peer authenticates on the join port, so a connection keeps its handshake's slot, and has a limited lifetime.
+/// The limits of a connection to the join port, where peers never authenticate. It has a fixed lifetime, and
+/// counts against the port's limit on unauthenticated connections, so a newer one may evict it.
 pub(crate) struct Unauthenticated {
     lifetime: Pin<Box<Sleep>>,
     evicted: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -51,7 +53,7 @@ impl Unauthenticated {
         Self { lifetime: Box::pin(tokio::time::sleep(lifetime)), evicted, slot }
     }
 
-    fn must_leave(&mut self, cx: &mut Context<'_>) -> bool {
+    fn must_close(&mut self, cx: &mut Context<'_>) -> bool {
         self.lifetime.as_mut().poll(cx).is_ready() || self.evicted.as_mut().poll(cx).is_ready()
     }
 }
@@ -67,15 +69,15 @@ impl Accepted {
         Self { tls: Gather::new(tls), info, closed, unauthenticated, _slot: slot }
     }
 
-    /// Whether the connection must end now, and why.
-    fn cut(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
+    /// The error with which the connection must end now, if any.
+    fn close_reason(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
         if self.closed.as_mut().poll(cx).is_ready() {
             return Some(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
                 "identity removed or node stopping",
             ));
         }
-        self.unauthenticated.as_mut()?.must_leave(cx).then(|| io::Error::from(io::ErrorKind::TimedOut))
+        self.unauthenticated.as_mut()?.must_close(cx).then(|| io::Error::from(io::ErrorKind::TimedOut))
     }
 }
 
@@ -99,7 +101,7 @@ impl AsyncRead for Accepted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(error) = self.cut(cx) {
+        if let Some(error) = self.close_reason(cx) {
             return Poll::Ready(Err(error));
         }
         let filled = buf.filled().len();

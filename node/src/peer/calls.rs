@@ -1,4 +1,4 @@
-//! Calls from one node's API to another's.
+//! API calls that this node makes to other nodes on behalf of its own callers.
 
 use stratavore_model::NodeId;
 use stratavore_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -13,11 +13,11 @@ use crate::api::error::ApiError;
 use crate::grpc::status;
 use crate::peer::channels::Channels;
 
-/// Hosts of a status: 20,000 of them are under 10 MiB.
+/// The size limit of a status response. One that lists 20,000 hosts is under 10 MiB.
 const STATUS_BYTES_MAX: usize = 16 * REQUEST_BYTES_MAX;
 
 impl Channels {
-    /// Asks `leader` to hand over to `node` (0 = any voter); returns the new leader.
+    /// Asks `leader` to transfer leadership to `node` (0 = any voter); returns the new leader.
     ///
     /// # Errors
     /// The leader's refusal, or that it was not reached.
@@ -35,7 +35,7 @@ impl Channels {
         Some(client.get_status(request).await.ok()?.into_inner())
     }
 
-    /// The health of the history servers, as `node` sees it.
+    /// Asks `node` for the health of Postgres and RabbitMQ.
     pub(crate) async fn health(
         &self,
         node: NodeId,

@@ -1,4 +1,5 @@
-//! gRPC to other nodes' API ports: lazy connections, recreated when a node moves.
+//! A cache of gRPC channels to the API ports of other nodes. A channel connects on first use, and is replaced
+//! when its node's address changes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +15,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::grpc;
 use crate::peer::dial::Dialer;
 
-/// An unresponsive peer is noticed before a viewer gives up.
+/// Short, so that this node notices an unresponsive peer before a client that views a terminal through it
+/// times out.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -29,7 +31,8 @@ pub(crate) enum PeerError {
 struct AddressedChannel {
     address: String,
     channel: Channel,
-    /// Further connections for the streams of viewers. Each stream holds a reference.
+    /// Extra connections for the long-lived streams of terminal viewers. Each stream holds a clone of the
+    /// `Arc`, so the reference count tells how full a connection is.
     viewers: Vec<Arc<Channel>>,
 }
 
@@ -38,15 +41,16 @@ struct AddressedChannel {
 pub(crate) struct Channels {
     raft: Handle,
     dialer: Dialer,
-    ways: Arc<Mutex<BTreeMap<NodeId, AddressedChannel>>>,
+    by_node: Arc<Mutex<BTreeMap<NodeId, AddressedChannel>>>,
 }
 
 impl Channels {
     pub(crate) fn new(raft: Handle, dialer: Dialer) -> Self {
-        Self { raft, dialer, ways: Arc::default() }
+        Self { raft, dialer, by_node: Arc::default() }
     }
 
-    /// A copy with its own connections: for traffic that must not wait behind the output that others read.
+    /// Returns a cache with its own connections, for traffic that must not queue behind other data.
+    // RENAME: with_own_connections
     pub(crate) fn apart(self) -> Self {
         Self::new(self.raft, self.dialer)
     }
@@ -60,35 +64,36 @@ impl Channels {
         let address = self.raft.read(|state| {
             state.node(node).filter(|node| !node.removed).map(|node| node.addresses.grpc.clone())
         });
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(address) = address else {
-            ways.remove(&node);
+            by_node.remove(&node);
             return Err(PeerError::Unknown(node));
         };
-        if let Some(way) = ways.get(&node).filter(|way| way.address == address) {
-            return Ok(way.channel.clone());
+        if let Some(cached) = by_node.get(&node).filter(|cached| cached.address == address) {
+            return Ok(cached.channel.clone());
         }
         let channel = self.connect(node, address.clone());
-        ways.insert(node, AddressedChannel { address, channel: channel.clone(), viewers: Vec::new() });
+        by_node.insert(node, AddressedChannel { address, channel: channel.clone(), viewers: Vec::new() });
         Ok(channel)
     }
 
-    /// A channel with room for one more stream that may last for days; hold it as long as the stream. On a full connection
-    /// a call would wait for another one to end.
+    /// Returns a channel with capacity for one more long-lived stream. The caller must keep the `Arc` for as
+    /// long as the stream. On a connection at its stream limit, a new call would wait until another ended,
+    /// which may take days.
     ///
     /// # Errors
     /// As [`Self::channel`].
     pub(crate) fn for_viewer(&self, node: NodeId) -> Result<Arc<Channel>, PeerError> {
         self.channel(node)?;
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        let way = ways.get_mut(&node).ok_or(PeerError::Unknown(node))?;
+        let mut by_node = self.by_node.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = by_node.get_mut(&node).ok_or(PeerError::Unknown(node))?;
         if let Some(free) =
-            way.viewers.iter().find(|channel| Arc::strong_count(channel) < grpc::STREAMS_MAX as usize)
+            cached.viewers.iter().find(|channel| Arc::strong_count(channel) < grpc::STREAMS_MAX as usize)
         {
             return Ok(Arc::clone(free));
         }
-        let channel = Arc::new(self.connect(node, way.address.clone()));
-        way.viewers.push(Arc::clone(&channel));
+        let channel = Arc::new(self.connect(node, cached.address.clone()));
+        cached.viewers.push(Arc::clone(&channel));
         Ok(channel)
     }
 

@@ -1,5 +1,6 @@
-//! P17: a node that has had no contact with the leader for long advises its agents to go elsewhere. Advice only: their links stay, and
-//! an agent moves when another node has answered it.
+//! Advises this node's agents to connect to another node when this one has been out of contact with the Raft
+//! leader for a while (rule P17 in docs/protocol.md). The node keeps their connections open, and an agent
+//! moves only after another node has answered it.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -10,10 +11,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::link::hub::Hub;
 
-/// A fraction of three election timeouts, which is what is being waited for.
-const LOOK: Duration = Duration::from_millis(500);
+/// Well below the three election timeouts after which a node counts as out of contact.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Watches this node's contact.
+/// The task that watches the contact with the leader.
+// RENAME: LeaderContactWatch
 pub(crate) struct Contact {
     pub(crate) raft: Handle,
     pub(crate) hub: Hub,
@@ -26,7 +28,7 @@ impl Contact {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
             let lost = self.hub.len() > 0 && self.raft.out_of_contact();
             if lost && !advised {

@@ -1,5 +1,6 @@
-//! Connections to other nodes: TLS with this node's certificate, to exactly the intended node, whose key must be in the registry now.
-//! Anything else is refused before a byte of ours is sent over it.
+//! Opens TLS connections to other nodes. The peer must be exactly the intended node, and its key must be in
+//! the *registry*, the keys that the replicated state admits. Otherwise the connection is dropped before any
+//! application data is sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,11 +28,12 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::identity::admission::{self, Registry};
 use crate::identity::removal::Removal;
 
-/// TCP and TLS together: a peer on the same site answers in milliseconds, and an election must not wait for a dead one.
+/// The time limit for the TCP and TLS handshakes together. A peer at the same site answers in milliseconds,
+/// and an election must not wait for a dead one.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Head start of each candidate address over the next: enough for an answer. A machine that is gone never answers, and an election must
-/// not wait for it.
+/// When a node has several candidate addresses, each is dialled this long after the previous one. A machine
+/// that is gone never answers, so waiting for the full timeout would delay elections.
 const HEAD_START: Duration = Duration::from_millis(200);
 
 /// Dials nodes. Cheap to clone.
@@ -44,11 +46,11 @@ pub(crate) struct Dialer {
     removal: Removal,
 }
 
-/// What dialling for raft has shown.
+/// The results of dialling nodes for Raft.
 #[derive(Default)]
 struct DialResults {
-    /// Not reached since they were last dialled.
-    lost: BTreeSet<NodeId>,
+    /// The nodes whose latest dial has not succeeded.
+    unreached_nodes: BTreeSet<NodeId>,
     /// Nodes found at an address other than the one that the cluster has.
     found: BTreeMap<NodeId, String>,
 }
@@ -63,23 +65,23 @@ impl Dialer {
         Self { own, registry, dial_errors: Arc::default(), dial_results: Arc::default(), removal }
     }
 
-    /// A connection to `node`, which must be the one that answers at `address`.
+    /// Connects to `address` and checks that `node` answers there.
     ///
     /// # Errors
-    /// It is not there, is another node, or its key is not registered; the text says which.
+    /// Nothing answers, another node answers, or its key is not registered.
     pub(crate) async fn dial(&self, node: NodeId, address: &str) -> io::Result<Watched> {
         let dialled = match tokio::time::timeout(DIAL_TIMEOUT, self.connect(node, address)).await {
             Ok(dialled) => dialled,
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")),
         };
-        self.dial_errors.note(node, address, dialled.as_ref().err());
-        let stream = dialled.inspect_err(|error| look_at(error, &self.removal, node))?;
+        self.dial_errors.log_change(node, address, dialled.as_ref().err());
+        let stream = dialled.inspect_err(|error| record_revocation(error, &self.removal, node))?;
         Ok(Watched { stream, removal: self.removal.clone(), peer: node })
     }
 
     async fn connect(&self, node: NodeId, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let config = tls::raft_client(&self.own.borrow(), node.0).map_err(io::Error::other)?;
-        let (stream, peer) = secured(config, address).await?;
+        let (stream, peer) = connect_tls(config, address).await?;
         match self.registry.judge_node(&Actor::Node(node), &peer.spki) {
             KeyStatus::Admit => Ok(stream),
             KeyStatus::Revoked => Err(refused(node, "was removed from the cluster")),
@@ -89,25 +91,25 @@ impl Dialer {
 
     /// As [`Dialer::dial`], but also tries the node's current address: openraft keeps dialling the address that a member had when the
     /// leader was elected.
-    async fn reach(&self, node: NodeId, address: &str) -> io::Result<Watched> {
+    async fn dial_any_address(&self, node: NodeId, address: &str) -> io::Result<Watched> {
         let found = {
             let mut dial_results = self.dial_results();
-            // Counts as lost until it answers, since the caller may give up first.
-            dial_results.lost.insert(node);
+            // Mark the node as unreached first, since the caller may cancel this future.
+            dial_results.unreached_nodes.insert(node);
             dial_results.found.get(&node).cloned()
         };
-        let places = places(found, self.registry.raft_address(node), address);
-        let dials = places.iter().zip(0..).map(|(place, earlier)| {
+        let candidate_addresses = candidate_addresses(found, self.registry.raft_address(node), address);
+        let dials = candidate_addresses.iter().zip(0..).map(|(candidate, earlier)| {
             async move {
                 if earlier > 0 {
                     tokio::time::sleep(HEAD_START * earlier).await;
                 }
-                self.dial(node, place).await
+                self.dial(node, candidate).await
             }
             .boxed()
         });
         let (stream, _) = select_ok(dials).await?;
-        self.dial_results().lost.remove(&node);
+        self.dial_results().unreached_nodes.remove(&node);
         Ok(stream)
     }
 
@@ -115,20 +117,21 @@ impl Dialer {
         self.dial_results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on `node` is tried at `address` too, for raft.
+    /// Records that `node` was seen at `address`. Raft connections to it try that address first from now on.
     pub(crate) fn set_found(&self, node: NodeId, address: String) {
         self.dial_results().found.insert(node, address);
     }
 
     /// The nodes that raft has not reached since it last dialled them.
     pub(crate) fn unreached(&self) -> BTreeSet<NodeId> {
-        self.dial_results().lost.clone()
+        self.dial_results().unreached_nodes.clone()
     }
 
-    /// Which node of this cluster answers at `address`.
+    /// Connects to `address` and returns the node of this cluster that answers there, if any.
+    // RENAME: identify_node_at
     pub(crate) async fn who_is_at(&self, address: &str) -> Option<NodeId> {
         let config = tls::grpc_client(&self.own.borrow()).ok()?;
-        let answered = tokio::time::timeout(DIAL_TIMEOUT, secured(config, address)).await.ok()?;
+        let answered = tokio::time::timeout(DIAL_TIMEOUT, connect_tls(config, address)).await.ok()?;
         let admission::Peer { actor, spki } = answered.ok()?.1;
         match actor {
             Actor::Node(node) if self.registry.judge_node(&actor, &spki) == KeyStatus::Admit => Some(node),
@@ -136,31 +139,32 @@ impl Dialer {
         }
     }
 
-    /// For raft.
+    /// Returns the function with which Raft opens its connections.
     pub(crate) fn connector(&self) -> Connector {
         let dialer = self.clone();
         Arc::new(move |peer: Peer| {
             let dialer = dialer.clone();
             Box::pin(async move {
-                Ok(Box::new(dialer.reach(peer.node, &peer.address).await?) as Box<dyn Transport>)
+                Ok(Box::new(dialer.dial_any_address(peer.node, &peer.address).await?) as Box<dyn Transport>)
             })
         })
     }
 }
 
-/// Candidate addresses of a node, most recent first: where it was found, where the applied state has it, where raft looks for it.
-fn places(found: Option<String>, registered: Option<String>, given: &str) -> Vec<String> {
-    let mut places = Vec::with_capacity(3);
-    for place in found.into_iter().chain(registered).chain([given.to_owned()]) {
-        if !places.contains(&place) {
-            places.push(place);
+/// A node's distinct candidate addresses, newest first: where it was last seen, its address in the applied
+/// state, and the address that Raft asked for.
+fn candidate_addresses(found: Option<String>, registered: Option<String>, given: &str) -> Vec<String> {
+    let mut candidate_addresses = Vec::with_capacity(3);
+    for candidate in found.into_iter().chain(registered).chain([given.to_owned()]) {
+        if !candidate_addresses.contains(&candidate) {
+            candidate_addresses.push(candidate);
         }
     }
-    places
+    candidate_addresses
 }
 
-/// TCP and TLS, and who answered.
-async fn secured(
+/// Opens a TLS connection, and returns it with the peer's identity.
+async fn connect_tls(
     config: Arc<ClientConfig>,
     address: &str,
 ) -> io::Result<(TlsStream<TcpStream>, admission::Peer)> {
@@ -172,11 +176,11 @@ async fn secured(
     Ok((stream, peer))
 }
 
-/// gRPC to exactly `node` over one connection, for use by a node that is not running. Only the other end checks the registry; a removal
-/// that it reports is recorded in `removal`.
+/// Opens a gRPC channel to `node` with a single connection, for a node that has not started Raft yet and so
+/// has no registry. If the peer answers that this node was removed, that is recorded in `removal`.
 ///
 /// # Errors
-/// It does not answer there.
+/// `node` does not answer at `address`.
 pub(crate) async fn channel(
     own: &Credentials,
     node: NodeId,
@@ -184,7 +188,7 @@ pub(crate) async fn channel(
     removal: &Removal,
 ) -> io::Result<Channel> {
     let config = tls::raft_client(own, node.0).map_err(io::Error::other)?;
-    let (stream, _) = tokio::time::timeout(DIAL_TIMEOUT, secured(config, address)).await??;
+    let (stream, _) = tokio::time::timeout(DIAL_TIMEOUT, connect_tls(config, address)).await??;
     let mut stream = Some(TokioIo::new(Watched { stream, removal: removal.clone(), peer: node }));
     let connector = tower::service_fn(move |_: Uri| {
         let stream = stream.take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));
@@ -199,38 +203,41 @@ fn refused(node: NodeId, what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, format!("node {node} {what}"))
 }
 
-/// Raft dials again and again; each new reason at an address is worth one line.
+/// The latest error for each node and address. Raft redials constantly, so an error is logged only when it
+/// changes.
 #[derive(Default)]
 struct DialErrors {
     last: Mutex<BTreeMap<(NodeId, String), String>>,
 }
 
 impl DialErrors {
-    fn note(&self, node: NodeId, address: &str, error: Option<&io::Error>) {
+    fn log_change(&self, node: NodeId, address: &str, error: Option<&io::Error>) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let way = (node, address.to_owned());
+        let key = (node, address.to_owned());
         let Some(error) = error else {
-            if last.remove(&way).is_some() {
+            if last.remove(&key).is_some() {
                 tracing::info!(%node, address, "node reached again");
             }
             return;
         };
         let text = Refusal::find(error).map_or_else(|| chain(error), |refusal| refusal.to_string());
-        if last.get(&way) != Some(&text) {
+        if last.get(&key) != Some(&text) {
             tracing::warn!(%node, address, error = %text, "node not reached");
-            last.insert(way, text);
+            last.insert(key, text);
         }
     }
 }
 
-/// In TLS 1.3 the peer's refusal arrives with the first read.
-fn look_at(error: &io::Error, removal: &Removal, peer: NodeId) {
+/// Records in `removal` if `error` says that the peer has revoked this node's key.
+fn record_revocation(error: &io::Error, removal: &Removal, peer: NodeId) {
     if Refusal::find(error) == Some(Refusal::Revoked) {
         removal.told_by(peer);
     }
 }
 
-/// A connection that inspects the error that ends it.
+/// A TLS stream that checks its read errors for a revocation of this node's key. In TLS 1.3 a client learns
+/// of that only at its first read.
+// RENAME: PeerStream
 pub(crate) struct Watched {
     stream: TlsStream<TcpStream>,
     removal: Removal,
@@ -245,7 +252,7 @@ impl AsyncRead for Watched {
     ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
         if let Poll::Ready(Err(error)) = &polled {
-            look_at(error, &self.removal, self.peer);
+            record_revocation(error, &self.removal, self.peer);
         }
         polled
     }
@@ -282,12 +289,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p21_a_node_is_dialled_where_the_cluster_has_it_too_when_raft_looks_at_its_old_place() {
-        let at = |place: &str| Some(place.to_owned());
-        assert_eq!(places(None, None, "old"), ["old"]);
-        assert_eq!(places(None, at("old"), "old"), ["old"]);
-        assert_eq!(places(None, at("new"), "old"), ["new", "old"]);
-        assert_eq!(places(at("found"), at("new"), "old"), ["found", "new", "old"]);
-        assert_eq!(places(at("new"), at("new"), "old"), ["new", "old"]);
+    fn p21_a_node_is_dialled_at_its_newer_addresses_before_the_one_raft_has() {
+        let at = |candidate: &str| Some(candidate.to_owned());
+        assert_eq!(candidate_addresses(None, None, "old"), ["old"]);
+        assert_eq!(candidate_addresses(None, at("old"), "old"), ["old"]);
+        assert_eq!(candidate_addresses(None, at("new"), "old"), ["new", "old"]);
+        assert_eq!(candidate_addresses(at("found"), at("new"), "old"), ["found", "new", "old"]);
+        assert_eq!(candidate_addresses(at("new"), at("new"), "old"), ["new", "old"]);
     }
 }

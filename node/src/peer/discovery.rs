@@ -1,6 +1,8 @@
-//! P21: finds nodes that moved before they could announce it. Nodes that swap addresses, or that all get new ones, reach no peer at the
-//! addresses that the cluster has. So while a node is unreachable, this node probes the other addresses it knows, and trusts the
-//! certificate to say who is there. Only raft is dialled there: the first thing a node sends is its new address.
+//! Finds nodes whose address changed before they could announce it (rule P21 in docs/protocol.md). If nodes
+//! swap addresses, or all get new ones, none reaches a peer at its recorded address. So while a node is
+//! unreachable, this node probes the other addresses that it knows, and identifies whoever answers by
+//! certificate. Only Raft connections use an address found this way; the moved node then announces its new
+//! addresses itself.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -12,8 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::peer::dial::Dialer;
 
-/// Pause between two rounds, which cost nothing while no node has moved: as long as an election takes.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two rounds of probes, about as long as an election. A round costs nothing while all
+/// nodes are reachable.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Peer discovery of one node.
 pub(crate) struct Discovery {
@@ -21,8 +24,10 @@ pub(crate) struct Discovery {
     pub(crate) raft: Handle,
     pub(crate) dialer: Dialer,
     /// Where this node's raft port is now, `HOST:PORT`.
+    // RENAME: own_address
     pub(crate) own: String,
-    /// Raft ports that an operator named.
+    /// Further Raft addresses to probe, given by an operator.
+    // RENAME: extra_addresses
     pub(crate) named: Vec<String>,
 }
 
@@ -32,28 +37,28 @@ impl Discovery {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = tokio::time::sleep(PAUSE) => {}
+                () = tokio::time::sleep(PROBE_INTERVAL) => {}
             }
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
-                () = self.look() => {}
+                () = self.probe() => {}
             }
         }
     }
 
-    async fn look(&self) {
+    async fn probe(&self) {
         let registered = self.raft.read(registered);
         let unreached = self.dialer.unreached();
         let mut missing: BTreeSet<NodeId> =
             registered.iter().map(|(node, _)| *node).filter(|node| unreached.contains(node)).collect();
-        let places = places((self.me, &self.own), &registered, &missing);
-        for place in places.into_iter().chain(self.named.clone()) {
+        let candidate_addresses = candidate_addresses((self.me, &self.own), &registered, &missing);
+        for candidate in candidate_addresses.into_iter().chain(self.named.clone()) {
             if missing.is_empty() {
                 return;
             }
-            if let Some(node) = self.dialer.who_is_at(&place).await.filter(|node| missing.remove(node)) {
-                tracing::info!(%node, address = place, "node found at another address than its own");
-                self.dialer.set_found(node, place);
+            if let Some(node) = self.dialer.who_is_at(&candidate).await.filter(|node| missing.remove(node)) {
+                tracing::info!(%node, address = candidate, "node found at another address than its own");
+                self.dialer.set_found(node, candidate);
             }
         }
     }
@@ -64,16 +69,16 @@ fn registered(state: &State) -> Vec<(NodeId, String)> {
     present.map(|node| (node.id, node.addresses.raft.clone())).collect()
 }
 
-/// Where a missing node may be: at another missing node's address, or at the one that this node has left. The address of a reachable
-/// node can have no other node.
-fn places(
+/// The addresses where a missing node may be: that of another missing node, or the one that this node has
+/// left. The addresses of reachable nodes are taken, and are skipped.
+fn candidate_addresses(
     (me, own): (NodeId, &str),
     registered: &[(NodeId, String)],
     missing: &BTreeSet<NodeId>,
 ) -> Vec<String> {
-    let others = missing.len() > 1;
-    let left = |node: NodeId| node == me || (others && missing.contains(&node));
-    let vacant = registered.iter().filter(|(node, at)| at != own && left(*node));
+    let several_missing = missing.len() > 1;
+    let may_have_moved = |node: NodeId| node == me || (several_missing && missing.contains(&node));
+    let vacant = registered.iter().filter(|(node, at)| at != own && may_have_moved(*node));
     vacant.map(|(_, at)| at.clone()).collect()
 }
 
@@ -82,16 +87,16 @@ mod tests {
     use super::*;
 
     /// The addresses that node 1, now at `own`, probes when the nodes of `missing` are unreachable.
-    fn looks_at(own: &str, missing: &[u64]) -> Vec<String> {
+    fn probed_addresses(own: &str, missing: &[u64]) -> Vec<String> {
         let registered = [1, 2, 3].map(|id| (NodeId(id), format!("at-{id}")));
-        places((NodeId(1), own), &registered, &missing.iter().copied().map(NodeId).collect())
+        candidate_addresses((NodeId(1), own), &registered, &missing.iter().copied().map(NodeId).collect())
     }
 
     #[test]
-    fn p21_a_dead_node_is_looked_for_nowhere_and_moved_ones_at_each_others_places() {
-        assert!(looks_at("at-1", &[2]).is_empty());
-        assert_eq!(looks_at("at-2", &[2]), ["at-1"]);
-        assert_eq!(looks_at("at-1", &[2, 3]), ["at-2", "at-3"]);
-        assert_eq!(looks_at("at-2", &[2, 3]), ["at-1", "at-3"]);
+    fn p21_only_addresses_that_a_node_may_have_left_are_probed() {
+        assert!(probed_addresses("at-1", &[2]).is_empty());
+        assert_eq!(probed_addresses("at-2", &[2]), ["at-1"]);
+        assert_eq!(probed_addresses("at-1", &[2, 3]), ["at-2", "at-3"]);
+        assert_eq!(probed_addresses("at-2", &[2, 3]), ["at-1", "at-3"]);
     }
 }

@@ -1,7 +1,8 @@
-//! Other nodes of the cluster: dialling them, being dialled by them, and the traffic between them.
+//! Connections between this node and the other nodes. Besides Raft traffic, they carry hosts' lease renewals
+//! to the leader, and terminal streams to a host's *gateway*, the node to which its agent is connected.
 //!
 //! ```text
-//!  search -------------> dial, while a node is not where the cluster says
+//!  discovery ----------> dial (probes for nodes whose address has changed)
 //!  raft ---------------> dial (mTLS, the node id, the registry) --> raft port of the peer
 //!  link, terminal --> channels -- PeerService, API port -------> leader (renewals), gateway (terminals)
 //! ```

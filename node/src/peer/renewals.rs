@@ -1,5 +1,7 @@
-//! Relays the renewals of this node's agents to the leader, and the leader's answers back, both unchanged (P6). When this node leads
-//! they go straight to its own queue.
+//! Forwards the lease renewals of this node's agents to the Raft leader, and the leader's answers back to the
+//! agents, both unchanged (rule P6 in docs/protocol.md). Each forwarded renewal gets a number, its *ticket*,
+//! which matches the answer to the agent's connection (its *link*). If this node is the leader, renewals go
+//! straight to its own queue.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,38 +22,42 @@ use crate::pace::Pace;
 use crate::peer::channels::Channels;
 use crate::peer::reply_to::ReplyTo;
 
-/// Renewals that wait while no stream to a leader is open. Older ones are of no use: the agent has sent another.
-const QUEUE: usize = crate::link::LINKS_MAX;
+/// The most renewals that wait while no stream to the leader is open: one per agent. More would be useless,
+/// since agents keep sending new ones.
+const QUEUE_CAPACITY: usize = crate::link::LINKS_MAX;
 
-/// Renewals of one message: with the longest names below half of the bound of a message.
+/// The most renewals in one message. Even with the longest ids they take less than half of the message size
+/// limit.
 const BATCH_MAX: usize = 2048;
 
-/// Pause between two messages: renewals that a gateway's agents send meanwhile share one. A lone renewal is sent immediately.
+/// The shortest time between two messages, so that renewals are batched. After an idle period a renewal is
+/// sent at once.
 const MESSAGE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Messages queued for the leader; it answers a batch before the next one is needed.
-const UP_QUEUE: usize = 16;
+/// The most messages that are queued for the leader, which normally answers one batch before the next is
+/// ready.
+const REQUEST_QUEUE_CAPACITY: usize = 16;
 
 /// Maximum renewals that await their answer. More means that the leader does not answer; the oldest are dropped.
 const PENDING_MAX: usize = 2 * crate::link::LINKS_MAX;
 
-/// Between two attempts to open a stream.
+/// The pause between two attempts to open a stream.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a stream may take to open; a dead leader must not hold renewals back for longer than an election takes.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-struct Waiting {
+struct QueuedRenewal {
     link: LinkHandle,
     renewal: v1::Renewal,
 }
 
-/// Takes renewals from links.
+/// Passes renewals from agents' connections to the leader or to the relay.
 #[derive(Clone)]
 pub(crate) struct RenewalHandle {
     leadership: watch::Receiver<Leadership>,
-    own: Renewals,
-    relay: mpsc::Sender<Waiting>,
+    local_queue: Renewals,
+    relay: mpsc::Sender<QueuedRenewal>,
 }
 
 impl RenewalHandle {
@@ -60,9 +66,9 @@ impl RenewalHandle {
         let link = link.clone();
         if self.leadership.borrow().me {
             let (host, received) = (link.host(), Instant::now());
-            self.own.judge(Request { host, renewal, received, reply: ReplyTo::AgentLink(link) });
+            self.local_queue.judge(Request { host, renewal, received, reply: ReplyTo::AgentLink(link) });
         } else {
-            self.relay.try_send(Waiting { link, renewal }).ok();
+            self.relay.try_send(QueuedRenewal { link, renewal }).ok();
         }
     }
 }
@@ -71,16 +77,16 @@ impl RenewalHandle {
 pub(crate) struct RenewalRelay {
     leadership: watch::Receiver<Leadership>,
     channels: Channels,
-    waiting: mpsc::Receiver<Waiting>,
-    tickets: u64,
+    waiting: mpsc::Receiver<QueuedRenewal>,
+    last_ticket: u64,
 }
 
 impl RenewalRelay {
-    pub(crate) fn new(raft: &Handle, own: Renewals, channels: Channels) -> (Self, RenewalHandle) {
-        let (relay, waiting) = mpsc::channel(QUEUE);
+    pub(crate) fn new(raft: &Handle, local_queue: Renewals, channels: Channels) -> (Self, RenewalHandle) {
+        let (relay, waiting) = mpsc::channel(QUEUE_CAPACITY);
         let leadership = raft.leadership();
-        let handle = RenewalHandle { leadership: leadership.clone(), own, relay };
-        (Self { leadership, channels: channels.apart(), waiting, tickets: 0 }, handle)
+        let handle = RenewalHandle { leadership: leadership.clone(), local_queue, relay };
+        (Self { leadership, channels: channels.apart(), waiting, last_ticket: 0 }, handle)
     }
 
     /// Runs until cancelled.
@@ -110,10 +116,10 @@ impl RenewalRelay {
         }
     }
 
-    /// Until the leader or the stream is gone.
+    /// Relays renewals to `leader` until the leader changes or the stream breaks.
     async fn relay_with(&mut self, leader: NodeId) -> Result<(), String> {
         let channel = self.channels.channel(leader).map_err(|error| error.to_string())?;
-        let (up, requests) = mpsc::channel(UP_QUEUE);
+        let (to_leader, requests) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let mut client = PeerServiceClient::new(channel);
         let opening = client.renew(ReceiverStream::new(requests));
         let mut answers = match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
@@ -141,7 +147,7 @@ impl RenewalRelay {
                         return Ok(());
                     }
                     let request = self.request(&mut batch, &mut pending);
-                    if up.send(request).await.is_err() {
+                    if to_leader.send(request).await.is_err() {
                         return Err("the stream broke".to_owned());
                     }
                 }
@@ -151,17 +157,17 @@ impl RenewalRelay {
 
     fn request(
         &mut self,
-        batch: &mut Vec<Waiting>,
+        batch: &mut Vec<QueuedRenewal>,
         pending: &mut BTreeMap<u64, LinkHandle>,
     ) -> v1::RenewRequest {
-        let relayed = batch.drain(..).map(|Waiting { link, renewal }| {
-            self.tickets += 1;
+        let relayed = batch.drain(..).map(|QueuedRenewal { link, renewal }| {
+            self.last_ticket += 1;
             let relayed = v1::RelayedRenewal {
                 host: link.host().to_string(),
-                ticket: self.tickets,
+                ticket: self.last_ticket,
                 renewal: Some(renewal),
             };
-            pending.insert(self.tickets, link);
+            pending.insert(self.last_ticket, link);
             relayed
         });
         let renewals = relayed.collect();
@@ -172,7 +178,7 @@ impl RenewalRelay {
     }
 }
 
-/// Sends each answer, unchanged, to the link that sent the renewal (P6).
+/// Sends each answer, unchanged, to the link that sent the renewal (rule P6).
 fn deliver(pending: &mut BTreeMap<u64, LinkHandle>, response: v1::RenewResponse) {
     for v1::RelayedAnswer { ticket, answer } in response.answers {
         let Some(link) = pending.remove(&ticket) else { continue };

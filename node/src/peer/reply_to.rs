@@ -1,15 +1,16 @@
-//! The return path from the leader to an agent that has renewed its lease.
+//! Sends the leader's answer to a lease renewal back to the agent, either directly or through the node to
+//! which the agent is connected.
 
 use stratavore_proto::v1::{self, node_message, relayed_answer};
 use tokio::sync::mpsc;
 
 use crate::link::hub::LinkHandle;
 
-/// Who waits for the answer to a renewal.
+/// Where to send the answer to a renewal.
 pub(crate) enum ReplyTo {
     /// An agent of this node.
     AgentLink(LinkHandle),
-    /// Another node's agent, by the ticket its gateway gave.
+    /// An agent of another node. That node chose `ticket`, and uses it to find the agent's connection.
     Peer { ticket: u64, answers: mpsc::Sender<v1::RelayedAnswer> },
 }
 
@@ -31,7 +32,8 @@ impl ReplyTo {
     }
 }
 
-/// A full queue means a gateway that does not read: its agents renew again in two seconds.
+/// Queues an answer for the other node. If that node is not reading and the queue is full, the answer is
+/// dropped; the agent renews again in two seconds.
 pub(super) fn answer(ticket: u64, answers: &mpsc::Sender<v1::RelayedAnswer>, answer: relayed_answer::Answer) {
     answers.try_send(v1::RelayedAnswer { ticket, answer: Some(answer) }).ok();
 }

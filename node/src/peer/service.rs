@@ -1,4 +1,7 @@
-//! `PeerService`: what this node does for other nodes while it leads, or while it is a host's gateway.
+//! Implements `PeerService`, the gRPC calls that nodes make to each other outside Raft. As leader, this node
+//! answers the lease renewals that other nodes forward. As a host's *gateway*, the node to which its agent is
+//! connected, it relays terminal streams. It also serves the session store, reports its clock, and records
+//! other nodes' new addresses.
 
 use std::time::Instant;
 
@@ -32,10 +35,10 @@ use crate::server::tasks::{TaskKind, Tasks};
 /// Answers that wait to be sent to one gateway: enough for all its agents at once.
 const ANSWERS_QUEUE: usize = crate::link::LINKS_MAX;
 
-/// Answers of one message.
+/// The most answers in one message.
 const ANSWERS_MAX: usize = 512;
 
-/// Messages that wait for a slow reader.
+/// The most response messages that are buffered for a slow reader.
 const STREAM_QUEUE: usize = 16;
 
 /// `PeerService` of one node.
@@ -58,23 +61,23 @@ impl PeerService for Peers {
         &self,
         request: Request<Streaming<RenewRequest>>,
     ) -> Result<Response<Self::RenewStream>, Status> {
-        peer(&request)?;
+        require_node(&request)?;
         if !self.raft.leadership().borrow().me {
             return Err(Status::failed_precondition("this node does not lead"));
         }
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        let renewing = renewing(self.raft.clone(), self.renewals.clone(), request.into_inner(), out);
-        self.serve(renewing);
+        let serving = serve_renewals(self.raft.clone(), self.renewals.clone(), request.into_inner(), out);
+        self.spawn_stream(serving);
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
     async fn store(&self, request: Request<v1::StoreMessage>) -> Result<Response<v1::StoreMessage>, Status> {
-        peer(&request)?;
+        require_node(&request)?;
         Ok(Response::new(v1::StoreMessage { data: self.store.answer(request.into_inner().data).await }))
     }
 
     async fn clock(&self, request: Request<ClockRequest>) -> Result<Response<ClockResponse>, Status> {
-        peer(&request)?;
+        require_node(&request)?;
         Ok(Response::new(ClockResponse { unix_ms: id::millis(id::now()) }))
     }
 
@@ -82,7 +85,7 @@ impl PeerService for Peers {
         &self,
         request: Request<AnnounceRequest>,
     ) -> Result<Response<AnnounceResponse>, Status> {
-        let caller = peer(&request)?;
+        let caller = require_node(&request)?;
         let Actor::Node(node) = caller.actor() else {
             return Err(Status::permission_denied("only nodes have such addresses"));
         };
@@ -90,11 +93,12 @@ impl PeerService for Peers {
         let v1::NodeAddress { grpc, quic, raft, join, .. } =
             at.ok_or_else(|| Status::invalid_argument("node"))?;
         let addresses = NodeAddresses { grpc, quic, raft, join };
-        // Raft may need the address here before anything can be committed: this may be the only node that the caller finds.
+        // Give Raft the address at once. The caller may have reached no other node, and nothing can be
+        // committed until Raft can dial it.
         self.dialer.set_found(*node, addresses.raft.clone());
-        let said = SetNodeAddress { node: *node, addresses, version, max_version };
-        if !announce::is_known(&self.raft, &said) {
-            let applied = self.raft.propose(announce::entry(said)).await;
+        let announcement = SetNodeAddress { node: *node, addresses, version, max_version };
+        if !announce::is_known(&self.raft, &announcement) {
+            let applied = self.raft.propose(announce::entry(announcement)).await;
             let applied = applied.map_err(|error| Status::unavailable(error.to_string()))?;
             applied
                 .reply
@@ -108,7 +112,7 @@ impl PeerService for Peers {
         &self,
         request: Request<Streaming<HostStreamRequest>>,
     ) -> Result<Response<Self::HostStreamStream>, Status> {
-        peer(&request)?;
+        require_node(&request)?;
         let mut requests = request.into_inner();
         let Some(host_stream_request::Message::Open(open)) =
             requests.message().await?.and_then(|request| request.message)
@@ -117,18 +121,23 @@ impl PeerService for Peers {
         };
         let opened = self.open(open).await?;
         let (out, stream) = mpsc::channel(STREAM_QUEUE);
-        self.serve(relay::relay_both_ways(requests.map_while(typed), opened, out, passed_on));
+        self.spawn_stream(relay::relay_both_ways(
+            requests.map_while(viewer_input),
+            opened,
+            out,
+            to_peer_response,
+        ));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
 
-/// The node that asks.
-fn peer<T>(request: &Request<T>) -> Result<Authorized<Peer>, Status> {
+/// Checks that the caller is a node.
+fn require_node<T>(request: &Request<T>) -> Result<Authorized<Peer>, Status> {
     Ok(caller(request.extensions())?.as_peer()?)
 }
 
 impl Peers {
-    fn serve(&self, work: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_stream(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.tasks.token().clone();
         self.tasks.spawn_infallible(TaskKind::Relay, async move {
             tokio::select! {
@@ -139,7 +148,8 @@ impl Peers {
     }
 
     async fn open(&self, open: HostStreamOpen) -> Result<(Requests, Replies), Status> {
-        // P17: a node that has lost touch opens no terminal.
+        // A node whose state may be wrong or outdated must not open terminals, since it cannot tell who is
+        // still allowed to (rule P17 in docs/protocol.md).
         self.quarantine.check().map_err(Status::unavailable)?;
         if !self.raft.is_fresh() {
             return Err(Status::unavailable("the host's gateway has lost touch with the cluster"));
@@ -166,8 +176,8 @@ impl Peers {
     }
 }
 
-/// A gateway's renewals, as long as this node leads.
-async fn renewing(
+/// Serves another node's stream of renewals for as long as this node leads.
+async fn serve_renewals(
     raft: Handle,
     renewals: Renewals,
     mut requests: Streaming<RenewRequest>,
@@ -207,15 +217,17 @@ fn submit(renewals: &Renewals, request: RenewRequest, answers: &mpsc::Sender<v1:
     }
 }
 
-/// What the viewer's node sends after its first message.
-fn typed(request: Result<HostStreamRequest, Status>) -> Option<v1::AttachRequest> {
+/// Extracts the viewer's input from a message that follows the opening one. `None` ends the input.
+fn viewer_input(request: Result<HostStreamRequest, Status>) -> Option<v1::AttachRequest> {
     match request.ok()?.message? {
         host_stream_request::Message::Attach(request) => Some(request),
         host_stream_request::Message::Open(_) => None,
     }
 }
 
-fn passed_on(reply: Result<host_stream_reply::Reply, RelayError>) -> Result<HostStreamResponse, Status> {
+fn to_peer_response(
+    reply: Result<host_stream_reply::Reply, RelayError>,
+) -> Result<HostStreamResponse, Status> {
     match reply {
         Ok(reply) => Ok(response(reply)),
         // The host's refusal is passed on unchanged.

@@ -1,4 +1,5 @@
-//! Reaches a host that is connected to another node through that node, its gateway.
+//! Opens a terminal or log stream to a host from any node. If the host's agent is connected to another node,
+//! called its *gateway*, the stream goes through that node.
 
 use stratavore_model::{Actor, HostId, HostRecord, NodeId};
 use stratavore_proto::v1::peer_service_client::PeerServiceClient;
@@ -15,28 +16,32 @@ use crate::link::relay::{self, RelayError, Replies, Requests};
 use crate::peer::channels::Channels;
 
 /// Frames queued for the gateway; beyond that the viewer waits.
-const UP_QUEUE: usize = 16;
+const REQUEST_QUEUE_CAPACITY: usize = 16;
 
-/// Where a host is reached.
+/// How this node reaches a host.
 #[derive(Clone)]
 pub(crate) enum HostRoute {
-    /// It is connected to this node.
+    /// The host's agent is connected to this node.
+    // RENAME: Local
     Here(LinkHandle),
-    /// It is connected to another one.
+    /// The host's agent is connected to the node `gateway`.
+    // RENAME: ViaGateway
     There { gateway: NodeId, channels: Channels },
 }
 
 impl HostRoute {
-    /// The route from node `me` through the node that accepted the host's last hello, and the number of that connection. An older local
-    /// link may belong to a dead agent: it looks alive for as long as an idle connection is kept.
+    /// Returns the route from node `me` to the host, and the number of the agent's current connection. The
+    /// replicated state decides which node is the gateway, because an older local connection may be dead and
+    /// still look open until its idle timeout.
+    // RENAME: for_host
     pub(crate) fn to(host: &HostRecord, me: NodeId, hub: &Hub, channels: &Channels) -> Option<(Self, u64)> {
         let gateway = host.gateway?;
-        let way = if gateway == me {
+        let route = if gateway == me {
             Self::Here(hub.connected(host)?)
         } else {
             Self::There { gateway, channels: channels.clone() }
         };
-        Some((way, host.connection))
+        Some((route, host.connection))
     }
 
     /// Opens a stream to the host, for `caller`.
@@ -51,12 +56,14 @@ impl HostRoute {
     ) -> Result<(Requests, Replies), RelayError> {
         match self {
             Self::Here(link) => relay::open(link, request).await,
-            Self::There { gateway, channels } => through(*gateway, channels, host, caller, request).await,
+            Self::There { gateway, channels } => {
+                open_through_gateway(*gateway, channels, host, caller, request).await
+            }
         }
     }
 }
 
-async fn through(
+async fn open_through_gateway(
     gateway: NodeId,
     channels: &Channels,
     host: HostId,
@@ -65,7 +72,7 @@ async fn through(
 ) -> Result<(Requests, Replies), RelayError> {
     let broken = |why: String| RelayError::Broken(format!("its gateway, node {gateway}: {why}"));
     let channel = channels.for_viewer(gateway).map_err(|error| broken(error.to_string()))?;
-    let (up, requests) = mpsc::channel(UP_QUEUE);
+    let (to_gateway, requests) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let open = HostStreamOpen {
         host: host.to_string(),
         caller: caller.to_string(),
@@ -73,12 +80,13 @@ async fn through(
     };
     let first = HostStreamRequest { message: Some(host_stream_request::Message::Open(open)) };
     // The queue is empty, so this cannot fail.
-    up.try_send(first).ok();
+    to_gateway.try_send(first).ok();
     let mut client = PeerServiceClient::new((*channel).clone());
     match tokio::time::timeout(OPEN_TIMEOUT, client.host_stream(ReceiverStream::new(requests))).await {
-        Ok(Ok(response)) => {
-            Ok((Requests::Peer(up), Replies::Peer { responses: response.into_inner(), _room: channel }))
-        }
+        Ok(Ok(response)) => Ok((
+            Requests::Peer(to_gateway),
+            Replies::Peer { responses: response.into_inner(), _channel: channel },
+        )),
         Ok(Err(status)) if status.code() == Code::PermissionDenied => {
             Err(RelayError::Refused { code: "not_allowed".to_owned(), message: status.message().to_owned() })
         }

@@ -1,4 +1,4 @@
-//! The command line of `stratavored`, as typed.
+//! The command-line grammar of `stratavored`. clap turns the doc comments here into the help text.
 
 use std::path::PathBuf;
 
@@ -207,13 +207,13 @@ mod tests {
     }
 
     #[test]
-    fn loss_has_to_be_accepted_in_words() {
+    fn recover_requires_accept_loss() {
         assert!(Args::try_parse_from(["stratavored", "recover", "--data-dir", "d"]).is_err());
         assert!(Args::try_parse_from(["stratavored", "recover", "--data-dir", "d", "--accept-loss"]).is_ok());
     }
 
     #[test]
-    fn ports_may_stand_before_and_behind_the_command() {
+    fn port_flags_may_come_before_or_after_the_command() {
         for line in [["--grpc-port", "7", "init"], ["init", "--grpc-port", "7"]] {
             let rest = ["--data-dir", "d", "--advertise", "localhost"];
             let args = Args::try_parse_from(["stratavored"].into_iter().chain(line).chain(rest)).unwrap();

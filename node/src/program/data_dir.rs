@@ -1,7 +1,8 @@
-//! The data directory: used by one process at a time and by one node forever, with a clear error when it belongs to something else.
+//! Creates, locks and checks a node's data directory. A directory belongs to one node for good, and only one
+//! process may use it at a time.
 //!
-//! `node.json` (who this is), `pki/` (its certificate and key), `raft-log/` and `state/` (raft's), `admin.yaml` (the
-//! first user's context), `LOCK`.
+//! It contains `node.json` (the node's identity and addresses), `pki/` (its certificate and key), `raft-log/`
+//! and `state/` (the Raft databases), `admin.yaml` (the first user's credentials) and `LOCK`.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -21,15 +22,15 @@ const FORMAT: u32 = 1;
 const PKI_NAME: &str = "node";
 
 /// Names that only a node's or an agent's directory contains.
-const OURS: [&str; 6] = ["node.json", "pki", "raft-log", "state", "agent.json", "runners"];
+const RESERVED_NAMES: [&str; 6] = ["node.json", "pki", "raft-log", "state", "agent.json", "runners"];
 
-/// Exists from the first to the last step of a join: a join that left it behind may be started again.
+/// A marker file that exists while a join is in progress. If it is left behind, the join may be run again.
 const JOINING: &str = "joining";
 
-/// Written when this node learnt that it was removed: the next start reports that immediately.
+/// A marker file that says that the cluster has removed this node, so that the next start fails at once.
 const REMOVED: &str = "removed";
 
-/// Ports as `init` took them; the configuration of `run` overrides them.
+/// The ports that were chosen when the node was created. The configuration may override them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Ports {
@@ -47,7 +48,8 @@ pub(crate) struct NodeFile {
     pub(crate) format: u32,
     pub(crate) cluster_id: ClusterId,
     pub(crate) node_id: u64,
-    /// P1: random, created with the cluster; only the founder's file has it.
+    /// A random value that distinguishes this cluster from other restores of the same backup (rule P1 in
+    /// docs/protocol.md). Empty on nodes that joined.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) nonce: String,
     /// Host name or address that others reach this node at.
@@ -68,12 +70,14 @@ impl NodeFile {
     }
 }
 
-/// The error shown when the node is out of the cluster. A removed node reports it immediately when it is restarted.
+/// Builds the error with which a removed node exits. If the removal is certain, also writes the `removed`
+/// marker.
+// RENAME: removal_failure
 pub(crate) fn out(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
     match out {
-        RemovalSource::Removed(how) => {
-            DataDir::mark_removed(dir.path(), how);
-            removed(node.0, how)
+        RemovalSource::Removed(reason) => {
+            DataDir::mark_removed(dir.path(), reason);
+            removed(node.0, reason)
         }
         RemovalSource::LeftBehind(by) => Failure::saying(
             Code::Removed,
@@ -92,15 +96,15 @@ pub(crate) fn out(node: NodeId, out: &RemovalSource, dir: &DataDir) -> Failure {
 }
 
 /// The error shown when the node was removed.
-pub(crate) fn removed(node: u64, how: &str) -> Failure {
+pub(crate) fn removed(node: u64, reason: &str) -> Failure {
     Failure::saying(
         Code::Removed,
-        format!("node {node} was removed from its cluster: {how}"),
+        format!("node {node} was removed from its cluster: {reason}"),
         "join again with a new token and an empty --data-dir; this one can be deleted",
     )
 }
 
-/// A locked data directory. The lock ends with the value.
+/// A locked data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -116,8 +120,8 @@ impl DataDir {
         stratavore_certs::files::create_private_dir(path)
             .map_err(|error| Failure::generic(&format!("cannot make {}", path.display()), &error))?;
         let data_dir = Self::lock(path)?;
-        data_dir.refuse_present()?;
-        if let Some(found) = OURS.iter().find(|name| path.join(name).exists()) {
+        data_dir.refuse_existing_node()?;
+        if let Some(found) = RESERVED_NAMES.iter().find(|name| path.join(name).exists()) {
             return Err(Failure::saying(
                 Code::Conflict,
                 format!(
@@ -130,7 +134,7 @@ impl DataDir {
         Ok(data_dir)
     }
 
-    fn refuse_present(&self) -> Result<(), Failure> {
+    fn refuse_existing_node(&self) -> Result<(), Failure> {
         let Some(present) = self.node_file()? else { return Ok(()) };
         let path = self.path.display();
         Err(Failure::saying(
@@ -153,8 +157,8 @@ impl DataDir {
             return Ok(data_dir);
         }
         let data_dir = Self::lock(path)?;
-        data_dir.refuse_present()?;
-        // Left by a join that ended between the databases and node.json: they are empty.
+        data_dir.refuse_existing_node()?;
+        // An interrupted join may have created the databases without `node.json`. They are still empty.
         for name in ["raft-log", "state"] {
             match fs::remove_dir_all(path.join(name)) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -167,27 +171,28 @@ impl DataDir {
         Ok(data_dir)
     }
 
-    /// The last step of `join`.
+    /// Completes a join by writing `node.json` and removing the marker.
     ///
     /// # Errors
     /// The file system refused.
+    // RENAME: finish_join
     pub(crate) fn joined(&self, node: &NodeFile) -> Result<(), Failure> {
         self.write_node_file(node)?;
-        // Leaving it behind does no harm: node.json is what counts.
+        // A leftover marker is harmless, because a directory with `node.json` is never joined again.
         fs::remove_file(self.path.join(JOINING)).ok();
         Ok(())
     }
 
     /// Remembers that the cluster has removed this node.
-    pub(crate) fn mark_removed(path: &Path, how: &str) {
-        if let Err(error) = stratavore_certs::files::write_public(&path.join(REMOVED), how.as_bytes()) {
+    pub(crate) fn mark_removed(path: &Path, reason: &str) {
+        if let Err(error) = stratavore_certs::files::write_public(&path.join(REMOVED), reason.as_bytes()) {
             tracing::warn!(%error, "the removal was not recorded; the next start will learn it from the cluster");
         }
     }
 
     fn refuse_removed(&self, node: &NodeFile) -> Result<(), Failure> {
-        let Ok(how) = fs::read_to_string(self.path.join(REMOVED)) else { return Ok(()) };
-        Err(removed(node.node_id, &how))
+        let Ok(reason) = fs::read_to_string(self.path.join(REMOVED)) else { return Ok(()) };
+        Err(removed(node.node_id, &reason))
     }
 
     /// Locks a directory that `init` or `join` has completed.
@@ -266,7 +271,8 @@ impl DataDir {
         })
     }
 
-    /// The last step of `init`, and of a start at another address.
+    /// Writes `node.json`. This is the last step of creating a node, and is repeated when its address
+    /// changes.
     ///
     /// # Errors
     /// The file system refused.
@@ -337,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_fresh_or_complete_directory_is_named() {
+    fn errors_say_what_an_unsuitable_directory_contains() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(DataDir::open(dir.path()).unwrap_err().code, Code::Usage);
         fs::write(dir.path().join("agent.json"), "{}").unwrap();

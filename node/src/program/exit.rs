@@ -18,7 +18,7 @@ pub enum Code {
     Unreachable = 7,
     /// The stored data is damaged; the message names the file and the remedy.
     Corrupt = 10,
-    /// The log ends below what this node once acknowledged (P19).
+    /// The Raft log has lost entries that this node once acknowledged (rule P19 in docs/protocol.md).
     BelowHighWaterMark = 11,
     /// Storage or a vital task failed while running: start again.
     Fatal = 12,

@@ -1,5 +1,5 @@
-//! `stratavored init`: creates a single-node cluster, its CA, and the first user. Everything is on disk before `node.json`, which marks
-//! the directory as complete.
+//! `stratavored init`: creates a single-node cluster, its CA and its first user. It writes `node.json` last,
+//! because that file marks the data directory as complete.
 
 use std::path::{Path, PathBuf};
 
@@ -23,10 +23,10 @@ const FIRST_NODE: NodeId = NodeId(1);
 /// The first user's name.
 const ADMIN: &str = "admin";
 
-/// The context file for the first user, in the data directory.
+/// The file in the data directory that holds the first user's credentials and the cluster's address.
 pub(crate) const ADMIN_FILE: &str = "admin.yaml";
 
-/// What was made.
+/// The result of `init`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Initialized {
     pub cluster_id: String,
@@ -74,7 +74,7 @@ pub async fn init(data_dir: &Path, advertise: &Advertise, config: &Config) -> Re
     })
 }
 
-/// Everything that is random or signed.
+/// The ids, keys and certificates of the new cluster.
 struct KeyMaterial {
     cluster: ClusterId,
     nonce: [u8; 16],
@@ -152,7 +152,7 @@ pub(crate) fn certified(
     Credentials::new(ca.certificate_der(), &certificate, key)
 }
 
-/// Others dial these ports, so they cannot be "any that is free".
+/// Refuses port 0, which means "any free port", because others must know which ports to dial.
 pub(crate) fn refuse_zero(ports: Ports) -> Result<(), Failure> {
     let Ports { grpc, quic, raft, join, metrics } = ports;
     if [grpc, quic, raft, join, metrics].contains(&0) {

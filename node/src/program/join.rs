@@ -1,7 +1,9 @@
-//! `stratavored join`: one token, one call, one key that never leaves this machine; then `run` makes it a learner.
+//! `stratavored join`: prepares the data directory of a new node by trading a join token for a certificate.
+//! The node becomes a Raft learner when it is first run.
 //!
-//! The key is on disk before the token is spent, so a retry after a lost answer is the same key and gets the same
-//! answer. `node.json` is written last: it alone says that the directory holds a node.
+//! The private key never leaves this machine. It is saved before the token is used, so a retry after a lost
+//! response sends the same key and is accepted again. `node.json` is written last, because it marks the
+//! directory as complete.
 
 use std::path::Path;
 
@@ -28,7 +30,7 @@ pub struct Request {
     pub advertise: Advertise,
 }
 
-/// What became of it.
+/// The result of `join`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
     pub cluster_id: String,

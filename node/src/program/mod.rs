@@ -1,7 +1,7 @@
-//! The program `stratavored`: reads its arguments, runs one command, exits with a code that says why.
+//! The entry point of `stratavored`: it parses the arguments, runs one command and returns an exit code.
 //!
-//! It is here and not in `main.rs` so that the whole server is compiled with this library, on every core, and not into the
-//! binary, on one.
+//! This code is in the library instead of `main.rs` because the library is compiled on all cores, and the
+//! binary on one.
 
 pub mod args;
 pub(crate) mod data_dir;
@@ -46,7 +46,7 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(failure) => {
-            // Programs that parse a node's log must not get lines meant for people.
+            // Also report the failure as a log record, for programs that parse a node's log.
             if serves {
                 tracing::error!(code = failure.code as u8, "{}", failure.message());
             }
@@ -56,8 +56,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Every command that opens a node holds the CA's key in memory. A limit of 0 is not enough: a program that receives core dumps through
-/// a pipe still gets them, unless the limit is 1.
+/// Disables core dumps, because a node holds the CA's private key in memory. The limit must be 1, not 0: only
+/// that value stops the kernel from piping a dump to a handler program.
 fn refuse_core_dumps() {
     setrlimit(Resource::Core, Rlimit { current: Some(1), maximum: Some(1) }).ok();
 }
@@ -67,7 +67,7 @@ fn execute(args: Args) -> Result<(), Failure> {
     if config_check {
         let mut loaded = Config::load(shared.sources())?;
         loaded.warnings.extend(check_agent(shared.sources())?);
-        let config = warned(loaded).value;
+        let config = print_warnings(loaded).value;
         check_threads()?;
         let servers = runtime()?.block_on(check::servers(&config))?;
         return print(&format!("the configuration is valid\n{servers}"));
@@ -76,10 +76,10 @@ fn execute(args: Args) -> Result<(), Failure> {
         None => Err(Failure::saying(Code::Usage, "no command was given", "see `stratavored --help`")),
         Some(Command::Version) => print(concat!("stratavored ", env!("CARGO_PKG_VERSION"), "\n")),
         Some(Command::Config { command: ConfigCommand::Show { source } }) => {
-            print(&warned(Config::load(shared.sources())?).show(source))
+            print(&print_warnings(Config::load(shared.sources())?).show(source))
         }
         Some(Command::Init { data_dir, advertise }) => {
-            let config = configured(&shared)?;
+            let config = load_config(&shared)?;
             warn_of_loopback(&config, &advertise.host);
             let made = runtime()?.block_on(init::init(&data_dir, &advertise, &config))?;
             print(&format!(
@@ -90,7 +90,7 @@ fn execute(args: Args) -> Result<(), Failure> {
             ))
         }
         Some(Command::Join { data_dir, server, token_file, advertise }) => {
-            let config = configured(&shared)?;
+            let config = load_config(&shared)?;
             warn_of_loopback(&config, &advertise.host);
             let request = join::Request { servers: server, token: token(&token_file)?, advertise };
             let joined = runtime()?.block_on(join::join(&data_dir, request, &config))?;
@@ -102,16 +102,16 @@ fn execute(args: Args) -> Result<(), Failure> {
             ))
         }
         Some(Command::Run { data_dir, advertise, peers }) => {
-            let config = configured(&shared)?;
+            let config = load_config(&shared)?;
             runtime()?.block_on(run::run(Options { data_dir, config, advertise, peers }))
         }
         Some(Command::Recover { data_dir, lost_quorum, .. }) => {
-            configured(&shared)?;
+            load_config(&shared)?;
             let recovered = runtime()?.block_on(recover::recover_accept_loss(&data_dir, lost_quorum))?;
             print(&recovered.to_string())
         }
         Some(Command::Restore { data_dir, from, advertise, removed_keys, incarnation }) => {
-            let config = configured(&shared)?;
+            let config = load_config(&shared)?;
             let request =
                 restore::Request { file: from, advertise, removed_keys, incarnation_min: incarnation };
             let restored = runtime()?.block_on(restore::restore(&data_dir, request, &config))?;
@@ -120,8 +120,8 @@ fn execute(args: Args) -> Result<(), Failure> {
     }
 }
 
-/// The configuration, with log output set up by it.
-fn configured(shared: &Shared) -> Result<Config, Failure> {
+/// Loads the configuration and sets up logging from it.
+fn load_config(shared: &Shared) -> Result<Config, Failure> {
     let Loaded { value: config, warnings, .. } = Config::load(shared.sources())?;
     check_threads()?;
     log::init(&config.log.quieter(&QUIET)).map_err(|error| {
@@ -131,21 +131,22 @@ fn configured(shared: &Shared) -> Result<Config, Failure> {
     Ok(config)
 }
 
-/// For commands that keep no log.
-fn warned(loaded: Loaded<Config>) -> Loaded<Config> {
+/// Prints the configuration's warnings to stderr, for commands that do not set up logging.
+fn print_warnings(loaded: Loaded<Config>) -> Loaded<Config> {
     for warning in &loaded.warnings {
         writeln!(std::io::stderr(), "warning: {warning}").ok();
     }
     loaded
 }
 
-/// The runtime has a thread for each core; log, storage and search have about sixteen.
+/// Checks that the process may start enough threads: one per core for the runtime, and about sixteen for
+/// logging, storage and search.
 fn check_threads() -> Result<(), Failure> {
     threads::check_room(std::thread::available_parallelism().map_or(1, usize::from) + 16)
 }
 
-/// Libraries that warn about normal events: a single voter's election, a broker that is down, a returned message. Anything important
-/// reaches us as an error, and is logged once.
+/// Log levels for libraries that warn about normal events, such as a single voter's election or a returned
+/// message. Their real failures reach this program as errors, which it logs itself.
 const QUIET: [(&str, &str); 3] = [("openraft", "error"), ("lapin", "off"), ("sqlx", "error")];
 
 fn token(file: &std::path::Path) -> Result<stratavore_certs::JoinToken, Failure> {

@@ -1,5 +1,8 @@
-//! `stratavored recover --accept-loss`: a one-node cluster continues with what its damaged log still has. The incarnation is raised
-//! (P1), so that nothing numbered before can be confused with what follows. With `--lost-quorum`, one of several voters continues alone.
+//! `stratavored recover --accept-loss`: lets a one-node cluster continue with the intact part of its damaged
+//! Raft log. With `--lost-quorum`, one voter of a larger cluster continues alone.
+//!
+//! Both raise the *incarnation*, a counter that is part of every epoch and event id, so that new ids cannot
+//! collide with lost ones (rule P1 in docs/protocol.md).
 
 use std::path::Path;
 

@@ -1,5 +1,6 @@
-//! `stratavored restore`: creates one node with everything that a backup has, under the next incarnation (P1, P30). The old nodes are
-//! excluded: this is a new node, with a new key.
+//! `stratavored restore`: creates a one-node cluster from a backup. The node has a new id and key, and the
+//! old nodes are removed. A restore raises the *incarnation*, a counter that is part of every epoch and event
+//! id, so that new ids cannot collide with those issued after the backup (rules P1, P30 in docs/protocol.md).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ use crate::program::exit::{Code, Failure};
 use crate::program::init::{ADMIN_FILE, certified, refuse_zero};
 use crate::program::storage;
 
-/// How long the tokens of the restore itself live: they are used by the next entry.
+/// The lifetime of the join tokens that the restore creates. Each is redeemed by the very next entry.
 const TOKEN_TTL_MS: u64 = 60_000;
 
 /// What was asked for on the command line.
@@ -36,24 +37,25 @@ pub struct Request {
     pub file: PathBuf,
     /// None: the address of the node that made the backup.
     pub advertise: Option<Advertise>,
-    /// P30: the list of removed keys that some node of the old cluster kept.
+    /// The `removed-keys` file of an old node, so that keys removed after the backup stay removed (rule P30).
     pub removed_keys: Option<PathBuf>,
-    /// P1: set if the old cluster is known to have gone further than one above the backup's incarnation; 0 = it is not.
+    /// The lowest incarnation to use, or 0. It is needed if the old cluster was restored or recovered again
+    /// after the backup.
     pub incarnation_min: u64,
 }
 
-/// What became of it.
+/// The result of `restore`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     pub cluster_id: String,
     pub data_dir: PathBuf,
     pub node_id: u64,
     pub incarnation: u64,
-    /// Everything up to here was in the backup.
+    /// The last Raft index that the backup contains.
     pub index: u64,
-    /// Whether agents that were connected when the backup was made know this node by now.
+    /// Whether the backup had a reserved node key, which agents already trust.
     pub known_to_agents: bool,
-    /// Hosts whose list is waited for.
+    /// The number of hosts that must report their runners before the backup's pending runners are placed.
     pub hosts: usize,
     pub admin: String,
     pub admin_file: PathBuf,
@@ -99,9 +101,9 @@ impl fmt::Display for Restored {
 /// program cannot use.
 pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Result<Restored, Failure> {
     let Request { file, advertise, removed_keys: list, incarnation_min } = request;
-    let header = stratavore_raft::read_backup_header(&file).map_err(|error| refused(&error))?;
+    let header = stratavore_raft::read_backup_header(&file).map_err(|error| backup_failure(&error))?;
     let removed = list.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
-    let dir = DataDir::create(data_dir).map_err(|failure| other_directory(failure, &header))?;
+    let dir = DataDir::create(data_dir).map_err(|failure| with_backup_cluster(failure, &header))?;
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
     let unused = crate::history::check::unused_incarnation(config, &header.cluster_id.to_string()).await;
     let incarnation_min = incarnation_min.max(unused);
@@ -112,13 +114,13 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
             plan.decide(header, state)
         })
         .await
-        .map_err(|error| refused(&error))?;
+        .map_err(|error| backup_failure(&error))?;
     dir.save_credentials(&key_material.node)?;
     removed_keys::begin(dir.path(), &removed)
         .map_err(|error| Failure::generic("cannot keep the list of removed keys", &error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
     key_material.save_admin(&admin_file)?;
-    let Location { host, ports, addresses } = key_material.place;
+    let Location { host, ports, addresses } = key_material.location;
     dir.write_node_file(&NodeFile::new(key_material.cluster, key_material.id, &nonce, host, ports))?;
     Ok(Restored {
         cluster_id: key_material.cluster.to_string(),
@@ -134,7 +136,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
     })
 }
 
-/// What is known before the backup is read.
+/// The inputs of a restore, other than the backup.
 struct RestorePlan {
     config: Config,
     advertise: Option<Advertise>,
@@ -143,11 +145,11 @@ struct RestorePlan {
     removed: Vec<RemovedKey>,
 }
 
-/// Everything that is random or signed.
+/// The ids, keys and certificates of the new node and the new admin.
 struct KeyMaterial {
     cluster: ClusterId,
     id: NodeId,
-    place: Location,
+    location: Location,
     node: Credentials,
     admin_name: UserName,
     admin: Credentials,
@@ -155,14 +157,15 @@ struct KeyMaterial {
 }
 
 impl RestorePlan {
-    /// The restored cluster's first members: a node with the id and key that were reserved for it, or else the next id and a new key;
-    /// and a new user, since no existing user's context may have been kept.
+    /// Chooses the restored cluster's node and admin. The node gets the id and key that the backup reserved
+    /// for it, or else the next id and a new key. The admin is a new user, because the credentials of the
+    /// existing users may be lost.
     fn decide(self, header: &BackupHeader, state: &State) -> Result<(RestoreParams, KeyMaterial), String> {
         let key_material = self.key_material(header, state).map_err(|error| chain(&*error))?;
         let params = RestoreParams {
             node_id: key_material.id,
             cluster_id: Some(key_material.cluster),
-            raft_address: key_material.place.addresses.raft.clone(),
+            raft_address: key_material.location.addresses.raft.clone(),
             nonce: self.nonce,
             incarnation_min: self.incarnation_min,
             at: id::now(),
@@ -171,12 +174,12 @@ impl RestorePlan {
         Ok((params, key_material))
     }
 
-    /// Agents look for nodes at the addresses they know, so an old node's host keeps its ports, and by default the new node takes the
-    /// address of the node that made the backup.
-    fn place(&self, header: &BackupHeader, state: &State) -> Result<Location, AnyError> {
+    /// Chooses the new node's host and ports. Agents dial the addresses that they know, so the default is the
+    /// address of the node that made the backup, and a host that had an old node keeps that node's ports.
+    fn location(&self, header: &BackupHeader, state: &State) -> Result<Location, AnyError> {
         let mut old: Vec<_> = state.nodes().filter(|node| !node.removed).collect();
         old.sort_by_key(|node| node.id != header.node_id);
-        let mut old = old.into_iter().filter_map(|node| recorded(&node.addresses));
+        let mut old = old.into_iter().filter_map(|node| host_and_ports(&node.addresses));
         let (host, known) = match &self.advertise {
             Some(advertise) => (advertise.host.clone(), old.find(|(host, _)| *host == advertise.host)),
             None => {
@@ -195,25 +198,27 @@ impl RestorePlan {
         let cluster = state.cluster().ok_or("the backup holds no cluster")?;
         let ca = Ca::from_parts(&cluster.ca_cert_der, cluster.ca_key_der.reveal())?;
         let now_s = id::now().0 / 1000;
-        let place = self.place(header, state)?;
+        let location = self.location(header, state)?;
         let (id, key) = match &header.reserved {
             Some(ReservedNode { node, key }) => (*node, KeyPair::from_pkcs8_der(key.reveal())?),
             None => (cluster.next_node, KeyPair::generate()?),
         };
         let identity = Identity::Node { cluster: cluster.id.to_string(), id: id.0 };
         let validity = Validity::for_identity(&identity, now_s);
-        let certificate = ca.issue(&key.public(), &identity, &server_names(&place.host), validity)?;
+        let certificate = ca.issue(&key.public(), &identity, &server_names(&location.host), validity)?;
         let node = Credentials::new(ca.certificate_der(), &certificate, key)?;
         let raised = (cluster.incarnation.n + 1).max(self.incarnation_min);
         let admin_name = free_name(state, raised)?;
         let identity = Identity::User { cluster: cluster.id.to_string(), name: admin_name.to_string() };
         let admin = certified(&ca, &identity, &[], now_s)?;
         let hosts = state.hosts().filter(|host| host.state != HostState::Removed).count();
-        Ok(KeyMaterial { cluster: cluster.id, id, place, node, admin_name, admin, hosts })
+        Ok(KeyMaterial { cluster: cluster.id, id, location, node, admin_name, admin, hosts })
     }
 
-    /// The entries that follow the raised incarnation. The last old node is removed once the new one exists, and is first moved to the
-    /// new one's address: members that could not dial each other are refused (P21).
+    /// The entries to apply after the incarnation is raised: revoke the removed keys, replace the old nodes
+    /// with the new one, and add the admin. The last old node can be removed only after the new one has
+    /// joined. It is first given the new node's address, because a node whose address the members could not
+    /// reach may not join (rule P21).
     fn entries(&self, state: &State, key_material: &KeyMaterial) -> Result<Vec<Entry>, AnyError> {
         let mut commands: Vec<Command> = self
             .removed
@@ -225,7 +230,7 @@ impl RestorePlan {
         let remove = |node| Command::RemoveNode(RemoveNode { node });
         commands.extend(old.into_iter().map(remove));
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let (addresses, max_version) = (key_material.place.addresses.clone(), COMMAND_VERSION);
+        let (addresses, max_version) = (key_material.location.addresses.clone(), COMMAND_VERSION);
         commands.push(Command::SetNodeAddress(SetNodeAddress {
             node: last,
             addresses: addresses.clone(),
@@ -250,8 +255,8 @@ struct Location {
     addresses: NodeAddresses,
 }
 
-/// Host and ports of a node as the cluster knew it.
-fn recorded(addresses: &NodeAddresses) -> Option<(String, Ports)> {
+/// Splits a node's recorded addresses into its host and its ports.
+fn host_and_ports(addresses: &NodeAddresses) -> Option<(String, Ports)> {
     let split = |text: &str| -> Option<(String, u16)> {
         let (host, port) = text.rsplit_once(':')?;
         Some((host.trim_start_matches('[').trim_end_matches(']').to_owned(), port.parse().ok()?))
@@ -264,7 +269,7 @@ fn recorded(addresses: &NodeAddresses) -> Option<(String, Ports)> {
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A token and its redemption, the same way that every other joiner is admitted.
+/// The commands that create a join token and redeem it, which is how every node and user is admitted.
 fn admit(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], AnyError> {
     let token = TokenId::from_random(id::random()?);
     let secret: [u8; 32] = id::random()?;
@@ -275,7 +280,7 @@ fn admit(role: Role, spki: [u8; 32], joiner: Joiner) -> Result<[Command; 2], Any
     Ok([Command::CreateToken(create), Command::RedeemToken(redeem)])
 }
 
-/// `admin-2` in incarnation 2, unless that name is taken.
+/// An unused name for the new admin, such as `admin-2` in incarnation 2.
 fn free_name(state: &State, incarnation: u64) -> Result<UserName, AnyError> {
     let first = format!("admin-{incarnation}");
     let others = (2..1000).map(|n| format!("{first}-{n}"));
@@ -293,7 +298,7 @@ impl KeyMaterial {
         let context = Context {
             cluster_id: self.cluster.to_string(),
             user: self.admin_name.to_string(),
-            endpoints: vec![self.place.addresses.grpc.clone()],
+            endpoints: vec![self.location.addresses.grpc.clone()],
             ca: self.admin.ca_pem(),
             certificate: self.admin.certificate_pem(),
             key: self.admin.key_pem().to_string(),
@@ -307,7 +312,7 @@ impl KeyMaterial {
 }
 
 /// Adds the backup's cluster id to the error about a directory that is in use.
-fn other_directory(failure: Failure, header: &BackupHeader) -> Failure {
+fn with_backup_cluster(failure: Failure, header: &BackupHeader) -> Failure {
     if failure.code != Code::Conflict {
         return failure;
     }
@@ -315,7 +320,7 @@ fn other_directory(failure: Failure, header: &BackupHeader) -> Failure {
     Failure::saying(failure.code, message, "restore into an empty directory: nothing is ever overwritten")
 }
 
-fn refused(error: &BackupError) -> Failure {
+fn backup_failure(error: &BackupError) -> Failure {
     let message = chain(error);
     match error {
         BackupError::Damaged { .. } => Failure::saying(

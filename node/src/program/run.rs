@@ -22,14 +22,16 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     tokio::select! {
         _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
         _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
-        // No drain: what failed may be the storage, and a crash is as safe.
+        // Exit without a graceful shutdown, which may need the storage that has just failed. The node is
+        // designed to survive a crash.
         failure = server.failed() => return Err(failure),
     }
     server.drain().await;
     Ok(())
 }
 
-/// Each agent, client and table file takes a descriptor; the usual soft limit of 1024 is for `select`.
+/// Raises the limit on open files to the maximum. Each client connection and database file takes one, and the
+/// usual soft limit of 1024 exists only for programs that use `select`.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).ok();

@@ -12,7 +12,7 @@ use crate::program::exit::{Code, Failure};
 /// Opens the databases of a node and starts its part in the consensus.
 ///
 /// # Errors
-/// With the exit code that fits.
+/// A [`Failure`] with the exit code for the kind of error.
 pub(crate) async fn open(
     data_dir: &Path,
     node: &NodeFile,

@@ -1,5 +1,7 @@
-//! Before one member of a lost quorum continues alone, it asks the others whether the quorum is really lost: a node that is only cut
-//! off, or whose own directory is the problem, must not create a second cluster beside the one that serves (P1).
+//! The safety check of `stratavored recover --lost-quorum`, which makes one node continue alone. It first
+//! asks the other nodes whether the quorum is really lost. A node that is only cut off, or whose own
+//! directory is damaged, must not create a second cluster beside one that still works (rule P1 in
+//! docs/protocol.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,51 +21,56 @@ use crate::program::data_dir::{self, DataDir, NodeFile};
 use crate::program::exit::{Code, Failure};
 
 /// A node without a leader answers only after its own wait for one has timed out.
-const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Another node's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerStatus {
-    /// It serves, with a quorum.
+    /// The peer is part of a quorum.
     Quorum,
-    /// It lives.
-    Nothing,
-    /// This node is out.
+    /// The peer is running but has no quorum.
+    NoQuorum,
+    /// The peer says that this node was removed.
     Removed,
 }
 
 /// The result of all answers together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum QuorumCheck {
-    /// As far as anybody can tell from here.
+    /// No answer contradicts the loss of the quorum.
     Lost,
     Serving(BTreeSet<NodeId>),
     /// Enough nodes are running for a quorum, counting this one.
-    Living(BTreeSet<NodeId>),
+    QuorumPossible(BTreeSet<NodeId>),
     Removed(BTreeSet<NodeId>),
 }
 
-fn judge(me: NodeId, voters: &BTreeSet<NodeId>, said: &BTreeMap<NodeId, PeerStatus>) -> QuorumCheck {
-    let who = |wanted: PeerStatus| -> BTreeSet<NodeId> {
-        said.iter().filter(|(_, said)| **said == wanted).map(|(node, _)| *node).collect()
+fn check_quorum(
+    me: NodeId,
+    voters: &BTreeSet<NodeId>,
+    answers: &BTreeMap<NodeId, PeerStatus>,
+) -> QuorumCheck {
+    let nodes_with = |wanted: PeerStatus| -> BTreeSet<NodeId> {
+        answers.iter().filter(|(_, status)| **status == wanted).map(|(node, _)| *node).collect()
     };
-    let serving = who(PeerStatus::Quorum);
+    let serving = nodes_with(PeerStatus::Quorum);
     if !serving.is_empty() {
         return QuorumCheck::Serving(serving);
     }
-    let removed = who(PeerStatus::Removed);
+    let removed = nodes_with(PeerStatus::Removed);
     if !removed.is_empty() && no_quorum_is_left(voters, &removed) {
         return QuorumCheck::Removed(removed);
     }
-    let living: BTreeSet<NodeId> = who(PeerStatus::Nothing).intersection(voters).copied().collect();
-    let enough = living.len() + usize::from(voters.contains(&me)) > voters.len() / 2;
-    if enough && !living.is_empty() { QuorumCheck::Living(living) } else { QuorumCheck::Lost }
+    let running: BTreeSet<NodeId> = nodes_with(PeerStatus::NoQuorum).intersection(voters).copied().collect();
+    let enough = running.len() + usize::from(voters.contains(&me)) > voters.len() / 2;
+    if enough && !running.is_empty() { QuorumCheck::QuorumPossible(running) } else { QuorumCheck::Lost }
 }
 
-/// Asks every other node that this one knows.
+/// Asks every other known node, and succeeds only if the quorum seems lost.
 ///
 /// # Errors
 /// The quorum is not lost, or this node was removed; with what to do instead.
+// RENAME: check_quorum_is_lost
 pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> Result<(), Failure> {
     let (state, members) = match stratavore_raft::known(dir.path()) {
         Ok(known) => known,
@@ -74,7 +81,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     };
     let me = NodeId(node.node_id);
     let own = dir.credentials(node)?;
-    // A node that was away may not know the CA that issued the stored certificate.
+    // Present a certificate from every CA, because a peer that was away may not know the newest one.
     let known = state.cluster().map(|cluster| of_node(cluster, me, own.key(), &[], id::now().0 / 1000));
     let own = Arc::new(known.transpose().unwrap_or_default().unwrap_or(own));
     let others = state.nodes().filter(|other| !other.removed && other.id != me);
@@ -82,8 +89,8 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
         let own = own.clone();
         async move { Some((other.id, ask(&own, other.id, &other.addresses.grpc).await?)) }
     });
-    let said = join_all(asked).await.into_iter().flatten().collect();
-    let verdict = judge(me, &members.voters().collect(), &said);
+    let answers = join_all(asked).await.into_iter().flatten().collect();
+    let verdict = check_quorum(me, &members.voters().collect(), &answers);
     let again = format!("run `stratavore cluster remove {me}` and let it join again with an empty directory");
     let run = format!("start this node with `stratavored run --data-dir {}`", dir.path().display());
     match verdict {
@@ -98,7 +105,7 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
                 format!("{run}: it catches up by itself. If it cannot start, {again}")
             },
         )),
-        QuorumCheck::Living(by) => Err(Failure::saying(
+        QuorumCheck::QuorumPossible(by) => Err(Failure::saying(
             Code::Conflict,
             format!("the quorum is not lost: this node would form one with {}", names(&by)),
             format!(
@@ -108,22 +115,22 @@ pub(crate) async fn refuse_while_they_serve(dir: &DataDir, node: &NodeFile) -> R
     }
 }
 
-/// None when nothing answers there, or a different node does.
+/// Asks one node for its status. Returns `None` if that node does not answer at `address`.
 async fn ask(own: &Credentials, node: NodeId, address: &str) -> Option<PeerStatus> {
     let removal = Removal::new();
     let asking = async {
         let channel = dial::channel(own, node, address, &removal).await.ok()?;
         let status = ClusterServiceClient::new(channel).get_status(GetStatusRequest::default()).await;
-        Some(status.map_or(PeerStatus::Nothing, |status| {
-            if status.into_inner().quorum { PeerStatus::Quorum } else { PeerStatus::Nothing }
+        Some(status.map_or(PeerStatus::NoQuorum, |status| {
+            if status.into_inner().quorum { PeerStatus::Quorum } else { PeerStatus::NoQuorum }
         }))
     };
-    let said = match tokio::time::timeout(ANSWER_WITHIN, asking).await {
-        Ok(said) => said?,
-        // No connection at all, or a node that is busy looking for a leader: neither serves.
+    let status = match tokio::time::timeout(ANSWER_TIMEOUT, asking).await {
+        Ok(status) => status?,
+        // A node that does not answer in time is not serving.
         Err(_) => return None,
     };
-    Some(if removal.is_told() { PeerStatus::Removed } else { said })
+    Some(if removal.is_told() { PeerStatus::Removed } else { status })
 }
 
 #[cfg(test)]
@@ -134,20 +141,28 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    fn judged(voters: &[u64], said: &[(u64, PeerStatus)]) -> QuorumCheck {
-        judge(NodeId(2), &set(voters), &said.iter().map(|(node, said)| (NodeId(*node), *said)).collect())
+    fn check_with(voters: &[u64], answers: &[(u64, PeerStatus)]) -> QuorumCheck {
+        check_quorum(
+            NodeId(2),
+            &set(voters),
+            &answers.iter().map(|(node, status)| (NodeId(*node), *status)).collect(),
+        )
     }
 
     #[test]
-    fn p1_nobody_goes_on_alone_while_a_quorum_is_to_be_had() {
-        use PeerStatus::{Nothing, Quorum, Removed};
-        assert_eq!(judged(&[1, 2, 3], &[]), QuorumCheck::Lost);
-        assert_eq!(judged(&[1, 2, 3], &[(1, Quorum), (3, Nothing)]), QuorumCheck::Serving(set(&[1])));
-        assert_eq!(judged(&[1, 2, 3], &[(3, Nothing)]), QuorumCheck::Living(set(&[3])));
-        assert_eq!(judged(&[1, 2, 3, 4, 5], &[(3, Nothing)]), QuorumCheck::Lost);
-        assert_eq!(judged(&[1, 2, 3], &[(7, Nothing)]), QuorumCheck::Lost, "it has no vote");
-        assert_eq!(judged(&[1, 2, 3], &[(1, Removed), (3, Removed)]), QuorumCheck::Removed(set(&[1, 3])));
-        assert_eq!(judged(&[1, 2, 3], &[(1, Removed)]), QuorumCheck::Lost, "it went on alone itself");
-        assert_eq!(judged(&[2], &[]), QuorumCheck::Lost);
+    fn p1_a_node_may_continue_alone_only_if_no_quorum_is_possible() {
+        use PeerStatus::{NoQuorum, Quorum, Removed};
+        assert_eq!(check_with(&[1, 2, 3], &[]), QuorumCheck::Lost);
+        assert_eq!(check_with(&[1, 2, 3], &[(1, Quorum), (3, NoQuorum)]), QuorumCheck::Serving(set(&[1])));
+        assert_eq!(check_with(&[1, 2, 3], &[(3, NoQuorum)]), QuorumCheck::QuorumPossible(set(&[3])));
+        assert_eq!(check_with(&[1, 2, 3, 4, 5], &[(3, NoQuorum)]), QuorumCheck::Lost);
+        assert_eq!(check_with(&[1, 2, 3], &[(7, NoQuorum)]), QuorumCheck::Lost, "it has no vote");
+        assert_eq!(check_with(&[1, 2, 3], &[(1, Removed), (3, Removed)]), QuorumCheck::Removed(set(&[1, 3])));
+        assert_eq!(
+            check_with(&[1, 2, 3], &[(1, Removed)]),
+            QuorumCheck::Lost,
+            "node 1 may have been recovered alone"
+        );
+        assert_eq!(check_with(&[2], &[]), QuorumCheck::Lost);
     }
 }

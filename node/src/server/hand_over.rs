@@ -1,13 +1,14 @@
-//! What a node does before it stops: hand over.
+//! Transfers Raft leadership to another node before this one stops, so that the cluster need not wait for an
+//! election.
 
 use std::time::Duration;
 
 use stratavore_raft::Handle;
 
-/// A hand-over takes a round trip; longer means that no node can take over, and the stop must not wait for that.
+/// A transfer takes one round trip. If it takes longer, no node can take over, and the stop must not wait.
 const HAND_OVER_GRACE: Duration = Duration::from_secs(3);
 
-/// A planned stop costs no election.
+/// Transfers leadership if this node leads and there is another voter.
 pub(crate) async fn hand_over(raft: &Handle) {
     let alone = raft.membership().voters().count() <= 1;
     if alone || !raft.leadership().borrow().me {

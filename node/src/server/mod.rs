@@ -1,4 +1,4 @@
-//! A running node: the order in which its parts start and end.
+//! A running node: `Server` starts the node's parts and shuts them down in the right order.
 
 pub(crate) mod hand_over;
 mod parts;
@@ -36,7 +36,8 @@ use crate::web::listener::Listener;
 
 pub use crate::listen::sockets::Addresses;
 
-/// Each step of the drain ends within this time or is abandoned: a crash must be as safe as a drain.
+/// The time limit of each step of a graceful shutdown. Abandoning a step is safe, because the node must
+/// survive a crash anyway.
 const STEP_GRACE: Duration = Duration::from_secs(3);
 
 /// What a node is started with.
@@ -44,9 +45,9 @@ const STEP_GRACE: Duration = Duration::from_secs(3);
 pub struct Options {
     pub data_dir: PathBuf,
     pub config: Config,
-    /// An address that differs from the directory's; it is stored there, and proposed to the cluster.
+    /// A new address for this node. It is saved in the data directory and announced to the cluster.
     pub advertise: Option<Advertise>,
-    /// Raft ports at which to look for nodes that are not at the addresses that the cluster has.
+    /// Raft addresses at which to look for nodes that no longer answer at their recorded address.
     pub peers: Vec<Advertise>,
 }
 
@@ -55,8 +56,8 @@ pub struct Server {
     addresses: Addresses,
     raft: Handle,
     groups: Groups,
-    farewell: CloseWaiter,
-    announced: mpsc::Receiver<String>,
+    close_waiter: CloseWaiter,
+    fatal_errors: mpsc::Receiver<String>,
     root: Tasks,
     registry: Arc<Registry>,
     removal: Removal,
@@ -75,7 +76,7 @@ impl Server {
     /// Starts a node. When this returns it answers on all ports.
     ///
     /// # Errors
-    /// With the exit code that fits: wrong directory, taken port, damaged storage.
+    /// A wrong directory, a taken port or damaged storage, each with its own exit code.
     pub async fn start(options: Options) -> Result<Self, Failure> {
         let started = Instant::now();
         let (data_dir, mut node) = DataDir::open(&options.data_dir)?;
@@ -86,7 +87,7 @@ impl Server {
         let ports = address::ports(&options.config, None, Some(node.ports));
         let credentials = Arc::new(data_dir.credentials(&node)?);
         let sockets = Sockets::bind(&address::binds(&options.config, &node.advertise, ports).await?)?;
-        let browsers = Listener::bind(&options.config.web)?;
+        let web_listener = Listener::bind(&options.config.web)?;
         if options.advertise.is_some() {
             data_dir.write_node_file(&node)?;
         }
@@ -100,35 +101,47 @@ impl Server {
         let timings = options.config.raft.timings();
         let (raft, raft_server) = storage::open(data_dir.path(), &node, timings, connector).await?;
         registry.attach(raft.clone());
-        let own = OwnCertificate::begin(&node, data_dir.path(), raft.clone(), tls.clone());
-        // P4: the leader stamps all entries, including forwarded ones.
+        let own_certificate = OwnCertificate::begin(&node, data_dir.path(), raft.clone(), tls.clone());
+        // The leader sets the timestamp of every entry, including those that other nodes forward (rule P4 in
+        // docs/protocol.md).
         let clock = Clock::new(NodeId(node.node_id));
         raft.set_stamp(Arc::new({
             let clock = clock.clone();
             move || clock.now()
         }));
 
-        let (root, announced) = Tasks::root();
+        let (root, fatal_errors) = Tasks::root();
         let groups = Groups::below(&root);
         let history = History::new(&options.config)
             .map_err(|error| Failure::generic("a metric of history is not valid", &error))?;
         let notifier = crate::notify::Notifier::new(options.config.web.origin());
-        let made = (clock, history, notifier, (&options.config.sessions, data_dir.path()));
-        let known = (dialer, registry.clone());
-        let parts = NodeParts::new(&node, raft.clone(), tls, known, made, &root, started)?;
+        let services = (clock, history, notifier, (&options.config.sessions, data_dir.path()));
+        let peer_access = (dialer, registry.clone());
+        let parts = NodeParts::new(&node, raft.clone(), tls, peer_access, services, &root, started)?;
         let secret = credentials.key().pkcs8_der();
-        let farewell = parts.start_link(&groups, sockets.quic, secret, periods(&options.config))?;
+        let close_waiter = parts.start_link(&groups, sockets.quic, secret, periods(&options.config))?;
         parts.start_leader(&groups, options.config.daemon.idle_renewals_per_second, &options.config.quotas);
-        parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config.web, browsers)).await;
+        parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config.web, web_listener)).await;
         parts.start_raft(&groups, sockets.raft, raft_server);
         parts.start_join(&groups, sockets.join);
         parts.start_http(&groups, sockets.metrics, data_dir.path());
         parts.start_discovery(&groups, address::advertised(&node.advertise, ports), &options.peers);
         removed_keys::start(&groups.loops, raft.clone(), data_dir.path())?;
-        groups.loops.spawn(TaskKind::Certificate, own.run(groups.loops.token().clone()));
+        groups.loops.spawn(TaskKind::Certificate, own_certificate.run(groups.loops.token().clone()));
         tracing::info!(cluster = %node.cluster_id, node = node.node_id, grpc = %addresses.grpc, "node started");
         let node = NodeId(node.node_id);
-        Ok(Self { addresses, raft, groups, farewell, announced, root, registry, removal, node, data_dir })
+        Ok(Self {
+            addresses,
+            raft,
+            groups,
+            close_waiter,
+            fatal_errors,
+            root,
+            registry,
+            removal,
+            node,
+            data_dir,
+        })
     }
 
     /// Where the node listens.
@@ -137,12 +150,13 @@ impl Server {
         self.addresses
     }
 
-    /// Resolves when the node cannot continue, with the reason: the process must then exit, without a drain.
+    /// Resolves when the node cannot continue, with the reason: the process must then exit, without calling
+    /// [`Self::drain`].
     pub async fn failed(&mut self) -> Failure {
-        let Self { raft, removal, announced, .. } = self;
+        let Self { raft, removal, fatal_errors, .. } = self;
         let reason = tokio::select! {
             reason = raft.fatal() => reason,
-            Some(reason) = announced.recv() => reason,
+            Some(reason) = fatal_errors.recv() => reason,
             out = removal.happened(raft.clone()) => return data_dir::out(self.node, &out, &self.data_dir),
         };
         Failure::saying(
@@ -152,7 +166,7 @@ impl Server {
         )
     }
 
-    /// The consensus that this node takes part in.
+    /// The handle of this node's Raft instance.
     #[must_use]
     pub fn raft(&self) -> Handle {
         self.raft.clone()
@@ -160,17 +174,19 @@ impl Server {
 
     /// Stops immediately, handing nothing over: to the other nodes it looks like a crash.
     pub async fn halt(self) {
-        let Self { raft, root, registry, farewell, .. } = self;
+        let Self { raft, root, registry, close_waiter, .. } = self;
         root.stop(Duration::ZERO).await;
-        farewell.wait().await;
+        close_waiter.wait().await;
         registry.detach();
         raft.shutdown().await;
     }
 
-    /// Shuts down in order: first what other nodes need from this one (P13, leadership), then new connections, viewers, leader loops,
-    /// agents (which keep their runners), loops, calls in flight, raft.
+    /// Shuts down gracefully. First it protects the rest of the cluster: it turns on maintenance, which lets
+    /// runners outlive an outage, if this stop breaks the quorum (rule P13), and it transfers leadership.
+    /// Then it stops accepting connections, and ends API streams, the leader's loops, agents' connections,
+    /// background loops, calls in flight and Raft, in that order. Runners keep running.
     pub async fn drain(self) {
-        let Self { raft, groups, farewell, root, registry, node, .. } = self;
+        let Self { raft, groups, close_waiter, root, registry, node, .. } = self;
         planned_stop::cover(node, &raft).await;
         hand_over(&raft).await;
         for (name, group) in groups.in_order() {
@@ -178,7 +194,7 @@ impl Server {
                 tracing::debug!(group = name, "tasks did not end in time, they are left behind");
             }
             if name == "link" {
-                farewell.wait().await;
+                close_waiter.wait().await;
             }
         }
         root.stop(STEP_GRACE).await;

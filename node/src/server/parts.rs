@@ -1,4 +1,5 @@
-//! The parts of a node and their wiring: a new loop or port is started here.
+//! Creates the parts of a node, connects them to each other and spawns their tasks. A new background loop or
+//! port is added here.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -86,7 +87,7 @@ impl Groups {
     }
 }
 
-/// What the parts are built from.
+/// The handles and shared state from which the node's tasks are built.
 pub(super) struct NodeParts {
     node: NodeId,
     raft: Handle,
@@ -120,7 +121,8 @@ impl NodeParts {
     ) -> Result<Self, Failure> {
         let counted = Counted::new().map_err(|error| Failure::generic("a metric is not valid", &error))?;
         let me = NodeId(node.node_id);
-        // P24: state known to be damaged is never served, even briefly, unless no other node can serve.
+        // A node that found its stored state damaged starts in quarantine and serves nothing, unless it is
+        // the only voter (rule P24 in docs/protocol.md).
         let damage = raft.state_damage().filter(|_| raft.membership().voters().any(|voter| voter != me));
         let (hub, channels) = (Hub::default(), Channels::new(raft.clone(), dialer.clone()));
         let sessions = Sessions::open(me, raft.clone(), hub.clone(), channels.clone(), store)
@@ -179,13 +181,15 @@ impl NodeParts {
         groups.loops.spawn(TaskKind::Clock, watch.run(stop.clone()));
         let trust = TrustUpdates { raft: self.raft.clone(), hub: self.hub.clone() };
         groups.loops.spawn(TaskKind::Trust, trust.run(stop.clone()));
-        let told = forgotten::run(self.registry.clone(), self.raft.clone(), self.node, stop.clone());
-        groups.loops.spawn(TaskKind::Forgotten, told);
+        let record_forgotten =
+            forgotten::run(self.registry.clone(), self.raft.clone(), self.node, stop.clone());
+        groups.loops.spawn(TaskKind::Forgotten, record_forgotten);
         let sweep = self.connections.clone().run(self.raft.clone(), self.registry.clone(), stop.clone());
         groups.loops.spawn(TaskKind::Sweep, sweep);
         groups.loops.spawn(TaskKind::Count, self.counted.clone().run(self.raft.clone(), stop.clone()));
-        let beats = self.history.clone().heartbeats(self.raft.clone(), self.hub.clone(), stop.clone());
-        groups.loops.spawn_infallible(TaskKind::History, beats);
+        let heartbeat_task =
+            self.history.clone().heartbeats(self.raft.clone(), self.hub.clone(), stop.clone());
+        groups.loops.spawn_infallible(TaskKind::History, heartbeat_task);
         groups.loops.spawn_infallible(TaskKind::Sessions, self.sessions.clone().run(stop.clone()));
         let handshaker = Handshaker {
             sessions: self.sessions.clone(),
@@ -207,17 +211,17 @@ impl NodeParts {
         Ok(farewell)
     }
 
-    /// Announces this node's address, and looks for the nodes that it cannot reach from here.
+    /// Starts the tasks that announce this node's addresses and that find nodes whose address has changed.
     pub(super) fn start_discovery(&self, groups: &Groups, at: NodeAddresses, peers: &[Advertise]) {
         let named = peers.iter().map(|peer| address::at(&peer.host, peer.port.unwrap_or(daemon::RAFT_PORT)));
-        let search = Discovery {
+        let discovery_task = Discovery {
             me: self.node,
             raft: self.raft.clone(),
             dialer: self.dialer.clone(),
             own: at.raft.clone(),
             named: named.collect(),
         };
-        groups.loops.spawn(TaskKind::Search, search.run(groups.loops.token().clone()));
+        groups.loops.spawn(TaskKind::Search, discovery_task.run(groups.loops.token().clone()));
         let announce = Announce {
             node: self.node,
             addresses: at,
@@ -264,7 +268,7 @@ impl NodeParts {
         groups: &Groups,
         listener: TcpListener,
         data_dir: &Path,
-        (config, browsers): (&config::Web, Option<Listener>),
+        (config, web_listener): (&config::Web, Option<Listener>),
     ) {
         let api = Api {
             web_origin: config.origin(),
@@ -298,9 +302,11 @@ impl NodeParts {
         };
         let api = Arc::new(api);
         let web = Web::new(api.clone(), self.connections.clone(), groups.serve.clone());
-        if let Some(browsers) = browsers {
+        if let Some(web_listener) = web_listener {
             let answers = crate::notify::links::router(api.clone());
-            groups.accept.spawn(TaskKind::Accept, browsers.run(web.clone(), answers, groups.accept.clone()));
+            groups
+                .accept
+                .spawn(TaskKind::Accept, web_listener.run(web.clone(), answers, groups.accept.clone()));
         }
         let routes = grpc::routes(api, peers).await;
         let acceptor = self.acceptor(

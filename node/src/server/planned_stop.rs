@@ -1,6 +1,10 @@
-//! P13: what a node does before a stop that leaves no quorum. Runners with a finite hold would stop on their own while no leases are
-//! granted, so the node turns on maintenance for all hosts and stays until the extended grants have reached them. If no runner has a
-//! finite hold, or a quorum remains, the stop does not wait.
+//! Protects runners from a planned stop of a node that leaves the cluster without a quorum (rule P13 in
+//! docs/protocol.md).
+//!
+//! Without a quorum, hosts cannot renew their leases, and a runner with a finite *hold*, the time that it may
+//! run without contact, stops itself when that expires. So the node first turns on *maintenance*, which
+//! extends every hold, and waits until the agents have received the extension with their next lease renewal.
+//! It does not wait if no runner has a finite hold, or if a quorum remains.
 
 use std::time::{Duration, Instant};
 
@@ -10,27 +14,30 @@ use stratavore_raft::{Handle, Presence};
 
 use crate::convert::id;
 
-/// P13: how long the cluster may be down before the holds start to run: enough for an upgrade or a reboot of every machine. Maintenance
-/// ends when the quorum returns, so the full length only applies to what is lost during the stop. Within `MAINTENANCE_MS_MAX`.
+/// How long automatic maintenance lasts: enough to upgrade or reboot every machine. It normally ends earlier,
+/// when the quorum returns. Must not exceed `MAINTENANCE_MS_MAX`.
 const AUTOMATIC_MS: u64 = 20 * 60 * 1000;
 
-/// Extended grants answer renewals: after two periods every agent has had one, even if an election took the first.
-const PERIODS: u32 = 2;
+/// How many renewal periods to wait. After two, every agent has renewed, even if an election took up the
+/// first.
+const RENEWAL_PERIODS: u32 = 2;
 
-/// Time for the proposal, on top of these periods: an election and a round trip. The process that stops the node waits 15 s or more.
+/// The extra time allowed for committing the maintenance: an election and a round trip. The process that
+/// stops the node waits at least 15 s.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Pause between two checks of the applied state.
-const LOOK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Call before anything of the node is stopped.
+/// Turns on maintenance if this stop requires it. Call this before stopping any part of the node.
+// RENAME: prepare
 pub(crate) async fn cover(node: NodeId, raft: &Handle) {
     raft.set_leaving();
     if !raft.read(query::any_finite_hold) {
         return;
     }
     let presence = raft.presence().await;
-    if !leaves_uncovered(presence) {
+    if !breaks_quorum(presence) {
         return;
     }
     tracing::info!(
@@ -38,18 +45,19 @@ pub(crate) async fn cover(node: NodeId, raft: &Handle) {
         "this stop leaves no quorum: maintenance first, so that no runner ends by itself"
     );
     let renew = raft.read(|state| state.cluster().map_or(0, |cluster| cluster.lease.renew_ms));
-    if !reached_agents(node, raft, Duration::from_millis(renew) * PERIODS).await {
+    if !keep_maintenance_on(node, raft, Duration::from_millis(renew) * RENEWAL_PERIODS).await {
         tracing::warn!("stopping without maintenance: runners with a hold time stop when it expires");
     }
 }
 
-/// A quorum exists to commit maintenance now, but not once the leaving nodes are gone.
-const fn leaves_uncovered(presence: Presence) -> bool {
+/// Whether there is a quorum to commit maintenance now, but none once the stopping nodes are gone.
+const fn breaks_quorum(presence: Presence) -> bool {
     presence.has_quorum() && !presence.keeps_quorum()
 }
 
-/// Whether active maintenance covers a stop: a person's, of any length, or a node's that began recently.
-fn is_covered(state: &State) -> bool {
+/// Whether maintenance is on and sufficient: a person turned it on, or a node did and more than half of it
+/// remains.
+fn has_enough_maintenance(state: &State) -> bool {
     let present = state.cluster().and_then(|cluster| cluster.maintenance);
     present.is_some_and(|present| {
         let needed = if present.automatic { AUTOMATIC_MS / 2 } else { 0 };
@@ -57,13 +65,13 @@ fn is_covered(state: &State) -> bool {
     })
 }
 
-/// Keeps maintenance on for `periods`; false when that fails. A leader that does not know of this stop may end it again, so it is
-/// checked continuously.
-async fn reached_agents(node: NodeId, raft: &Handle, periods: Duration) -> bool {
-    let give_up = Instant::now() + PROPOSE_WITHIN + periods;
+/// Keeps maintenance on for `periods` without interruption, and returns false if that fails. A leader that
+/// does not know of this stop may end the maintenance, so this checks repeatedly.
+async fn keep_maintenance_on(node: NodeId, raft: &Handle, periods: Duration) -> bool {
+    let deadline = Instant::now() + PROPOSE_WITHIN + periods;
     let mut since = None;
-    while Instant::now() < give_up {
-        if raft.read(is_covered) {
+    while Instant::now() < deadline {
+        if raft.read(has_enough_maintenance) {
             let since = *since.get_or_insert_with(Instant::now);
             if since.elapsed() >= periods {
                 return true;
@@ -78,7 +86,7 @@ async fn reached_agents(node: NodeId, raft: &Handle, periods: Duration) -> bool 
                 Err(_) => tracing::info!("maintenance was not committed in time"),
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
     false
 }
@@ -96,13 +104,13 @@ mod tests {
     }
 
     #[test]
-    fn p13_a_stop_is_covered_when_it_takes_the_quorum_and_one_is_there_still() {
-        assert!(leaves_uncovered(presence(1, 1, 0)), "the only node");
-        assert!(!leaves_uncovered(presence(3, 3, 2)), "one of three");
-        assert!(leaves_uncovered(presence(3, 3, 1)), "the second of three that stop");
-        assert!(leaves_uncovered(presence(3, 2, 1)), "one is gone for long");
-        assert!(!leaves_uncovered(presence(3, 1, 0)), "nothing can be committed any more");
-        assert!(!leaves_uncovered(presence(5, 5, 3)));
-        assert!(leaves_uncovered(presence(5, 4, 2)));
+    fn p13_maintenance_is_needed_only_if_the_stop_breaks_an_existing_quorum() {
+        assert!(breaks_quorum(presence(1, 1, 0)), "the only node");
+        assert!(!breaks_quorum(presence(3, 3, 2)), "one of three");
+        assert!(breaks_quorum(presence(3, 3, 1)), "the second of three that stop");
+        assert!(breaks_quorum(presence(3, 2, 1)), "one node is already down");
+        assert!(!breaks_quorum(presence(3, 1, 0)), "nothing can be committed any more");
+        assert!(!breaks_quorum(presence(5, 5, 3)));
+        assert!(breaks_quorum(presence(5, 4, 2)));
     }
 }

@@ -1,4 +1,5 @@
-//! Every task of the node: its name, and what its end means. One table instead of a policy per call site.
+//! Spawns the node's background tasks in groups that can be stopped together. One table gives each kind of
+//! task its name in the log, and says whether its failure ends the process.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -21,15 +22,15 @@ pub(crate) enum TaskKind {
     Serve,
     /// Closes connections of identities that are no longer admitted.
     Sweep,
-    /// Reports hosts that a recovery has forgotten to the cluster.
+    /// Records hosts that joined after the backup from which the cluster was restored.
     Forgotten,
     /// Accepts agents.
     Link,
     /// One agent's connection.
     AgentLink,
-    /// One viewer's stream through this node.
+    /// Relays one terminal or log stream between a client and a host.
     Relay,
-    /// Renewals of this node's agents, to the leader.
+    /// Forwards the lease renewals of this node's agents to the leader.
     Renewals,
     /// Watches this node's contact to the leader.
     Contact,
@@ -37,17 +38,17 @@ pub(crate) enum TaskKind {
     Quarantine,
     /// Compares this node's clock with the other voters'.
     Clock,
-    /// Tells agents which nodes there are.
+    /// Sends agents the addresses and keys of the nodes.
     Trust,
-    /// Desired state down to the agents.
+    /// Tells agents which runners to run.
     Dispatch,
-    /// Reports up from the agents.
+    /// Commits agents' reports about their runners.
     Ingest,
     /// Watches leadership and owns the leader's loops.
     Leader,
     /// One loop that only a leader runs.
     LeaderLoop,
-    /// Projects events into Postgres or relays messages, on the leader.
+    /// Copies events to Postgres or publishes them to RabbitMQ.
     History,
     /// Counts events for the metrics.
     Count,
@@ -59,7 +60,7 @@ pub(crate) enum TaskKind {
     Http,
     /// One connection or stream of REST and the web page.
     Web,
-    /// Keeps this node's own certificate fresh.
+    /// Renews this node's own certificate.
     Certificate,
     /// Records which keys were removed.
     RemovedKeys,
@@ -68,12 +69,12 @@ pub(crate) enum TaskKind {
     Sessions,
 }
 
-/// What the end of a task by error or panic means.
+/// What happens when a task returns an error or panics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OnError {
     /// The node cannot do its work without it: the process exits and its supervisor starts it again.
     Fatal,
-    /// It concerned one peer only.
+    /// The failure is only logged.
     Log,
 }
 
@@ -97,7 +98,8 @@ impl TaskKind {
             Self::Ingest => ("ingest", OnError::Fatal),
             Self::Leader => ("leader", OnError::Fatal),
             Self::LeaderLoop => ("leader loop", OnError::Fatal),
-            // A bug there must not stop nodes that launches depend on; the next leader tries again.
+            // A bug in the history export must not stop the node, which launches depend on. The next leader
+            // starts the task again.
             Self::History => ("history", OnError::Log),
             Self::Sessions => ("sessions", OnError::Log),
             Self::Count => ("count", OnError::Fatal),
@@ -124,10 +126,10 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// The root group, and where fatal ends are announced.
+    /// Creates the root group, and the channel that receives the messages of fatal task failures.
     pub(crate) fn root() -> (Self, mpsc::Receiver<String>) {
-        let (fatal, announced) = mpsc::channel(FATAL_QUEUE);
-        (Self { tracker: TaskTracker::new(), token: CancellationToken::new(), fatal }, announced)
+        let (fatal, fatal_errors) = mpsc::channel(FATAL_QUEUE);
+        (Self { tracker: TaskTracker::new(), token: CancellationToken::new(), fatal }, fatal_errors)
     }
 
     /// A group below this one.
@@ -140,18 +142,19 @@ impl Tasks {
         &self.token
     }
 
-    /// Runs `task`; an error or panic is treated as the table says.
+    /// Spawns `task`. An error or panic is handled according to `TaskKind::policy`.
     pub(crate) fn spawn<E: Display>(
         &self,
         kind: TaskKind,
         task: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
         let fatal = self.fatal.clone();
-        // No async block: it would hold the task twice, captured and awaited, for each of thousands of tasks.
+        // An async block would store `task` twice, once captured and once awaited, and there are thousands of
+        // tasks.
         let watched = AssertUnwindSafe(task).catch_unwind().map(move |end| match end {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => ended(kind, &error.to_string(), &fatal),
-            Err(_) => ended(kind, "panicked (see the log above)", &fatal),
+            Ok(Err(error)) => handle_failure(kind, &error.to_string(), &fatal),
+            Err(_) => handle_failure(kind, "panicked (see the log above)", &fatal),
         });
         self.tracker.spawn(watched);
     }
@@ -169,7 +172,7 @@ impl Tasks {
     }
 }
 
-fn ended(kind: TaskKind, message: &str, fatal: &mpsc::Sender<String>) {
+fn handle_failure(kind: TaskKind, message: &str, fatal: &mpsc::Sender<String>) {
     let (name, on_error) = kind.policy();
     match on_error {
         OnError::Log => tracing::debug!(task = name, %message, "task ended"),
@@ -189,13 +192,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_in_a_vital_task_is_announced_and_in_a_peer_task_is_not() {
-        let (tasks, mut announced) = Tasks::root();
+        let (tasks, mut fatal_errors) = Tasks::root();
         tasks.spawn_infallible(TaskKind::AgentLink, async { panic!("one peer") });
         tasks.spawn_infallible(TaskKind::Dispatch, async { panic!("vital") });
-        let message = tokio::time::timeout(TIMEOUT, announced.recv()).await.unwrap().unwrap();
+        let message = tokio::time::timeout(TIMEOUT, fatal_errors.recv()).await.unwrap().unwrap();
         assert!(message.starts_with("dispatch task:"), "{message}");
         assert!(tasks.stop(TIMEOUT).await);
-        assert!(announced.try_recv().is_err());
+        assert!(fatal_errors.try_recv().is_err());
     }
 
     #[tokio::test]

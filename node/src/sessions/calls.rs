@@ -1,5 +1,10 @@
-//! Handles hosts' calls about sessions, and authorizes them: a host may read a session while it is placed there, and write only into
-//! epochs that were placed there.
+//! Answers and authorizes the calls that hosts make about sessions. Most of them access the *store*, the
+//! nodes' replicated storage for session data.
+//!
+//! Each *run* of a session, one start of its runner, has an *epoch* number and writes its own *journal* in
+//! the store. A run continues from a committed *resume point* (`joint`), the end of the previous journal.
+//! *Packs* hold the files of checkpoints. A host may read a session only while it has the newest run, and may
+//! write only the journals of its own runs.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -17,11 +22,11 @@ use super::{Sessions, check_version};
 use crate::api::error::{ApiError, Kind, Refusal};
 use crate::convert::{id, session};
 
-/// Maximum concurrent calls of a host, granted after its first call: QUIC reserves memory for each, and most hosts of a large farm are
-/// idle.
+/// The most concurrent calls of a host. The limit is raised to this only at the host's first call, because
+/// QUIC reserves memory for each stream and most hosts of a large cluster are idle.
 const CALLS_MAX: u32 = 64;
 
-/// One epoch of a session on a host.
+/// One run of a session, as claimed by the calling host.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SessionRun {
     pub(super) host: HostId,
@@ -38,19 +43,21 @@ impl SessionRun {
 /// A host's relation to the session run that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ownership {
-    /// It has the session's newest epoch.
-    Present,
-    /// It had that epoch.
+    /// The host has the session's newest run.
+    Current,
+    /// The host had this run, but a later one has begun or the cluster was restored.
     Past,
-    /// The host lends a directory to a session that has none yet.
+    /// Another host has the run, which is still starting. This host supplies a copy of the project's
+    /// directory for it.
     Lender,
 }
 
 #[derive(Debug)]
 struct StoreAccess {
-    standing: Ownership,
+    ownership: Ownership,
     project: String,
-    /// The person whose memory the session uses.
+    /// The person whose memory files, the notes that an agent program keeps across sessions, the session
+    /// uses.
     person: String,
 }
 
@@ -63,14 +70,14 @@ impl Sessions {
                 opened = quic.accept_bi() => {
                     let Ok((send, recv)) = opened else { return };
                     quic.set_max_concurrent_bi_streams(CALLS_MAX.into());
-                    calls.push(self.one(host, send, recv));
+                    calls.push(self.serve_call(host, send, recv));
                 }
                 Some(()) = calls.next() => {}
             }
         }
     }
 
-    async fn one(&self, host: HostId, mut send: quinn::SendStream, recv: quinn::RecvStream) {
+    async fn serve_call(&self, host: HostId, mut send: quinn::SendStream, recv: quinn::RecvStream) {
         let Ok(Some(call)) = FrameReader::new(recv).next::<HostCall>().await else { return };
         let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_)));
         let answer = tokio::select! {
@@ -121,7 +128,7 @@ impl Sessions {
                 }
                 if matches!(request.verb, Some(Verb::Discard(_))) {
                     self.raft.linearize().await?;
-                    if self.raft.read(|state| is_followed(state, session_run)) {
+                    if self.raft.read(|state| has_successor(state, session_run)) {
                         return Err(ApiError::Denied(
                             "a later run of the session may start from this checkpoint".into(),
                         ));
@@ -129,11 +136,11 @@ impl Sessions {
                 }
                 answer.store = Some(self.call(request).await?);
             }
-            Some(Call::Usage(said)) => answer.usage = Some(Box::pin(self.charge(host, said)).await?),
+            Some(Call::Usage(reports)) => answer.usage = Some(Box::pin(self.charge(host, reports)).await?),
             Some(Call::Runner(call)) => {
-                let away =
+                let unavailable =
                     || stratavore_raft::ReadError::Unavailable("this node is starting or stopping".into());
-                let api = self.api.get().and_then(std::sync::Weak::upgrade).ok_or_else(away)?;
+                let api = self.api.get().and_then(std::sync::Weak::upgrade).ok_or_else(unavailable)?;
                 answer.runner = Some(crate::grpc::from_runner::answer(&api, host, call).await);
             }
             Some(Call::Notes(notes)) => {
@@ -168,35 +175,37 @@ impl Sessions {
     }
 
     async fn store_access(&self, session_run: SessionRun) -> Result<Option<StoreAccess>, ApiError> {
-        if let Some(store_access) = self.raft.read(|state| by_row(state, session_run)) {
+        if let Some(store_access) = self.raft.read(|state| access_from_state(state, session_run)) {
             return Ok(Some(store_access));
         }
         // The resume point may have been committed through another node a moment ago.
         self.raft.linearize().await?;
-        if let Some(store_access) = self.raft.read(|state| by_row(state, session_run)) {
+        if let Some(store_access) = self.raft.read(|state| access_from_state(state, session_run)) {
             return Ok(Some(store_access));
         }
         let scope = session_run.session.to_string();
         let end =
             conversation::ends(self, &scope).await?.into_iter().find(|end| end.epoch == session_run.number());
         let Some(end) = end else {
-            // S6: a restored cluster has lost the journal, and with it the record of its writer.
+            // A restored cluster may have lost the journal, and with it the record of which host wrote it.
+            // Let the host upload it again (rule S6 in docs/protocol.md).
             let is_lost = session_run.epoch.incarnation < self.raft.read(State::incarnation);
             return Ok(is_lost.then(|| StoreAccess {
-                standing: Ownership::Past,
+                ownership: Ownership::Past,
                 project: String::new(),
                 person: String::new(),
             }));
         };
         let begin = conversation::begin(self, &scope, end).await?;
         let store_access =
-            StoreAccess { standing: Ownership::Past, project: begin.project, person: begin.person };
+            StoreAccess { ownership: Ownership::Past, project: begin.project, person: begin.person };
         Ok((begin.host == session_run.host.as_str()).then_some(store_access))
     }
 }
 
-/// Whether a later epoch, or a fork, may have chosen its resume point before the session run's newest checkpoint arrived (S2).
-fn is_followed(state: &State, session_run: SessionRun) -> bool {
+/// Whether a later run or a fork may already have chosen its resume point, and so may depend on a checkpoint
+/// that this run wants to discard (rule S2).
+fn has_successor(state: &State, session_run: SessionRun) -> bool {
     let Some(session) = state.session(session_run.session) else { return true };
     let epochs = [session.joint.map(|joint| joint.epoch), session.owner(state).and_then(|owner| owner.epoch)];
     let scope = session_run.session.to_string();
@@ -204,10 +213,11 @@ fn is_followed(state: &State, session_run: SessionRun) -> bool {
         || state.sessions().any(|fork| fork.awaited_origin().is_some_and(|origin| origin.scope == scope))
 }
 
-fn by_row(state: &State, session_run: SessionRun) -> Option<StoreAccess> {
+/// The host's access according to the replicated state, which knows only the session's newest run.
+fn access_from_state(state: &State, session_run: SessionRun) -> Option<StoreAccess> {
     let session = state.session(session_run.session)?;
-    let standing = match session.joint.filter(|joint| joint.epoch == session_run.epoch)? {
-        joint if joint.host == session_run.host => Ownership::Present,
+    let ownership = match session.joint.filter(|joint| joint.epoch == session_run.epoch)? {
+        joint if joint.host == session_run.host => Ownership::Current,
         _ if session.summary.activity == "starting" && session.summary.checkpoint.is_empty() => {
             Ownership::Lender
         }
@@ -218,50 +228,53 @@ fn by_row(state: &State, session_run: SessionRun) -> Option<StoreAccess> {
         .and_then(|id| state.runner(id))
         .filter(|runner| runner.epoch == Some(session_run.epoch));
     let person = runner.map_or(&session.created_by, |runner| &runner.created_by).to_string();
-    Some(StoreAccess { standing, project: session.project.to_string(), person })
+    Some(StoreAccess { ownership, project: session.project.to_string(), person })
 }
 
 impl StoreAccess {
     fn allows(&self, session_run: SessionRun, incarnation: u64, request: &StoreRequest) -> bool {
         let (Some(key), Some(verb)) = (&request.key, &request.verb) else { return false };
-        let is = |beginning: &str| key.epoch == 0 && key.file.starts_with(beginning);
-        let (present, stayed) = (self.standing == Ownership::Present, self.standing != Ownership::Lender);
-        let memory = is(&names::memory(&self.person));
+        let is_object = |prefix: &str| key.epoch == 0 && key.file.starts_with(prefix);
+        let (is_current, has_run) =
+            (self.ownership == Ownership::Current, self.ownership != Ownership::Lender);
+        let memory = is_object(&names::memory(&self.person));
         if key.scope == session_run.session.to_string() {
-            // After a restore, a host also brings back the journals that its own journal continues.
+            // After a restore, a host may also upload the earlier journals from which its own run continued.
             let lost = key.epoch < session_run.number()
                 && names::epoch(key.epoch).incarnation < incarnation
                 && incarnation > 1;
             let journal = key.file == names::JOURNAL && (key.epoch == session_run.number() || lost);
             return match verb {
                 Verb::List(_) => true,
-                Verb::Read(_) => present,
-                Verb::Append(_) => is(names::PACK) || (stayed && journal),
-                Verb::Discard(_) => present && is(names::PACK),
+                Verb::Read(_) => is_current,
+                Verb::Append(_) => is_object(names::PACK) || (has_run && journal),
+                Verb::Discard(_) => is_current && is_object(names::PACK),
             };
         }
         key.scope.strip_prefix(names::PROJECT) == Some(&self.project)
             && match verb {
                 Verb::List(_) => true,
                 Verb::Read(_) => {
-                    is(names::HISTORY) || (present && (is(names::PACK) || is(names::HOME) || memory))
+                    is_object(names::HISTORY)
+                        || (is_current && (is_object(names::PACK) || is_object(names::HOME) || memory))
                 }
-                Verb::Append(_) => is(names::HISTORY) || is(names::PACK) || (stayed && memory),
+                Verb::Append(_) => is_object(names::HISTORY) || is_object(names::PACK) || (has_run && memory),
                 Verb::Discard(_) => false,
             }
     }
 }
 
-/// The secret values that a session run's runner was given, for an agent that has restarted since: hosts do not store them.
+/// The values of the secrets that this run's runner was given. An agent asks for them after a restart,
+/// because hosts do not store secrets.
 fn secrets(state: &State, session_run: SessionRun) -> Option<Vec<String>> {
-    let had_it = |runner: &&stratavore_model::RunnerRecord| {
+    let matches_run = |runner: &&stratavore_model::RunnerRecord| {
         let earlier = runner.earlier.iter().map(|start| (start.host, start.epoch));
         runner.spec.session.as_ref().is_some_and(|spec| spec.id == session_run.session)
             && earlier
                 .chain(runner.host.zip(runner.epoch))
                 .any(|start| start == (session_run.host, session_run.epoch))
     };
-    let runner = state.runners_on(session_run.host).chain(state.runners()).find(had_it)?;
+    let runner = state.runners_on(session_run.host).chain(state.runners()).find(matches_run)?;
     Some(secret::variables(state, &runner.created_by, &runner.project).into_values().collect())
 }
 
@@ -279,33 +292,33 @@ mod tests {
 
     #[test]
     fn a_host_reads_what_is_placed_on_it_and_writes_into_its_own_epoch() {
-        use Ownership::{Lender, Past, Present};
+        use Ownership::{Current, Lender, Past};
         let epoch = Epoch { incarnation: 1, index: 9 };
         let session_run = SessionRun { host: HostId::from_random([1; 10]), session: Uuid::max(), epoch };
         let (own, at) = (session_run.session.to_string(), session_run.number());
         let (read, write) = (Verb::Read(1), Verb::Append("x".into()));
         let cases: [(_, _, &[Ownership]); 12] = [
-            (names::journal(&own, at), &write, &[Present, Past]),
+            (names::journal(&own, at), &write, &[Current, Past]),
             (names::journal(&own, at - 1), &write, &[]),
             (names::journal(&own, 0), &write, &[]),
             (names::journal(&own, at + 1), &write, &[]),
-            (names::journal(&own, at - 1), &read, &[Present]),
+            (names::journal(&own, at - 1), &read, &[Current]),
             (names::journal(&Uuid::nil().to_string(), at), &read, &[]),
             (names::journal(&own, at), &Verb::Discard(true), &[]),
-            (names::object(&own, "pack.1"), &Verb::Discard(true), &[Present]),
-            (names::shared("web", "pack.1"), &write, &[Present, Past, Lender]),
+            (names::object(&own, "pack.1"), &Verb::Discard(true), &[Current]),
+            (names::shared("web", "pack.1"), &write, &[Current, Past, Lender]),
             (names::shared("other", "pack.1"), &read, &[]),
             (names::shared("web", &names::memory("user:b")), &read, &[]),
             (names::shared("web", "home.1"), &write, &[]),
         ];
         for (key, verb, allowed) in cases {
             let request = StoreRequest { key: Some(key), verb: Some(verb.clone()), ..Default::default() };
-            for standing in [Present, Past, Lender] {
-                let store_access = StoreAccess { standing, project: "web".into(), person: "user:a".into() };
+            for ownership in [Current, Past, Lender] {
+                let store_access = StoreAccess { ownership, project: "web".into(), person: "user:a".into() };
                 assert_eq!(
                     store_access.allows(session_run, 1, &request),
-                    allowed.contains(&standing),
-                    "{standing:?} {request:?}"
+                    allowed.contains(&ownership),
+                    "{ownership:?} {request:?}"
                 );
             }
         }

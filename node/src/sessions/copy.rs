@@ -1,5 +1,10 @@
-//! A new session's initial content: a copy of its origin, or of a directory that another host has. It is a copy, so that deleting one
-//! session takes nothing from another.
+//! Provides the initial content of a new session in the *store*, the nodes' replicated storage for session
+//! data. The content is copied from the session's *origin*, an upload or the session that it forks, or from a
+//! project directory that another host has. Sessions share no data this way, so deleting one does not affect
+//! another.
+//!
+//! In the store, a *scope* holds one session's data, a *journal* records its conversation and its
+//! checkpoints, and *packs* hold the files (the *tree*) of those checkpoints.
 
 use std::collections::BTreeSet;
 
@@ -19,11 +24,12 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 use crate::peer::terminal::HostRoute;
 
-/// How many of the project's sessions are searched for a first tree, newest first.
+/// How many other sessions of the project, newest first, are searched for a copy of the directory.
 const SIBLINGS_MAX: usize = 16;
 
 impl Sessions {
-    /// Writes the origin's conversation as epoch 0 of the session. The bytes are the same at each attempt.
+    /// Copies the origin's conversation and checkpoints into journal 0 of `session`. Every attempt writes the
+    /// same bytes, so retrying is safe.
     pub(super) async fn copy(&self, origin: &Origin, session: &SessionRecord) -> Result<(), ApiError> {
         let (scope, end) =
             (session.id.to_string(), Point { epoch: origin.end.epoch, offset: origin.end.offset });
@@ -31,14 +37,15 @@ impl Sessions {
         let mut records = Records::until(self, &origin.scope, Some(end)).await?;
         let (mut out, mut written, mut copied) = (Vec::new(), 0, BTreeSet::new());
         Record::Begin(Box::default()).write(&mut out);
-        // A turn's tree is recorded a few lines after the turn's end.
-        let (mut said_all, mut has_tree, mut within_turn) = (origin.turn == Some(0), false, None);
-        while !(said_all && has_tree)
+        // A turn's checkpoint is recorded a few lines after the turn's end, so the two are tracked
+        // separately.
+        let (mut has_conversation, mut has_tree, mut within_turn) = (origin.turn == Some(0), false, None);
+        while !(has_conversation && has_tree)
             && let Some(record) = records.next(self).await?
         {
             match &record {
-                Record::Line { .. } | Record::Said { .. } | Record::Turn(_) if !said_all => {
-                    said_all =
+                Record::Line { .. } | Record::Said { .. } | Record::Turn(_) if !has_conversation => {
+                    has_conversation =
                         matches!(record, Record::Turn(turn) if origin.turn.is_some_and(|last| turn >= last));
                     record.write(&mut out);
                 }
@@ -62,7 +69,8 @@ impl Sessions {
         self.append_all(&key, written, out.into()).await.map(drop)
     }
 
-    /// Packs that the store has lost are skipped: that only affects a reader that needs this very checkpoint.
+    /// Copies the packs of a checkpoint. Packs that the store has lost are skipped, which affects only a
+    /// later reader of this checkpoint.
     async fn copy_packs(
         &self,
         mark: &Mark,
@@ -97,13 +105,14 @@ impl Sessions {
         Ok(offset)
     }
 
-    /// A checkpoint, as JSON, of the directory that a session run's host lacks: from a host that has it, else as another session found
-    /// it.
+    /// Returns a checkpoint, as JSON, of the project directory that the run's host lacks. It comes from a
+    /// host that has the directory or, failing that, from the first checkpoint of another session that
+    /// started there.
     pub(super) async fn borrow(&self, session_run: SessionRun) -> Result<Bytes, ApiError> {
         let (session, person) = self.placed(session_run)?;
         let (hosts, siblings) = self.raft.read(|state| sources(state, &session, session_run.host));
         for host in hosts {
-            if let Some(checkpoint) = self.lent(host, &session, &person, session_run).await {
+            if let Some(checkpoint) = self.request_from_host(host, &session, &person, session_run).await {
                 return Ok(checkpoint);
             }
         }
@@ -124,14 +133,15 @@ impl Sessions {
         Err(Rejected::new(Code::NoHost, message, next).into())
     }
 
-    async fn lent(
+    /// Asks `host` to upload its copy of the directory, and returns the resulting checkpoint.
+    async fn request_from_host(
         &self,
         host: HostId,
         session: &SessionRecord,
         person: &Actor,
         session_run: SessionRun,
     ) -> Option<Bytes> {
-        let (way, _) =
+        let (route, _) =
             self.raft.read(|state| HostRoute::to(state.host(host)?, self.node, &self.hub, &self.channels))?;
         let lend = v1::LendStream {
             session: session.id.to_string(),
@@ -141,16 +151,17 @@ impl Sessions {
             person: person.to_string(),
             isolated: session.spec.isolation == stratavore_model::Isolation::User,
         };
-        let (_up, mut down) = way.open(host, person, stream_header::Request::Lend(lend)).await.ok()?;
-        let host_stream_reply::Reply::Attach(reply) = down.next().await.ok()?? else { return None };
+        let (_requests, mut replies) =
+            route.open(host, person, stream_header::Request::Lend(lend)).await.ok()?;
+        let host_stream_reply::Reply::Attach(reply) = replies.next().await.ok()?? else { return None };
         let attach_response::Message::Output(output) = reply.message? else { return None };
         Some(output.data)
     }
 }
 
-/// The hosts to ask, starting with those on which a session has worked in the directory; and the scopes of the sessions that began
-/// there.
-fn sources(state: &State, session: &SessionRecord, asker: HostId) -> (Vec<HostId>, Vec<String>) {
+/// Returns where the directory may be found: the hosts to ask, starting with those where a session has worked
+/// in it, and the scopes of other sessions that started from it.
+fn sources(state: &State, session: &SessionRecord, requesting_host: HostId) -> (Vec<HostId>, Vec<String>) {
     let mut siblings: Vec<_> = state
         .sessions()
         .filter(|other| other.project == session.project && other.spec.workdir == session.spec.workdir)
@@ -164,9 +175,10 @@ fn sources(state: &State, session: &SessionRecord, asker: HostId) -> (Vec<HostId
     let likely: BTreeSet<_> = in_place.filter_map(|other| Some(other.joint?.host)).collect();
     let mut hosts: Vec<_> = state
         .hosts()
-        .filter(|host| host.id != asker && host.state == HostState::Ready)
+        .filter(|host| host.id != requesting_host && host.state == HostState::Ready)
         .filter(|host| host.features.iter().any(|feature| feature == session::FEATURE))
-        // Any other host would read the directory with its agent's rights.
+        // A host that lacks the session's isolation mode would read the directory with its agent's privileges
+        // instead of the user's.
         .filter(|host| session.spec.isolation.is_offered_by(host))
         .map(|host| host.id)
         .collect();

@@ -1,4 +1,6 @@
-//! Sessions that are in the store but not in the state (S3), read from their journals.
+//! Reads *found* sessions: those that exist in the nodes' session store but have no row in the replicated
+//! state, for example after a restore (rule S3 in docs/protocol.md). Their rows are rebuilt from their
+//! *journals*, the records that each run of a session writes to the store.
 
 use std::sync::Arc;
 
@@ -13,11 +15,11 @@ use super::Sessions;
 use crate::api::error::ApiError;
 use crate::convert::id;
 
-/// The totals are recorded at the end of each turn.
+/// How much of a journal's end is read to find the latest totals, which are recorded after every turn.
 const TAIL_BYTES: u64 = 256 * 1024;
 
 impl Sessions {
-    /// Their ids, in order.
+    /// The sorted ids of all found sessions.
     pub(crate) async fn found_ids(&self) -> Result<Vec<Uuid>, ApiError> {
         if !self.may_hold_any() {
             return Ok(Vec::new());
@@ -29,7 +31,8 @@ impl Sessions {
         Ok(ids)
     }
 
-    /// The row that the newest journal describes.
+    /// Rebuilds a session's row from its newest journal. Returns `None` if it has none, was deleted, or
+    /// cannot be parsed.
     pub(crate) async fn found(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
         match Box::pin(self.read_row(id)).await {
             Err(ApiError::Store(Error::Deleted | Error::Conflict(_))) => Ok(None),
@@ -42,7 +45,7 @@ impl Sessions {
         let Some(end) = conversation::ends(self, &scope).await?.pop() else { return Ok(None) };
         let mut begin = conversation::begin(self, &scope, end).await?;
         if end.epoch == 0 {
-            // A person wrote this record, and must not be able to speak for others.
+            // A client may have uploaded journal 0, so do not trust the identities in it.
             (begin.person, begin.runner, begin.host) = Default::default();
         }
         let mut tail = Records::of(&scope, vec![end]).skipping(end.offset.saturating_sub(TAIL_BYTES));

@@ -1,4 +1,9 @@
-//! S2: before an epoch starts, a majority determines where the conversation ends, and that resume point is committed.
+//! Opens a new run of a session. Each run has an *epoch* number and writes its own *journal* to the *store*,
+//! the nodes' replicated storage for session data.
+//!
+//! Before the run starts, a majority of the nodes determines where the previous journal ends, and that
+//! *resume point* (`Joint`) is committed to the Raft log (rule S2 in docs/protocol.md). Anything that the
+//! previous host writes later is not part of the conversation.
 
 use bytes::Bytes;
 use stratavore_journal::{Begin, Point, Record, conversation, names, remote};
@@ -13,11 +18,12 @@ use crate::api::error::ApiError;
 use crate::convert::id;
 
 impl Sessions {
-    /// Begins the journal of a session run; returns its first record. Idempotent.
+    /// Commits the run's resume point, starts its journal and returns the journal's first record. Idempotent.
+    /// With `impatient`, it does not wait for the previous host to finish uploading.
     pub(super) async fn open_run(&self, session_run: SessionRun, impatient: bool) -> Result<Bytes, ApiError> {
         let (session, _) = self.placed(session_run)?;
         if session.joint.is_none_or(|joint| joint.epoch != session_run.epoch) {
-            let after = self.end_of(&session, session_run, impatient).await?;
+            let after = self.resume_point(&session, session_run, impatient).await?;
             let after = after.map(|Point { epoch, offset }| session::Point { epoch, offset });
             let join = JoinSession { session: session.id, epoch: session_run.epoch, after };
             self.propose(Actor::Node(self.node), Command::JoinSession(join)).await?;
@@ -30,7 +36,9 @@ impl Sessions {
         Ok(line.into())
     }
 
-    /// The session, if this session run is its current one, and who launched that run.
+    /// Returns the session and the person who launched the run, or an error if this is not the session's
+    /// current run.
+    // RENAME: current_run
     pub(super) fn placed(&self, session_run: SessionRun) -> Result<(SessionRecord, Actor), Rejected> {
         let found = self.raft.read(|state| {
             let session = state.session(session_run.session)?;
@@ -43,17 +51,19 @@ impl Sessions {
         })
     }
 
-    async fn end_of(
+    /// Determines the resume point, or `None` for a session without an earlier journal. An `Unavailable`
+    /// error tells the host to retry.
+    async fn resume_point(
         &self,
         session: &SessionRecord,
         session_run: SessionRun,
         impatient: bool,
     ) -> Result<Option<Point>, ApiError> {
-        let wait = |why: String| Err(ApiError::Store(Error::Unavailable(why)));
+        let retry_later = |why: String| Err(ApiError::Store(Error::Unavailable(why)));
         if let Some(host) =
             self.raft.read(|state| still_storing(state, session, session_run)).filter(|_| !impatient)
         {
-            return wait(format!("host {host} has not stored the end of the session yet"));
+            return retry_later(format!("host {host} has not stored the end of the session yet"));
         }
         let scope = session.id.to_string();
         let earlier = |ends: Vec<Point>| ends.into_iter().rfind(|end| end.epoch < session_run.number());
@@ -62,7 +72,8 @@ impl Sessions {
             Box::pin(self.copy(origin, session)).await?;
             last = earlier(conversation::ends(self, &scope).await?);
         }
-        // The row is ahead of the store: the cluster was restored, and its hosts are refilling the store (S6).
+        // If the state knows a later journal than the store has, the cluster was restored and its hosts are
+        // still refilling the store (rule S6).
         let known = session.joint.and_then(|joint| {
             if session.summary.tree.is_empty() || session.summary.activity == "starting" {
                 joint.after.map(|after| after.epoch)
@@ -71,31 +82,35 @@ impl Sessions {
             }
         });
         if last.map(|last| last.epoch) < known && !(impatient && last.is_some()) {
-            return wait(
+            return retry_later(
                 "the store lacks the conversation; its last host or the archive has to bring it".into(),
             );
         }
         let Some(last) = last else { return Ok(None) };
-        // S1: after a restore, a runner that the backup did not know may own it.
+        // After a restore, a runner that was not in the backup may still have the session. Only one runner
+        // may have it at a time (rule S1).
         let runner = conversation::begin(self, &scope, last).await?.runner.parse().ok();
         let is_live =
             |id: &_| self.raft.read(|state| state.runner(*id).is_some_and(|r| r.is_live() || !r.settled));
         if let Some(other) = runner.filter(|id| Some(*id) != session.runner).filter(is_live) {
-            return wait(format!("runner {other} still has the session; `stratavore kill {other}` ends it"));
+            return retry_later(format!(
+                "runner {other} still has the session; `stratavore kill {other}` ends it"
+            ));
         }
         let offset = self.store.secure(&key_of(names::journal(&scope, last.epoch))).await?;
         Ok((offset > 0).then_some(Point { offset, ..last }))
     }
 }
 
-/// The name of the last host, if it answers and has more to store.
+/// The name of the previous run's host, if it is reachable and has not finished uploading.
 fn still_storing(state: &State, session: &SessionRecord, session_run: SessionRun) -> Option<String> {
     let host = state.host(session.joint?.host)?;
     (!session.summary.closed && host.id != session_run.host && host.state == HostState::Ready)
         .then(|| host.name.to_string())
 }
 
-/// Built only from data that is constant within an epoch, since two nodes may write it.
+/// Builds the journal's first record. Two nodes may both write it, so it uses only data that is constant
+/// during the run.
 fn begin(session: &SessionRecord, joint: Joint, person: &Actor) -> Begin {
     let (spec, wanted) = (&session.spec, session.spec.session.clone().unwrap_or_default());
     Begin {

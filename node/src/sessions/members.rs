@@ -1,4 +1,5 @@
-//! The store's view of the cluster.
+//! Implements the `Cluster` trait, through which the session store learns who the nodes are and calls its
+//! peers on them.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -11,7 +12,7 @@ use stratavore_store::Cluster;
 
 use crate::peer::channels::Channels;
 
-/// Between two stores.
+/// The size limit of a message between the stores of two nodes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub(super) struct Members {
@@ -37,7 +38,8 @@ impl Cluster for Members {
         !self.raft.read(super::has_store)
     }
 
-    /// Derived from the first CA's key, so every backup ever taken opens the archive.
+    /// The keys that encrypt the store's copy in object storage. They derive from the first CA's key, which
+    /// every backup contains.
     fn archive_keys(&self) -> Vec<[u8; 32]> {
         let derived = |secret: &[u8]| {
             Sha256::new_with_prefix("stratavore archive 1").chain_update(secret).finalize().into()

@@ -1,4 +1,6 @@
-//! Sessions on a node: the store as a part of the cluster, what hosts may ask of it, and its upkeep.
+//! The node's part in sessions. It connects the *store*, the replicated storage for sessions' journals and
+//! checkpoint files (*packs*), to the cluster, answers hosts' calls, and deletes old sessions. The *archive*
+//! is an optional copy of the store in object storage.
 
 pub(crate) mod calls;
 mod copy;
@@ -31,16 +33,17 @@ use crate::propose::until_committed;
 
 pub(crate) use members::MESSAGE_BYTES_MAX;
 
-/// Maximum streams in one answer, which has to fit a frame.
+/// The most streams in one page of a listing, which must fit into a frame.
 const PAGE_MAX: usize = 4096;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Cheap to clone.
+/// The handle of this node's session store. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Sessions {
     pub(crate) store: Store,
     pub(crate) config: Arc<config::Sessions>,
-    /// The API, for runners' calls. It is created later, and holds this struct.
+    /// The API, which serves calls that runners make. It is set later and held weakly, because the API itself
+    /// holds this struct.
     pub(crate) api: Arc<OnceLock<Weak<crate::api::Api>>>,
     node: NodeId,
     raft: Handle,
@@ -68,15 +71,19 @@ impl Sessions {
         Ok(Self { store, config: Arc::new(config.clone()), api: Arc::default(), node, raft, hub, channels })
     }
 
-    /// Whether the store may hold anything. An archive may have more than the backup that this cluster was restored from.
+    /// Whether the store may hold any session. With an archive it always may, since the archive can be newer
+    /// than the backup from which the cluster was restored.
     pub(crate) fn may_hold_any(&self) -> bool {
         self.raft.read(has_store) || !self.config.archive.is_empty()
     }
 
-    /// The store, marked as used if this is the first time.
+    /// Returns the store. At the first use in a cluster, this initializes it and records that in the
+    /// replicated state.
+    // RENAME: initialized_store
     pub(crate) async fn used(&self) -> Result<&Store, ApiError> {
         if !self.raft.read(has_store) {
-            // P22: a leader of the first release could not even read the proposal.
+            // Check first, because a leader of the first release could not even decode the proposal (rule P22
+            // in docs/protocol.md).
             self.raft.read(check_version)?;
             match self.propose(Actor::Node(self.node), Command::OpenStore(OpenStore {})).await {
                 Ok(()) => self.store.found().await?,
@@ -87,14 +94,15 @@ impl Sessions {
         Ok(&self.store)
     }
 
-    /// For commands that may be applied twice.
+    /// Proposes `command` with retries, so it must be idempotent.
     async fn propose(&self, actor: Actor, command: Command) -> Result<(), ApiError> {
         let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
         Ok(Box::pin(until_committed(&self.raft, entry, TIMEOUT)).await?.reply.into_result().map(drop)?)
     }
 
-    /// A partial pack would take space from packs that fit. With an archive, space is freed as the archive takes the data.
-    fn check_room(&self, key: &Key, bytes: u64) -> Result<(), Error> {
+    /// Refuses a pack that will not fit completely, since a partial one would only waste space. There is no
+    /// check with an archive, which frees space as it takes over data.
+    fn check_capacity(&self, key: &Key, bytes: u64) -> Result<(), Error> {
         let status = self.store.status();
         let free = status.bytes_max.saturating_sub(status.bytes);
         if bytes <= free || !key.file.starts_with(names::PACK) || !self.config.archive.is_empty() {
@@ -106,7 +114,7 @@ impl Sessions {
         )))
     }
 
-    /// Problems that need action.
+    /// The store's problems that an operator must act on, as texts for `stratavore status`.
     pub(crate) fn alarms(&self) -> Vec<String> {
         let (status, node) = (self.store.status(), self.node);
         let percent = status.bytes.saturating_mul(100) / status.bytes_max.max(1);
@@ -135,7 +143,7 @@ fn has_store(state: &State) -> bool {
     state.cluster().is_some_and(|cluster| cluster.has_store)
 }
 
-/// P22: refuses sessions and secrets while nodes of the first release may be members.
+/// Refuses sessions and secrets while nodes of the first release may be members (rule P22).
 pub(crate) fn check_version(state: &State) -> Result<(), Rejected> {
     if state.is_at(stratavore_model::REVISED_SINCE) {
         return Ok(());
@@ -158,11 +166,11 @@ impl Remote for Sessions {
         let mut response = StoreResponse::default();
         match request.verb {
             Some(Verb::Append(data)) => {
-                self.check_room(&key, request.total.saturating_sub(offset))?;
+                self.check_capacity(&key, request.total.saturating_sub(offset))?;
                 response.length = store.append(&key, offset, data).await?;
             }
-            Some(Verb::Read(most)) => {
-                response.data = store.read(&key, offset, most.min(PIECE_BYTES) as usize).await?
+            Some(Verb::Read(limit)) => {
+                response.data = store.read(&key, offset, limit.min(PIECE_BYTES) as usize).await?
             }
             Some(Verb::Discard(_)) => store.discard(&key).await?,
             Some(Verb::List(_)) => {

@@ -1,4 +1,6 @@
-//! Hosts' reports about questions, and the delivery of answers to hosts (S7).
+//! Handles the questions that agent programs ask people, such as requests for permission. A host reports a
+//! question, waits for the answer with a long poll, and reports how the question ended (rule S7 in
+//! docs/protocol.md).
 
 use std::time::Duration;
 
@@ -14,8 +16,8 @@ use super::Sessions;
 use super::calls::SessionRun;
 use crate::api::error::ApiError;
 
-/// After this long without an answer the host asks again.
-const WAIT: Duration = Duration::from_secs(30);
+/// The time limit of one long poll, after which the host polls again.
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns when a question may have changed; false when the node stops.
 pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>) -> bool {
@@ -31,7 +33,7 @@ pub(crate) async fn changed(changes: &mut Receiver<std::sync::Arc<AppliedBatch>>
 }
 
 impl Sessions {
-    /// Gives its id.
+    /// Commits a new question and returns its id.
     pub(super) async fn open_question(
         &self,
         session_run: SessionRun,
@@ -47,6 +49,7 @@ impl Sessions {
         Ok(id)
     }
 
+    /// Commits the host's report of how a question ended.
     pub(super) async fn settle_question(
         &self,
         session_run: SessionRun,
@@ -58,23 +61,25 @@ impl Sessions {
         self.propose(Actor::Host(session_run.host), Command::SettleQuestion(settle)).await
     }
 
-    /// Those of `ids` that are no longer open, as soon as there is one.
+    /// Waits until one of the questions `ids` is no longer open, and returns all such questions. Returns none
+    /// after the time limit.
     pub(super) async fn await_answers(&self, host: HostId, ids: &[String]) -> Vec<QuestionNews> {
         let mut changes = self.raft.changes();
         let first = async {
             loop {
-                let news: Vec<_> =
-                    self.raft.read(|state| ids.iter().filter_map(|id| news(state, host, id)).collect());
-                if !news.is_empty() || !changed(&mut changes).await {
-                    return news;
+                let updates: Vec<_> = self
+                    .raft
+                    .read(|state| ids.iter().filter_map(|id| update_if_closed(state, host, id)).collect());
+                if !updates.is_empty() || !changed(&mut changes).await {
+                    return updates;
                 }
             }
         };
-        tokio::time::timeout(WAIT, first).await.unwrap_or_default()
+        tokio::time::timeout(POLL_TIMEOUT, first).await.unwrap_or_default()
     }
 }
 
-fn news(state: &State, host: HostId, id: &str) -> Option<QuestionNews> {
+fn update_if_closed(state: &State, host: HostId, id: &str) -> Option<QuestionNews> {
     let unknown = QuestionNews { id: id.into(), ..QuestionNews::default() };
     let Some(row) = state.question(id).filter(|row| row.host == host) else { return Some(unknown) };
     let answer = row.answer.as_ref();
@@ -82,7 +87,8 @@ fn news(state: &State, host: HostId, id: &str) -> Option<QuestionNews> {
     (!row.is_open()).then(|| QuestionNews {
         state: row.state().into(),
         choice: (0..).zip(&row.asked.choices).find(|(_, label)| is_chosen(label)).map(|(at, _)| at),
-        // A reason may become the next message, and the model would try again for ever.
+        // Withhold the text of an answer that a policy gave. It could become the model's next message, and
+        // the model would then retry for ever.
         text: answer.filter(|it| it.through != POLICY).map(|it| it.text.clone()).unwrap_or_default(),
         ..unknown
     })

@@ -1,4 +1,7 @@
-//! The store's own loops, and the leader's upkeep of sessions: it executes deletions (S3) and keeps the state small.
+//! Runs the background work of the *store*, the nodes' replicated storage for session data, in which each
+//! session or upload has its own *scope*. On the leader it also queues sessions for archiving, deletes the
+//! data of deleted and expired sessions (rule S3 in docs/protocol.md), and drops the rows of long inactive
+//! sessions from the replicated state.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,10 +15,10 @@ use uuid::Uuid;
 use super::{Sessions, has_store};
 use crate::api::error::ApiError;
 
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between sweeps of stored data that has no row.
-const SWEEP: Duration = Duration::from_secs(6 * 3600);
-/// Rows of one entry.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// The most sessions that one Raft entry drops.
 const DROPS_MAX: usize = 1000;
 
 impl Sessions {
@@ -31,7 +34,7 @@ impl Sessions {
     async fn upkeep(&self) {
         let (mut archived, mut swept) = (Millis(0), None::<Instant>);
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let has_any = |state: &State| has_store(state) || state.sessions().next().is_some();
             if !self.raft.leadership().borrow().me || !self.raft.read(has_any) {
                 continue;
@@ -42,7 +45,7 @@ impl Sessions {
             }
             archived = now;
             let mut done = self.delete().await;
-            if done.is_ok() && swept.is_none_or(|at| at.elapsed() > SWEEP) {
+            if done.is_ok() && swept.is_none_or(|at| at.elapsed() > SWEEP_INTERVAL) {
                 done = self.sweep().await;
                 swept = done.is_ok().then(Instant::now);
             }
@@ -58,7 +61,8 @@ impl Sessions {
         })
     }
 
-    /// P4: uses the clock for age-based deletion, which a wrong wall clock cannot drive ahead.
+    /// Whether the session has been inactive for longer than `sessions.keep`. This uses the state's `age`
+    /// clock, which a wrong wall clock cannot advance (rule P4).
     fn is_expired(&self, session: &SessionRecord, state: &State) -> bool {
         let is_old = |keep_ms| session.active_at < state.clock().age.minus(keep_ms);
         self.config.keep_ms().is_some_and(is_old) && !session.deleted && session.owner(state).is_none()
@@ -71,7 +75,8 @@ impl Sessions {
         {
             self.propose(Actor::System, Command::DeleteSession(DeleteSession { session })).await?;
         }
-        let (deleted, rested) = (self.ids(|session, _| session.deleted), self.ids(DropSessions::has_rested));
+        let (deleted, inactive) =
+            (self.ids(|session, _| session.deleted), self.ids(DropSessions::has_rested));
         let copied = origins
             .difference(&awaited)
             .filter(|scope| scope.starts_with(names::SEED) && !self.store.is_deleted(scope));
@@ -79,13 +84,14 @@ impl Sessions {
         for scope in scopes {
             self.used().await?.delete(&scope).await?;
         }
-        if deleted.is_empty() && rested.is_empty() {
+        if deleted.is_empty() && inactive.is_empty() {
             return Ok(());
         }
-        self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, rested })).await
+        self.propose(Actor::System, Command::DropSessions(DropSessions { deleted, rested: inactive })).await
     }
 
-    /// Deletes trees that were uploaded for a launch that never came, and found sessions beyond `sessions.keep`.
+    /// Deletes uploads that no launch has used within a day, and expired sessions that exist only in the
+    /// store.
     async fn sweep(&self) -> Result<(), ApiError> {
         let scopes = self.used().await?.scopes().await?;
         let ((_, awaited), age) = self.raft.read(|state| (origins(state), state.clock().age));
@@ -110,7 +116,7 @@ impl Sessions {
     }
 }
 
-/// The scopes that sessions were launched from, and those of them that still have to be copied.
+/// Returns the scopes from which sessions were launched, and the subset that has not been copied yet.
 fn origins(state: &State) -> (BTreeSet<String>, BTreeSet<String>) {
     let all = state.sessions().filter_map(|session| session.spec.session.as_ref()?.origin.as_ref());
     let awaited = state.sessions().filter_map(SessionRecord::awaited_origin);

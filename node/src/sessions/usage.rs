@@ -1,4 +1,5 @@
-//! A host reports what its sessions have spent, and learns what they may spend (S9, S10).
+//! Commits a host's report of the tokens that its sessions have used, and answers with their *grants*: the
+//! parts of a budget that they may spend without asking again (rules S9, S10 in docs/protocol.md).
 
 use stratavore_model::{Actor, Command, HostId, State};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};
@@ -9,14 +10,16 @@ use crate::convert::id;
 use crate::spending::reports::Reports;
 
 impl Sessions {
-    pub(super) async fn charge(&self, host: HostId, said: UsageReports) -> Result<UsageAnswer, ApiError> {
-        // An old state would hand out a grant that the host has returned through another node.
+    pub(super) async fn charge(&self, host: HostId, usage: UsageReports) -> Result<UsageAnswer, ApiError> {
+        // Catch up first. An outdated state could hand out a grant that the host has already returned through
+        // another node.
         self.raft.linearize().await?;
         let now = || self.raft.stamped(id::now()).max(self.raft.read(State::now));
-        let (reports, time) = (Reports::new(host, said), now());
+        let (reports, time) = (Reports::new(host, usage), now());
         for command in self.raft.read(|state| reports.commands(state, time)) {
-            let is_hosts = matches!(command, Command::ChargeUsage(_));
-            self.propose(if is_hosts { Actor::Host(host) } else { Actor::Node(self.node) }, command).await?;
+            let is_from_host = matches!(command, Command::ChargeUsage(_));
+            self.propose(if is_from_host { Actor::Host(host) } else { Actor::Node(self.node) }, command)
+                .await?;
         }
         let time = now();
         Ok(self.raft.read(|state| reports.answer(state, time)))

@@ -1,4 +1,5 @@
-//! Sums of the bill's lines.
+//! Computes the *bill*: the recorded token usage and cost (*charges*), summed by the columns that the caller
+//! asks for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use stratavore_proto::v1::{BillLine, GetBillRequest, GetBillResponse};
 
 use crate::convert::{self, id};
 
-/// What fits one answer.
+/// The most lines in one response.
 const LINES_MAX: usize = 20_000;
 
 fn column(name: &str) -> Result<fn(&Charge) -> String, Rejected> {
@@ -22,11 +23,11 @@ fn column(name: &str) -> Result<fn(&Charge) -> String, Rejected> {
             let start = jiff::Timestamp::from_millisecond(id::millis(Millis(charge.day * DAY_MS))).ok();
             start.filter(|_| charge.day > 0).map(|start| start.strftime("%F").to_string()).unwrap_or_default()
         },
-        _ => return Err(no_column()),
+        _ => return Err(unknown_column_error()),
     })
 }
 
-fn no_column() -> Rejected {
+fn unknown_column_error() -> Rejected {
     Rejected::bad_argument(
         "by",
         "the bill has no such columns",
@@ -34,7 +35,7 @@ fn no_column() -> Rejected {
     )
 }
 
-/// What a bill needs of the state.
+/// The data for a bill, copied from the state so that it can be summed without holding the state's lock.
 #[derive(Debug)]
 pub(crate) struct BillInput {
     bill: Bill,
@@ -42,23 +43,29 @@ pub(crate) struct BillInput {
     incomplete: bool,
 }
 
-/// `sees`: whether the caller may know of a project.
-pub(crate) fn extract(state: &State, request: &GetBillRequest, sees: impl Fn(&str) -> bool) -> BillInput {
+/// Copies the data for `request` from the state. `is_visible` tells whether the caller may see a project.
+pub(crate) fn extract(
+    state: &State,
+    request: &GetBillRequest,
+    is_visible: impl Fn(&str) -> bool,
+) -> BillInput {
     let days = request.since_unix_ms / DAY_MS..request.until_unix_ms.unwrap_or(u64::MAX).div_ceil(DAY_MS);
     let mut kept = spending::charges(state).map(|charge| charge.day);
     let incomplete =
         kept.next() == Some(0) && kept.find(|day| *day > 0).is_none_or(|first| days.start <= first);
-    let projects = state.billed_tokens().map(|(project, _)| project).filter(|project| sees(project));
+    let projects = state.billed_tokens().map(|(project, _)| project).filter(|project| is_visible(project));
     BillInput { bill: Bill::of(state, days), projects: projects.map(str::to_owned).collect(), incomplete }
 }
 
+/// Sums the charges into one line for each combination of the requested columns.
+// RENAME: summarize
 pub(crate) fn of(
     BillInput { bill, projects, incomplete }: BillInput,
     request: &GetBillRequest,
 ) -> Result<GetBillResponse, Rejected> {
     let columns = request.by.iter().map(|name| column(name)).collect::<Result<Vec<_>, _>>()?;
     if request.by.iter().collect::<BTreeSet<_>>().len() < columns.len() {
-        return Err(no_column());
+        return Err(unknown_column_error());
     }
     let until = request.until_unix_ms.unwrap_or(u64::MAX);
     if until <= request.since_unix_ms {
@@ -97,7 +104,8 @@ pub(crate) fn of(
     })
 }
 
-/// Tokens by scope and name: in total, per project, and for the current start of each live runner.
+/// Token totals for the metrics, keyed by scope and name: for the cluster, for each project, and for each
+/// live runner since its last start.
 pub(crate) fn counters(state: &State) -> BTreeMap<(&'static str, &str), u64> {
     let mut sums = BTreeMap::from([(("global", ""), 0_u64)]);
     let mut add = |key, tokens| {

@@ -1,4 +1,5 @@
-//! When the periods of budgets begin and end.
+//! Computes when the periods of budgets (an hour, day, week or month in a time zone) begin and end. The state
+//! machine has no calendar, so the node puts the result into its commands.
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
@@ -9,7 +10,7 @@ use stratavore_model::{Millis, Rejected, State};
 use crate::convert::id;
 use crate::time_zone;
 
-/// The period that holds `now`. Weeks begin on Monday.
+/// The start and end of the period that contains `now`. Weeks begin on Monday.
 pub fn window(period: Period, zone: &str, now: Millis) -> Result<Window, Rejected> {
     window_in(period, &time_zone::find(zone)?, now).map_err(|error| {
         Rejected::bad_argument(
@@ -24,7 +25,8 @@ fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jif
     let local = Timestamp::from_millisecond(id::millis(now))?.to_zoned_datetime(zone.clone());
     let today = local.date();
     let (first, length) = match period {
-        // By the clock's minutes, so that the hour which a clock change repeats is a period of its own.
+        // Count back by the minutes and seconds, so that an hour that daylight saving time repeats is a
+        // period of its own.
         Period::Hourly => {
             let seconds =
                 u64::from(local.minute().unsigned_abs()) * 60 + u64::from(local.second().unsigned_abs());
@@ -43,7 +45,8 @@ fn window_in(period: Period, zone: &TimeZone, now: Millis) -> Result<Window, jif
     Ok(Window { since: start(first)?, until: start(first.checked_add(length)?)? })
 }
 
-/// One for each period and zone that has a budget whose window does not hold `now`.
+/// The commands that start a new period for the budgets whose period does not contain `now`: one for each
+/// combination of period and time zone.
 pub fn renewals(state: &State, now: Millis) -> Vec<RenewBudgets> {
     let mut due: Vec<RenewBudgets> = Vec::new();
     for budget in spending::budgets(state, None).filter(|budget| !budget.window.contains(now)) {
@@ -51,7 +54,8 @@ pub fn renewals(state: &State, now: Millis) -> Vec<RenewBudgets> {
         if due.iter().any(|other| other.period == period && other.time_zone == time_zone) {
             continue;
         }
-        // A node that lacks the zone must not park every session permanently, nor give a second budget for a few hours.
+        // If this node lacks the time zone, reuse the length of the last period. Not renewing would block
+        // spending for good, and using UTC could grant a second budget within hours.
         let window = window(period, &time_zone, now).unwrap_or_else(|_| {
             tracing::warn!(
                 time_zone,
@@ -90,7 +94,7 @@ mod tests {
         assert_eq!(berlin(Period::Daily), [(23, 1), (24, 363), (25, 1)]);
         assert_eq!(berlin(Period::Weekly), [(167, 1), (168, 51), (169, 1)]);
         assert_eq!(berlin(Period::Monthly), [(672, 1), (720, 4), (743, 1), (744, 5), (745, 1)]);
-        // Its clocks skipped a midnight.
+        // In this zone, daylight saving time began at midnight, so one day had no 00:00.
         assert_eq!(lengths(Period::Daily, "America/Sao_Paulo", "2018-01-01T00:00-02"), berlin(Period::Daily));
         assert_eq!(lengths(Period::Hourly, "Asia/Kathmandu", "2018-01-01T00:00+05:45"), [(1, 8760)]);
     }

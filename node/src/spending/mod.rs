@@ -1,4 +1,5 @@
-//! The parts of spending that must stay out of apply, the calendar and the price list; and queries of the bill.
+//! The parts of token accounting that run outside the state machine: the calendar of budget periods, the
+//! price list, hosts' usage reports and the bill.
 
 pub(crate) mod bill;
 pub(crate) mod calendar;

@@ -1,4 +1,5 @@
-//! Parses the user-written price list into whole numbers.
+//! Parses the YAML price list of models, and converts its prices from dollars to whole microdollars per
+//! million tokens.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use serde::Deserialize;
 use stratavore_model::{Rejected, State, canonical, spending};
 use stratavore_proto::v1::{Price, PriceList};
 
-const SHIPPED: &str = include_str!("../../../deploy/prices.yaml");
+const BUILT_IN: &str = include_str!("../../../deploy/prices.yaml");
 const BYTES_MAX: usize = 64 * 1024;
 const DOLLARS_MAX: f64 = 1_000_000.0;
 
@@ -28,9 +29,9 @@ struct Dollars {
     cache_write_1h: Option<f64>,
 }
 
-/// The list in force.
+/// The current price list: the one that an administrator has set, or else the built-in one.
 pub(crate) fn text(state: &State) -> String {
-    spending::prices(state).unwrap_or(SHIPPED).to_owned()
+    spending::prices(state).unwrap_or(BUILT_IN).to_owned()
 }
 
 pub(crate) fn version(text: &str) -> Bytes {

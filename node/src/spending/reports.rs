@@ -1,4 +1,6 @@
-//! How a node processes a host's usage reports (S9, S10). No I/O.
+//! Turns a host's reports of token usage into Raft commands, and builds the answer that tells the host what
+//! its sessions may still spend (rules S9, S10 in docs/protocol.md). There is no I/O here, so the simulation
+//! runs the same code.
 
 use stratavore_model::command::ChargeUsage;
 use stratavore_model::spending::{UsageReport, meter};
@@ -8,7 +10,7 @@ use stratavore_proto::v1::{UsageAnswer, UsageReports};
 use super::{calendar, prices};
 use crate::convert::spending::{report_of, terms};
 
-/// One call of a host.
+/// The usage reports of one call from a host.
 #[derive(Debug)]
 pub struct Reports {
     host: HostId,
@@ -18,15 +20,15 @@ pub struct Reports {
 
 impl Reports {
     #[must_use]
-    pub fn new(host: HostId, said: UsageReports) -> Self {
+    pub fn new(host: HostId, request: UsageReports) -> Self {
         Self {
             host,
-            all: said.reports.into_iter().map(report_of).collect(),
-            prices_version: said.prices_version,
+            all: request.reports.into_iter().map(report_of).collect(),
+            prices_version: request.prices_version,
         }
     }
 
-    /// What has to be committed, in this order, before the answer.
+    /// The commands that must be committed, in this order, before the call is answered.
     #[must_use]
     pub fn commands(&self, state: &State, now: Millis) -> Vec<Command> {
         let reports: Vec<_> =
@@ -34,20 +36,21 @@ impl Reports {
         if reports.is_empty() {
             return Vec::new();
         }
-        // After an outage hosts may be quicker than the leader's timer, and their usage belongs to the new period.
+        // After an outage, a host may report before the leader has started the budgets' new period, to which
+        // the usage belongs.
         let renewals = calendar::renewals(state, now).into_iter().map(Command::RenewBudgets);
         renewals.chain([Command::ChargeUsage(ChargeUsage { host: self.host, reports })]).collect()
     }
 
     #[must_use]
     pub fn answer(&self, state: &State, now: Millis) -> UsageAnswer {
-        let of_one = |report: &UsageReport| {
+        let terms_for = |report: &UsageReport| {
             let own = meter(state, report.session, report.epoch).filter(|meter| meter.host == self.host);
             own.map(|meter| terms(state, now, meter)).unwrap_or_default()
         };
         let text = prices::text(state);
         let prices =
             (prices::version(&text) != self.prices_version).then(|| prices::parse(&text).ok()).flatten();
-        UsageAnswer { terms: self.all.iter().map(of_one).collect(), prices }
+        UsageAnswer { terms: self.all.iter().map(terms_for).collect(), prices }
     }
 }
