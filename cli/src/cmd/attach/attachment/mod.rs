@@ -4,6 +4,8 @@
 //! Only one attached user, the driver, can type. While the user's terminal is in raw mode and shows the runner's screen, it is said to be
 //! "lent" to the runner.
 
+mod timers;
+
 use std::time::Duration;
 
 use rustix::process::Signal as SignalNumber;
@@ -29,12 +31,6 @@ use crate::view;
 /// Stdin is no longer read while this much input is undelivered, so a user who types or pastes has to wait. The limit is large because
 /// the detach keys cannot be seen while stdin is not read.
 const PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-/// A lost connection is reported after this long. The restart of a node or of a host's agent takes less.
-const LOST_AFTER: Duration = Duration::from_secs(5);
-
-/// Undelivered input is reported after this long without progress: the program does not read, or its host is unreachable.
-const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a notice and the greeting cover the last line.
 const NOTICE_DURATION: Duration = Duration::from_secs(4);
@@ -202,62 +198,6 @@ impl<'a> Attachment<'a> {
             _ = continued.recv() => self.on_resume(),
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => Ok(self.on_timer()),
         }
-    }
-
-    fn lost_due(&self) -> Option<Instant> {
-        self.wire.lost_at().filter(|_| !self.is_loss_reported).map(|at| at + LOST_AFTER)
-    }
-
-    fn stall_due(&self) -> Option<Instant> {
-        self.stalled_input.filter(|stall| !stall.is_reported).map(|stall| stall.since + STALLED_AFTER)
-    }
-
-    fn notice_due(&self) -> Option<Instant> {
-        self.notice?.until()
-    }
-
-    fn next_due(&self) -> Option<Instant> {
-        let all = [
-            self.lost_due(),
-            self.stall_due(),
-            self.notice_due(),
-            self.screen.next_due(),
-            self.key_timeout_at,
-            self.detach_deadline,
-        ];
-        all.into_iter().flatten().min()
-    }
-
-    /// Handles all timers that have expired.
-    fn on_timer(&mut self) -> Option<End> {
-        let now = Instant::now();
-        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.notice_due()) {
-            self.end_notice();
-        }
-        if is_due(self.lost_due()) {
-            self.is_loss_reported = true;
-            let fork = self
-                .options
-                .may_fork
-                .then(|| format!("; or go on now: stratavore fork {}", self.options.runner));
-            self.show_notice_as(
-                Notice::Lost,
-                &format!("the connection is lost; reconnecting{}", fork.unwrap_or_default()),
-            );
-        }
-        if is_due(self.stall_due()) {
-            self.stalled_input = self.stalled_input.map(|stall| StalledInput { is_reported: true, ..stall });
-            self.show_notice(&format!(
-                "what you typed has not reached the program yet: {} bytes wait",
-                self.unsent()
-            ));
-        }
-        if self.key_timeout_at.take_if(|at| *at <= now).is_some() {
-            let held = self.keyboard.as_mut().map(DetachParser::on_timeout).unwrap_or_default();
-            self.forward(&held);
-        }
-        is_due(self.detach_deadline).then_some(End::Detached)
     }
 
     /// Shows a message to the user: over the last line of a lent terminal, and otherwise on stderr.
