@@ -17,7 +17,7 @@ impl Secret {
         &self.0
     }
 
-    /// Nothing was set.
+    /// Whether no value was set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

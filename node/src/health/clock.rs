@@ -159,7 +159,7 @@ impl Clock {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The most trustworthy current time.
+    /// The current time by this node's clock, or by the voters' median if that clock is off.
     pub(crate) fn now(&self) -> Millis {
         self.lock().stamp(id::now(), Instant::now())
     }

@@ -134,7 +134,7 @@ impl Chain {
     /// Finishes the verification.
     ///
     /// # Errors
-    /// An expected event has not come.
+    /// An expected event did not appear.
     pub(crate) fn end(&self) -> Result<(), Break> {
         match self.expected.back() {
             Some((missing, _)) => Err(Break::Missing { after: self.last, before: *missing }),

@@ -66,7 +66,7 @@ impl Counted {
 }
 
 impl History {
-    /// The families of one scrape.
+    /// Builds the metric families for one scrape.
     pub(crate) fn families(&self, raft: &Handle) -> Vec<MetricFamily> {
         let now = self.shared.now();
         if !now.leads || self.wanted() == Destination::Nowhere {

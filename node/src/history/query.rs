@@ -31,7 +31,7 @@ pub(crate) struct Found {
     pub(crate) id: EventId,
     pub(crate) link: Option<Link>,
     pub(crate) shown: v1::Event,
-    /// Verb, arguments and outcome.
+    /// For an audit event, the request's verb, arguments and outcome; otherwise empty strings.
     pub(crate) request: [String; 3],
     /// `None` for a row that stands for lost events, and for one that this version cannot parse.
     pub(crate) recorded: Option<RecordedEvent>,

@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn p27_what_is_projected_is_cut_up_to_the_keep_window() {
         let state = state(400);
-        // Two segments by count.
+        // The count limit keeps two segments.
         let bounds = behind(&state, projected(400), KeepWindow { age_ms: 365 * DAY_MS, ..KEEP });
         assert_eq!(first_kept(&state, bounds), id(398 * 1024 + 1));
         // Ten hours by age: now is an hour after the newest.

@@ -22,7 +22,7 @@ pub(crate) struct Gap {
     pub(crate) link: Option<Link>,
 }
 
-/// The key. Cheap to clone.
+/// The HMAC key. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct RowHmac(Hmac<Sha256>);
 
@@ -52,7 +52,7 @@ impl RowHmac {
         event.link.is_some_and(|link| self.mac_of(&link, &event.canonical()).verify_slice(hmac).is_ok())
     }
 
-    /// The same for a gap row.
+    /// Whether `hmac` is the HMAC of this gap row.
     // RENAME: verify_gap
     pub(crate) fn proves_gap(&self, gap: &Gap, hmac: &[u8]) -> bool {
         gap.link.is_some_and(|link| self.mac_of(&link, &canonical_gap(gap)).verify_slice(hmac).is_ok())

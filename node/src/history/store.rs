@@ -260,7 +260,7 @@ async fn upsert_runners(connection: &mut PgConnection, batch: &Batch) -> Result<
 /// Creates a month's partition, if it does not exist.
 ///
 /// # Errors
-/// Those of the server.
+/// The server or the connection failed.
 pub(crate) async fn make_month(database: &mut Database, month: Month) -> Result<(), sqlx::Error> {
     let mut tx = database.begin("SET LOCAL lock_timeout = '2s'").await?;
     statement(sql::LOCK_SCHEMA).execute(&mut *tx).await?;
@@ -278,10 +278,10 @@ pub(crate) async fn make_month(database: &mut Database, month: Month) -> Result<
     }
 }
 
-/// All rows of the cursor.
+/// Reads all cursor rows.
 ///
 /// # Errors
-/// Those of the server.
+/// The server or the connection failed.
 pub(crate) async fn cursors(database: &mut Database) -> Result<Vec<CursorRow>, sqlx::Error> {
     let rows = database.rows(statement(sql::CURSORS)).await?;
     rows.iter()
@@ -308,7 +308,7 @@ pub(crate) async fn cursors(database: &mut Database) -> Result<Vec<CursorRow>, s
 /// The newest row of `events`.
 ///
 /// # Errors
-/// Those of the server.
+/// The server or the connection failed.
 pub(crate) async fn newest(database: &mut Database) -> Result<Option<EventId>, sqlx::Error> {
     database.rows(statement(sql::NEWEST)).await?.first().map(event_id).transpose()
 }

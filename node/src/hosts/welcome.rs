@@ -114,7 +114,7 @@ pub(crate) fn message(state: &State, host: HostId, host_epoch: Epoch, periods: P
     }
 }
 
-/// Where the nodes listen.
+/// The addresses of all nodes that have not been removed.
 pub(crate) fn nodes(state: &State) -> Vec<v1::NodeAddress> {
     let address = |node: &stratavore_model::NodeRecord| v1::NodeAddress {
         id: node.id.0,

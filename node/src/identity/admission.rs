@@ -244,7 +244,7 @@ impl Connections {
         Some(ConnectionPlace { connections: self.clone(), key, token })
     }
 
-    /// How many are open.
+    /// The number of open connections.
     pub(crate) fn len(&self) -> usize {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).len()
     }

@@ -17,7 +17,7 @@ use crate::changes;
 use crate::program::exit::{Code, Failure};
 use crate::server::tasks::{TaskKind, Tasks};
 
-/// Its name in the data directory.
+/// The file's name in the data directory.
 pub(crate) const FILE: &str = "removed-keys";
 
 /// The most bytes that are read. A line has about a hundred, so no real file comes near this.

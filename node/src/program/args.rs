@@ -166,7 +166,7 @@ pub enum Command {
     Version,
 }
 
-/// What to look at.
+/// The subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
     /// Print every value

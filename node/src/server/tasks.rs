@@ -55,6 +55,7 @@ pub(crate) enum TaskKind {
     /// Tells the cluster this node's current addresses.
     Announce,
     /// Looks for nodes that have moved.
+    // RENAME: Discovery
     Search,
     /// The HTTP port for Prometheus and probes.
     Http,
@@ -132,7 +133,7 @@ impl Tasks {
         (Self { tracker: TaskTracker::new(), token: CancellationToken::new(), fatal }, fatal_errors)
     }
 
-    /// A group below this one.
+    /// Creates a child group, which is cancelled when this one is.
     pub(crate) fn group(&self) -> Self {
         Self { tracker: TaskTracker::new(), token: self.token.child_token(), fatal: self.fatal.clone() }
     }
